@@ -63,18 +63,18 @@ comment on column pgquorum.node.spare is
 comment on column pgquorum.node.former is
   'The number that the node had before. Set while the writes that it made under that number are checked.';
 comment on column pgquorum.node.continues is
-  'Set together with former, if the node was promoted and has lost nothing. It then needs no resync.';
+  'Set together with former if the node was promoted and has lost nothing. It then needs no resync.';
 comment on column pgquorum.node.pg_upgrade is
   'Set while the node is prepared for pg_upgrade. It refuses writes. Has what is needed to create its slots again.';
 comment on column pgquorum.node.started is
-  'The start of the server that is confirmed: a replicator has found that this is the database that the other nodes'
-  ' remember.';
+  'The last confirmed start of the server. A replicator confirms a start when it has checked that this is the database'
+  ' that the other nodes remember.';
 comment on column pgquorum.node.identity_problem is
   'Why a replicator cannot tell whether this is the database that the other nodes remember.';
 comment on column pgquorum.node.joining_since is
   'Set while the node copies the rows of the other nodes: it has no vector indexes yet, and gateways do not ask it.';
-comment on column pgquorum.node.members_index is 'The last decision about nodes that pgquorum.member follows.';
-comment on column pgquorum.node.edges_index is 'The last decision about edges that pgquorum.source follows.';
+comment on column pgquorum.node.members_index is 'The last decision about nodes that is applied to pgquorum.member.';
+comment on column pgquorum.node.edges_index is 'The last decision about edges that is applied to pgquorum.source.';
 comment on column pgquorum.node.floors is
   'Collection name to the highest purge horizon of its shards, an hlc. New writes get a later time.';
 
@@ -82,8 +82,8 @@ comment on column pgquorum.node.floors is
 create sequence pgquorum.dot as bigint minvalue 1 cache 1;
 comment on sequence pgquorum.dot is 'The counters of this node''s writes. It only grows: no counter is used twice.';
 
--- By counting, not by setval: setval could set back what other sessions draw meanwhile, and two writes would get one
--- dot.
+-- Uses nextval, not setval: setval could go back behind a counter that another session has just drawn, and two writes
+-- would get the same dot.
 create function pgquorum.advance_dot(at_least bigint) returns void
   language plpgsql security definer set search_path = pg_catalog, pg_temp as $$
 begin
@@ -114,8 +114,8 @@ comment on table pgquorum.member is
 comment on column pgquorum.member.spare is 'The node does not use this number yet.';
 comment on column pgquorum.member.retired is 'The node does not use this number any more.';
 comment on column pgquorum.member.lost_at is
-  'Since when no database can tell which transactions were committed under this number: the node was removed, or it has'
-  ' lost commits that other nodes have.';
+  'Set when the node was removed, or has lost commits that other nodes have. Since then, no database knows which'
+  ' transactions were committed under this number.';
 comment on column pgquorum.member.change is
   'leaving: the node is being removed. lost: an operator has declared that it will not come back.';
 
@@ -125,7 +125,8 @@ create table pgquorum.member_lock (
   constraint member_lock_pkey primary key (nothing)
 );
 comment on table pgquorum.member_lock is
-  'Always empty. Transactions that rely on the list of members lock it for share, and changes of the list exclusively.';
+  'Always empty. Transactions that rely on the list of members take a shared lock on it. Changes of the list take an'
+  ' exclusive lock.';
 
 create function pgquorum.lock_members() returns trigger
   language plpgsql set search_path = pg_catalog, pg_temp as $$
@@ -142,8 +143,8 @@ create trigger member_lock before insert or update or delete on pgquorum.member
 -- Is this the database that the other nodes remember?
 --
 -- A database that was restored, cloned or promoted has lost the end of its history. Under its old number it would draw
--- counters that other nodes already hold writes under. So after each start of the server a replicator asks the other
--- nodes first, and only then confirms the start (libs/core/src/membership/identity/identity.ts).
+-- counters that other nodes already know from other writes. So after each start of the server a replicator asks the
+-- other nodes first, and only then confirms the start (libs/core/src/membership/identity/identity.ts).
 -- ---------------------------------------------------------------------------------------------------------------------
 
 create table pgquorum.token (
@@ -167,12 +168,11 @@ create table pgquorum.remembered (
 ) with (fillfactor = 50);
 comment on table pgquorum.remembered is 'For each other node: its latest token, and the end of its WAL at that time.';
 
--- Three sequences, since what is set in a sequence is seen at once by all sessions, and stays when the transaction that
--- set it is rolled back.
+-- These are sequences, because all sessions see a new value of a sequence at once, and a rollback does not undo it.
 create sequence pgquorum.unconfirmed_us as bigint minvalue 0 start 0 cache 1;
 comment on sequence pgquorum.unconfirmed_us is
-  'The first start of the server with writes that are not confirmed, in microseconds since 1970. There are none when'
-  ' it is 0, or the start that is confirmed.';
+  'The first start of the server with unconfirmed writes, in microseconds since 1970. If it is 0 or the confirmed'
+  ' start, there are no such writes.';
 create sequence pgquorum.unconfirmed_lsn as bigint minvalue 0 start 0 cache 1;
 comment on sequence pgquorum.unconfirmed_lsn is 'The end of the WAL before the first of these writes.';
 create sequence pgquorum.unconfirmed_dot as bigint minvalue 0 start 0 cache 1;
@@ -185,11 +185,11 @@ create function pgquorum.server_start_us() returns bigint
   return (extract(epoch from pg_postmaster_start_time()) * 1000000)::bigint;
 comment on function pgquorum.server_start_us() is 'When this server was started, in microseconds since 1970.';
 
--- Writes do not wait for the confirmation, but they leave the node only after it. Another timeline can be seen without
--- asking anybody: then the first write already gets the spare number.
+-- Writes do not wait for the confirmation, but they leave the node only after it. A new timeline is visible locally, so
+-- in that case the first write already gets the spare number.
 --
--- What an earlier start has noted stays. The caller's statement may be older than the confirmation. Then it finds this
--- start noted, or notes it, and neither means anything any more.
+-- Values that an earlier start has recorded are kept. The caller's statement may be older than the confirmation. It may
+-- then record a start that is already confirmed, which has no effect.
 create function pgquorum.unconfirmed_number(
   number smallint, spare smallint, timeline text, confirmed timestamptz
 ) returns smallint
@@ -233,15 +233,15 @@ revoke execute on function pgquorum.unconfirmed_number(smallint, smallint, text,
 
 -- The number for each write
 --
--- Every write needs it. A query would cost a fifth of what it takes to version a single row, so a sequence caches it. A
--- sequence knows no transactions: whoever changes the row of pgquorum.node empties the cache while the row is locked,
--- and only what is committed is cached.
+-- Every write needs it. A query would cost a fifth of what it takes to version a single row, so a sequence caches it.
+-- Sequences are not transactional. So whoever changes the row of pgquorum.node empties the cache while the row is
+-- locked, and only what is committed is cached.
 -- ---------------------------------------------------------------------------------------------------------------------
 
 create sequence pgquorum.number_cache as bigint minvalue 0 start 0 cache 1;
 comment on sequence pgquorum.number_cache is
-  'The number for writes in the low 16 bits. Above it the low 47 bits of the start of the server for which it holds,'
-  ' in microseconds since 1970. 0 = empty: ask pgquorum.identity.';
+  'The low 16 bits are the number for writes. The bits above are the low 47 bits of the server start for which it is'
+  ' valid, in microseconds since 1970. 0 = empty: use pgquorum.identity.';
 
 create function pgquorum.number_cache_value(number smallint, started timestamptz) returns bigint
   language sql immutable set search_path = pg_catalog, pg_temp

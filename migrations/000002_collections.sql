@@ -22,7 +22,7 @@ begin
     of_type);
 end
 $$;
-comment on function pgquorum.base_type(oid) is 'The type itself, or for a domain the type under it.';
+comment on function pgquorum.base_type(oid) is 'The type itself, or the base type of a domain.';
 
 create function pgquorum.key_type(of_type oid) returns oid
   language sql stable
@@ -71,12 +71,12 @@ comment on column pgquorum.collection.lowest_hlc is
 comment on column pgquorum.collection.published is
   'The oids by which its tables belong to the publication. When they change, changes were not published for a while.';
 comment on column pgquorum.collection.partitions is
-  'The result of partitions_of when the versions last followed the partitions of the table. The oid 0 stands for a'
-  ' partition that came and went unnoticed.';
+  'The result of partitions_of when the versions were last reconciled with the partitions of the table. The oid 0'
+  ' stands for a partition that came and went unnoticed.';
 comment on column pgquorum.collection.unversioned_at is
   'The last time that rows were written while the triggers were disabled. Other nodes do not know of these writes.';
 comment on column pgquorum.collection.compared_at is
-  'When the last comparison of all rows began that left no difference between the nodes.';
+  'The start of the last comparison of all rows that left no difference between the nodes.';
 comment on column pgquorum.collection.index_problem is
   'Why the replicator could not build or maintain the asynchronous vector index at its last attempt.';
 
@@ -112,7 +112,7 @@ create function pgquorum.version_key_name(name text) returns text
   return case when name in ('rank', 'epoch', 'hlc', 'origin', 'counter', 'clock', 'seen', 'deleted', 'applied', 'shard',
     'request', 'crdt', 'unopposed') then '__key_' || name else name end;
 comment on function pgquorum.version_key_name(text) is
-  'The name of a key column in the version table, which has these columns itself'
+  'The name of a key column in the version table, which also has columns of its own'
   ' (libs/core/src/collections/key-sql.ts).';
 
 create view pgquorum.changed_table as
@@ -135,8 +135,8 @@ select * from (
     ) end as now_named,
     key.name as key_column
   from pgquorum.collection c
-  -- Every gateway and replicator asks each second. "limit 1" makes the server look up the few tables by their index. It
-  -- would otherwise read the whole of pg_class.
+  -- Every gateway and replicator runs this every second. "limit 1" makes the server look up the few tables by their
+  -- index. It would otherwise read the whole of pg_class.
   left join lateral (
     select r.oid, r.relname, r.relnamespace from pg_class r where r.oid = c.relation limit 1
   ) own on true
@@ -241,13 +241,14 @@ create table pgquorum.horizon (
   constraint horizon_pkey primary key (collection, shard)
 );
 comment on table pgquorum.horizon is
-  'The purge horizon of each shard. A write that its clock has seen, of a key without a version here, was purged.';
+  'The purge horizon of each shard. If this clock covers a write and its key has no version here, the write was'
+  ' purged.';
 comment on column pgquorum.horizon.hlc is 'Later than every tombstone that was purged. New writes get a later time.';
 
 create sequence pgquorum.floor as bigint minvalue 0 start 0 cache 1;
 comment on sequence pgquorum.floor is
-  'The highest purge horizon that there ever was, an hlc; 1 = nothing was ever purged. Only a write whose time is not'
-  ' later reads pgquorum.node.floors. It may also be that of a transaction that was rolled back.';
+  'The highest purge horizon so far, an hlc; 1 = nothing was ever purged. A write reads pgquorum.node.floors only if'
+  ' its time is not later than this. The value may come from a transaction that was rolled back.';
 select setval('pgquorum.floor', 1);
 
 create function pgquorum.keep_floor() returns trigger
@@ -280,7 +281,8 @@ create table pgquorum.sequence_problem (
   constraint sequence_problem_pkey primary key (sequence)
 );
 comment on table pgquorum.sequence_problem is 'What pgquorum.correct_sequences has last found. Health reports it.';
-comment on column pgquorum.sequence_problem.problem is 'Why it cannot be corrected. Null if it is near its end.';
+comment on column pgquorum.sequence_problem.problem is
+  'Why the sequence cannot be corrected. Null if the problem is that it is near its maximum.';
 
 create table pgquorum.new_sequence (
   relation oid not null,
@@ -297,7 +299,8 @@ comment on function pgquorum.range_end(numeric) is 'The maximum of a sequence th
 create function pgquorum.range_of(s pg_sequence) returns numeric
   language sql immutable return case when s.seqincrement > 1
     and s.seqmax = pgquorum.range_end(s.seqmax / 100000000) then greatest(0, s.seqstart / 100000000) end;
-comment on function pgquorum.range_of(pg_sequence) is 'The range from which this node draws. Null if it has steps.';
+comment on function pgquorum.range_of(pg_sequence) is
+  'The range from which this node draws. Null if the sequence uses steps instead of ranges.';
 
 create function pgquorum.type_max(s pg_sequence) returns bigint
   language sql immutable return case s.seqtypid when 'int2'::regtype then 32767 when 'int4'::regtype then 2147483647
@@ -352,7 +355,7 @@ begin
 end
 $$;
 comment on function pgquorum.skip_numbers(pg_sequence, numeric, numeric) is
-  'Makes a sequence go on above a number, with numbers of this node. If it has none there, the sequence ends.';
+  'Advances a sequence to a number of this node above the given one. If there is none, the sequence is exhausted.';
 
 create function pgquorum.correct_sequence(s pg_sequence, columns jsonb, has_new_rows boolean,
     out stood_at bigint, out goes_on_at bigint)
@@ -390,8 +393,8 @@ begin
 end
 $$;
 comment on function pgquorum.correct_sequence(pg_sequence, jsonb, boolean) is
-  'Moves a sequence that stands at a number of another node to the next one of this node. If one of the columns has one'
-  ' of its next 100 numbers already, moves it beyond all numbers of this node in that column.';
+  'If a sequence is at a number of another node, advances it to the next number of this node. If a column already'
+  ' contains one of its next 100 numbers, advances it beyond all numbers of this node in that column.';
 
 create function pgquorum.stepped_sequences()
   returns table (state pg_sequence, last_number numeric, columns jsonb)
@@ -422,11 +425,11 @@ create function pgquorum.stepped_sequences()
     where c.definition -> 'attached' ->> 'withSchema' = 'true'))
 $$;
 comment on function pgquorum.stepped_sequences() is
-  'The sequences of which each node has its own numbers: those of the columns of collections, and the free ones of'
+  'The sequences in which each node has its own numbers: those of the columns of collections, and the free ones of'
   ' attached schemas. last_number is the last one that fits the sequence, its columns and a number of JavaScript.';
 
--- Users set sequences by hand: `select setval(…, max(id))` after an import, or back to 1 before a test. It never waits
--- long for a lock, because it holds many. It runs no policy of a user.
+-- Users set sequences by hand: `select setval(…, max(id))` after an import, or back to 1 before a test. This function
+-- never waits long for a lock, because it holds many. It runs no row-level security policy of a user.
 create function pgquorum.correct_sequences()
   returns table (sequence text, stood_at bigint, goes_on_at bigint)
   language plpgsql set search_path = pg_catalog, pg_temp set lock_timeout = 100 set row_security = off as $$

@@ -30,7 +30,8 @@ create table pgquorum.shard_map (
 comment on table pgquorum.shard_map is
   'Which nodes hold each shard, for collections that not every node holds in full. Each node has a copy, and replaces'
   ' an entry only by one with a higher epoch.';
-comment on column pgquorum.shard_map.epoch is 'Grows with each change of the entry, to its place in the Raft log.';
+comment on column pgquorum.shard_map.epoch is
+  'Grows with each change of the entry: it is the index of that change in the Raft log.';
 comment on column pgquorum.shard_map.replicas is 'Names of nodes, the preferred one first.';
 comment on column pgquorum.shard_map.next is 'The replicas that the shard is moving to. Null while it does not move.';
 
@@ -46,8 +47,8 @@ comment on function pgquorum.shard_of(text, integer, jsonb) is
 
 -- Writers and changes of the shard map
 --
--- A transaction that writes to a shard locks its role for share until it ends. A change of the map needs that row
--- alone. New sharers would pass a waiting change for ever, so both first take an advisory lock, which has a queue.
+-- A transaction that writes to a shard holds a shared lock on the shard's role row. A change of the map needs an
+-- exclusive lock. New writers could starve a waiting change, so both first take an advisory lock, which has a queue.
 --
 -- Every role that may connect can take advisory locks. So this lock only keeps the order, and nobody waits for a
 -- session of another role: who may write is decided by the rows of pgquorum.shard_role.
@@ -57,8 +58,8 @@ create function pgquorum.shard_lock_key(of_collection text, of_shard integer) re
   language sql immutable strict parallel safe
   return hashtextextended('pgquorum shards of ' || of_collection, of_shard % 16);
 comment on function pgquorum.shard_lock_key(text, integer) is
-  'The key of the advisory lock of this shard. A collection has 16 at most: the server has room for a limited number'
-  ' of locks.';
+  'The key of the advisory lock of this shard. A collection has at most 16 keys, because the server''s lock table is'
+  ' limited.';
 
 create function pgquorum.lock_sessions(lock_key bigint)
   returns table (ours boolean, granted boolean, exclusive boolean)
@@ -83,7 +84,7 @@ begin
 end
 $$;
 comment on function pgquorum.share_lock(bigint) is
-  'For writers: waits while a change of pgquorum has this lock alone, or waits for it.';
+  'For writers: waits while a session of pgquorum holds or has requested this lock in exclusive mode.';
 
 create function pgquorum.take_shard_lock(lock_key bigint) returns void
   language plpgsql set search_path = pg_catalog, pg_temp set lock_timeout = 1500 as $$
@@ -166,7 +167,7 @@ comment on function pgquorum.check_members(text, text[]) is
   ' This stays so until the end of the transaction.';
 
 -- A node that is still copying a shard refuses too: it may not know yet what was written to a key. The replicas that
--- hold the shard take the write.
+-- hold the shard accept the write.
 create function pgquorum.refuse_elsewhere(of_collection text, wanted integer[]) returns void
   language plpgsql set search_path = pg_catalog, pg_temp as $$
 declare
@@ -217,4 +218,5 @@ begin
 end
 $$;
 comment on function pgquorum.refuse_part(text, text) is
-  'Raises an error if this node holds only some shards of the collection, unless the session means just these.';
+  'Raises an error if this node holds only some shards of the collection, unless the session has declared that it'
+  ' means only these shards.';

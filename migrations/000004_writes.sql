@@ -13,8 +13,8 @@ begin
 end
 $$;
 comment on function pgquorum.refuse_model(text, smallint, smallint) is
-  'A write names an embedding model that is older than the model of the row. Places are those in conflicts.models of'
-  ' the collection.';
+  'A write names an embedding model that is older than the model of the row. The ranks are the positions in'
+  ' conflicts.models of the collection.';
 
 create function pgquorum.refuse_read_only(collection text) returns void
   language plpgsql set search_path = pg_catalog, pg_temp as $$
@@ -79,7 +79,7 @@ begin
 end
 $$;
 comment on function pgquorum.refuse_hidden(text) is
-  'The triggers look as the table''s owner whether a row is there. Row-level security that is forced on the table'
+  'The triggers check as the table''s owner whether a row exists. Row-level security that is forced on the table'
   ' applies to the owner too.';
 
 -- Triggers run with the rights of whoever writes. Replicators write as pgquorum's role, so another role's trigger could
@@ -118,7 +118,7 @@ comment on function pgquorum.has_own_triggers(oid) is
   'True, or the error of refuse_foreign_triggers. Costs nothing once a statement is planned.';
 
 -- A trigger of the version tables, made when the node stops taking writes. As a trigger it also stops transactions that
--- began before. Replicators go on, so that they can end in order.
+-- began before. Replicators may still write, so that they can stop cleanly.
 create function pgquorum.refuse_write() returns trigger
   language plpgsql set search_path = pg_catalog, pg_temp as $$
 begin
@@ -146,8 +146,8 @@ create table pgquorum.request (
   at timestamptz not null default clock_timestamp(),
   constraint request_pkey primary key (collection, key, request, origin, counter)
 );
--- Requests with an idempotency key are remembered for long, all others only for minutes. The version of a uuid tells
--- them apart: 8 = with a key.
+-- Requests with an idempotency key are remembered for long, all others only for minutes. The version of the uuid
+-- distinguishes them: 8 = with a key.
 create index request_keyed_at on pgquorum.request (at) where (get_byte(uuid_send(request), 6) >> 4) = 8;
 create index request_other_at on pgquorum.request (at) where (get_byte(uuid_send(request), 6) >> 4) <> 8;
 comment on table pgquorum.request is
@@ -158,12 +158,12 @@ comment on column pgquorum.request.hlc is 'The time of the write; 0 for operatio
 comment on column pgquorum.request.clock is
   'What the write had seen, in collections with CRDT fields. Null for operations on such fields.';
 comment on column pgquorum.request.came_superseded is
-  'When the write came to this node, a write that had not seen it was the winner here. Not replicated.';
+  'When the write arrived at this node, the winner here was a write that had not seen it. Not replicated.';
 
 create sequence pgquorum.request_horizon as bigint minvalue 0 start 0 cache 1;
 comment on sequence pgquorum.request_horizon is
-  'An hlc: this node has everything that requests of that time have written, also those that were repeated on another'
-  ' node. Without an idempotency key, nobody asks for them any more.';
+  'An hlc. This node has all writes of requests up to that time, including those that were repeated on another node.'
+  ' Such requests are no longer looked up, unless they have an idempotency key.';
 
 create table pgquorum.lost_write (
   collection text collate "C" not null,
@@ -177,7 +177,7 @@ create table pgquorum.lost_write (
 create index lost_write_at on pgquorum.lost_write (at);
 comment on table pgquorum.lost_write is
   'In leased collections: writes of a row by the origin with these counters have lost against another writer. Kept as'
-  ' long as requests, so that a repeated request is not told that such a write was done. Not replicated.';
+  ' long as requests, so that a repeated request does not report such a write as done. Not replicated.';
 
 create function pgquorum.note_lost_writes(collection text, key text, clock jsonb, seen jsonb) returns boolean
   language plpgsql set search_path = pg_catalog, pg_temp as $$
@@ -221,7 +221,7 @@ comment on table pgquorum.request_record is
 comment on column pgquorum.request_record.kind is
   'plan: the keys or the job of a write by filter, and that the job has started. unchanged: the keys that a write has'
   ' left as they were. attempt, abort and commit: a transaction.';
-comment on column pgquorum.request_record.name is 'Tells the records of one request and kind apart.';
+comment on column pgquorum.request_record.name is 'Distinguishes the records of the same request and kind.';
 comment on column pgquorum.request_record.applied is 'Another node has stored it first, so it is not published here.';
 
 create function pgquorum.claim_requests(requests uuid[], body_hashes text[], locks bigint[]) returns void
@@ -273,15 +273,15 @@ begin
 end
 $$;
 comment on function pgquorum.wait_for_writes(text, text[], smallint[], bigint[], uuid[], timestamptz) is
-  'Waits while the prepared statement with this name says that this node lacks one of these writes. Returns what else'
-  ' it has said last.';
+  'Waits while the prepared statement with this name reports that this node lacks one of these writes. Returns the'
+  ' other columns of its last result.';
 revoke execute on function pgquorum.wait_for_writes(text, text[], smallint[], bigint[], uuid[], timestamptz)
   from public;
 
 -- Patches
 -- ---------------------------------------------------------------------------------------------------------------------
 
--- In SQL, so that the row is locked while the patch is merged: of two patches at once neither is lost.
+-- In SQL, so that the row is locked while the patch is merged: two concurrent patches both take effect.
 create function pgquorum.merge_patch(target jsonb, patch jsonb) returns jsonb
   language plpgsql immutable parallel safe set search_path = pg_catalog, pg_temp as $$
 begin
@@ -332,7 +332,7 @@ create function pgquorum.why_unfit_partition(of_table oid) returns text
     when exists (select from pgquorum.collection c where c.relation = r.oid) then 'is a collection: detach that'
   end from pg_class r where r.oid = of_table
 $$;
-comment on function pgquorum.why_unfit_partition(oid) is 'Why a partition cannot be replicated, and the way out.';
+comment on function pgquorum.why_unfit_partition(oid) is 'Why a partition cannot be replicated, and how to fix it.';
 
 create function pgquorum.guard_partitions(of_table regclass) returns void
   language plpgsql set search_path = pg_catalog, pg_temp as $$
@@ -342,7 +342,7 @@ begin
 end
 $$;
 comment on function pgquorum.guard_partitions(regclass) is
-  'Like has_own_triggers, for all partitions. The lock keeps new triggers out until the transaction ends.';
+  'Like has_own_triggers, for all partitions. The lock blocks new triggers until the transaction ends.';
 
 create function pgquorum.truncated_rows(of_table oid, columns text) returns setof record
   language plpgsql set search_path = pg_catalog, pg_temp set row_security = off as $$
@@ -389,7 +389,7 @@ begin
 end
 $$;
 comment on function pgquorum.place_partition_triggers(oid) is
-  'Gives the triggers of a collection''s table to its partitions, and takes them from former ones.';
+  'Creates the triggers of a collection''s table on its partitions, and drops them from former partitions.';
 
 create function pgquorum.same_key_sql(here pgquorum.collection, other text, is_version boolean default false)
   returns text language sql immutable set search_path = pg_catalog, pg_temp
@@ -482,7 +482,8 @@ begin
     where c.partitions <> pgquorum.partitions_of(p.partrelid);
 end
 $$;
-comment on function pgquorum.repartitioned() is 'The collections whose versions have yet to follow their partitions.';
+comment on function pgquorum.repartitioned() is
+  'The collections whose versions are not yet reconciled with their partitions.';
 
 create function pgquorum.follow_partitions(here pgquorum.collection) returns void
   language plpgsql set search_path = pg_catalog, pg_temp as $$
@@ -498,7 +499,7 @@ begin
 end
 $$;
 comment on function pgquorum.follow_partitions(pgquorum.collection) is
-  'Makes the triggers and the versions of a collection follow the partitions that its table has now.';
+  'Reconciles the triggers and the versions of a collection with the current partitions of its table.';
 
 revoke execute on function pgquorum.truncated_rows, pgquorum.place_partition_triggers, pgquorum.delete_vanished,
   pgquorum.write_appeared, pgquorum.follow_partitions from public;

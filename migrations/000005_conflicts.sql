@@ -63,7 +63,7 @@ comment on column pgquorum.conflict.lost is
 comment on column pgquorum.conflict.applied is
   'This state of the record came from another node, so it is not published again.';
 
--- Records and columns that come later
+-- Columns that are added after a record was made
 --
 -- Each node makes a record by itself, and a column may be added to the table meanwhile. So the row of a record gets the
 -- columns that the table got later, with the values that existing rows of the table were given. Otherwise the records

@@ -1,7 +1,7 @@
 -- CRDT fields: counters, registers and sets that merge, so that concurrent operations on them never conflict.
 --
--- This file has pure functions of a field's state. libs/core/src/model/versioning/crdt does the same and explains the
--- rules; a test compares the two.
+-- This file has pure functions of a field's state. libs/core/src/model/crdt does the same and explains the rules; a
+-- test compares the two.
 --
 -- Errors have SQLSTATEs of their own: PQ001 no such collection, PQ002 no such row, PQ003 no such field, PQ004 an
 -- operation that the type of the field does not have, PQ005 a value that cannot be used, PQ006 beyond a limit, PQ007 a
@@ -69,8 +69,8 @@ begin
 end
 $$;
 comment on function pgquorum.crdt_plain(jsonb) is
-  'A JSON value with its numbers in their shortest form. Refuses numbers that are no double: they would change on'
-  ' their way through other nodes.';
+  'A JSON value with its numbers in their shortest form. Refuses numbers that a double cannot hold, because'
+  ' replication would change them.';
 
 create function pgquorum.crdt_put(target jsonb, path text[], value jsonb) returns jsonb
   language plpgsql immutable parallel safe set search_path = pg_catalog, pg_temp as $$
@@ -96,13 +96,13 @@ begin
 end
 $$;
 comment on function pgquorum.crdt_cut(jsonb, text[]) is
-  'Removes the value at a path, and the objects that this leaves empty below the first step: so equal states are equal'
-  ' JSON.';
+  'Removes the value at a path. Also removes the objects below the first level that become empty, so that equal states'
+  ' are equal JSON.';
 
 -- The value of a state
 -- ---------------------------------------------------------------------------------------------------------------------
 
--- Not in language sql: a function that another function calls would be planned with each call.
+-- Not in language sql: such a function is planned again at each call from another function.
 create function pgquorum.crdt_total(state jsonb, field text, type text) returns numeric
   language plpgsql immutable parallel safe set search_path = pg_catalog, pg_temp as $$
 declare
@@ -315,8 +315,8 @@ comment on function pgquorum.crdt_apply(jsonb, jsonb, jsonb, integer, bigint, bi
   'The state after these operations, made by the node `origin`. All are done, or none. A request that the state'
   ' already has changes nothing.';
 
--- A wanted value does not say which operations led to it. So the node makes the operations that lead there from the
--- present value.
+-- A wanted value does not say which operations led to it. So the node computes the operations that turn the current
+-- value into the wanted one.
 create function pgquorum.crdt_assigned(
   state jsonb, fields jsonb, wanted jsonb, origin integer, counter bigint, hlc bigint, request uuid default null
 ) returns jsonb

@@ -1,6 +1,7 @@
 -- Replication: which changes of other nodes are applied here, what could not be applied, and what is copied again.
 --
--- An edge is the way from one node to another: the changes of the origin, read from its change log and applied here.
+-- An edge is the replication from one node to another: the changes of the origin, read from its change log and applied
+-- here.
 
 -- Change logs, and how far they are read
 -- ---------------------------------------------------------------------------------------------------------------------
@@ -30,18 +31,20 @@ comment on table pgquorum.source is
 comment on column pgquorum.source.generation is
   'Identifies the slot or topic, together with slot and publication: another one may have the same name.';
 comment on column pgquorum.source.synced is
-  'Counts how often reading began at a new position. Whoever finds a position lost names this count, so that a newer'
-  ' position is not given up for it.';
+  'Counts how often reading began at a new position. A process that reports a lost position passes this count, so that'
+  ' a newer position is not discarded.';
 comment on column pgquorum.source.gap is
   'With Kafka, names the latest gap of the topic by a position in the WAL of the origin. Empty if there was none. The'
-  ' feed puts it into every message, and a reader that finds another one than it has here begins a resync.';
+  ' feed puts it into every message, and a reader begins a resync if the message has another gap than this column.';
 comment on column pgquorum.source.awaited is
   'After a failover without a resync: a position in the WAL of the origin. The standby may lack changes before it that'
   ' this node had acknowledged. Reads at QUORUM and ALL do not count the node until it has applied them again.';
 comment on column pgquorum.source.since is 'The decision that has opened the edge.';
 comment on column pgquorum.source.kind is
-  'As decided. full: the edge brings all changes. thin: it leaves out those of sharded collections.';
-comment on column pgquorum.source.read_kind is 'As the log is read now. The edge makes it follow the decided kind.';
+  'The kind that the topology has decided. full: the edge brings all changes. thin: it leaves out those of sharded'
+  ' collections.';
+comment on column pgquorum.source.read_kind is
+  'The kind with which the log is read now. The edge reconciles it with the decided kind.';
 comment on column pgquorum.source.problem is 'Why nothing is applied from this log now. Null when there is no problem.';
 
 create table pgquorum.progress (
@@ -78,8 +81,8 @@ create table pgquorum.pulse (
   constraint pulse_pkey primary key (position)
 );
 comment on table pgquorum.pulse is
-  'Where the WAL and the counters of this node were at heartbeats of the last hour: at each of the last minute, and'
-  ' once or twice in each minute before. Turns the position of a peer into a time.';
+  'The WAL position and the counters of this node at heartbeats of the last hour: all heartbeats of the last minute,'
+  ' and one or two per minute before that. Converts the position of a peer to a time.';
 
 -- With this fillfactor, each row needs a page of its own.
 create unlogged table pgquorum.disk_test (filler bytea not null) with (fillfactor = 10);
@@ -127,8 +130,8 @@ $$;
 comment on function pgquorum.unwritable() is
   'Why this node cannot write: read_only, disk_full or commits_hang. Null if it can. Call it as the role of pgquorum.';
 
--- A text of Node.js has at most half as many bytes as a text of Postgres, and base64 makes four characters of three
--- bytes.
+-- A string in Node.js can be at most half as long as a text in Postgres, and base64 turns three bytes into four
+-- characters.
 create function pgquorum.sendable(value bytea) returns bytea
   language plpgsql immutable strict parallel safe as $$
 begin
@@ -210,7 +213,7 @@ create table pgquorum.dead_letter (
   tried_at timestamptz,
   constraint dead_letter_pkey primary key (id)
 );
--- With the payload: a whole state that was read later has more in it than the write of the same name.
+-- Includes the payload, because a whole state that was read later contains more than the write of the same name.
 create unique index dead_letter_change on pgquorum.dead_letter (origin, change, sha256(payload));
 create index dead_letter_listing on pgquorum.dead_letter (at desc, id desc);
 create index dead_letter_oldest on pgquorum.dead_letter (collection, origin, position nulls first);
@@ -266,7 +269,7 @@ create publication pgquorum for table pgquorum.heartbeat, pgquorum.conflict, pgq
   pgquorum.request_record where (not applied)
   with (publish = 'insert, update', publish_via_partition_root);
 
--- The same without the sharded collections, for nodes that share no shard with this one.
+-- The same publication without the sharded collections, for nodes that share no shard with this one.
 create publication pgquorum_thin for table pgquorum.heartbeat, pgquorum.conflict, pgquorum.gap,
   pgquorum.request_record where (not applied)
   with (publish = 'insert, update', publish_via_partition_root);
@@ -431,4 +434,5 @@ comment on table pgquorum.reference_check is
 comment on column pgquorum.reference_check.writes is
   'The writes that the statistics of both tables had counted. The check is repeated when this differs, or is null.';
 comment on column pgquorum.reference_check.missing is
-  'Hashes of some of the missing parents. Rows count as orphans only if the next check misses one of these again.';
+  'Hashes of some of the missing parents. Rows count as orphans only if one of these is still missing at the next'
+  ' check.';

@@ -37,11 +37,13 @@ comment on column pgquorum.job.on_cancel is
   ' undone.';
 comment on column pgquorum.job.checkpoint is
   'Where the next runner continues. Only the kind of job knows what it means.';
-comment on column pgquorum.job.error is 'Code and detail of the error that ended the job, or that it will try to pass.';
+comment on column pgquorum.job.error is
+  'Code and detail of the error that ended the job, or of the error after which it will retry.';
 comment on column pgquorum.job.failures is
-  'Failures in a row that may pass by themselves. A new checkpoint sets this and failing_since back.';
+  'Consecutive failures that may be temporary. A new checkpoint resets this and failing_since.';
 comment on column pgquorum.job.deaths is 'How many runners have crashed since the last new checkpoint.';
-comment on column pgquorum.job.due_at is 'The job does not run before: the pause after a failure.';
+comment on column pgquorum.job.due_at is
+  'The job does not run before this time. It is the end of the pause after a failure.';
 
 create function pgquorum.forget_secret() returns trigger
   language plpgsql set search_path = pg_catalog, pg_temp as $$
@@ -82,8 +84,8 @@ comment on function pgquorum.wait_for_lock(bigint) is
 -- Events
 -- ---------------------------------------------------------------------------------------------------------------------
 
--- Events become visible in another order than their numbers were drawn. A reader that goes by (xid, arrival), and only
--- reads what is older than every running transaction, misses none.
+-- Events become visible in another order than their numbers were drawn. A reader misses none if it orders by (xid,
+-- arrival), and reads only events that are older than every running transaction.
 create table pgquorum.event (
   xid xid8 not null default pg_current_xact_id(),
   arrival bigint generated always as identity,
@@ -119,7 +121,7 @@ begin
 end
 $$;
 comment on function pgquorum.event_horizon() is
-  'No event can still appear with a lower xid. A prepared transaction that has written no event holds none back.';
+  'No new event can appear with a lower xid. A prepared transaction that has written no event does not hold this back.';
 revoke execute on function pgquorum.event_horizon() from public;
 
 create table pgquorum.event_forgotten (
@@ -171,9 +173,9 @@ begin
 end
 $$;
 comment on function pgquorum.conflict_event() is
-  'Makes an event for each new conflict record, and each state that it reaches.';
+  'Emits an event for each new conflict record, and each state that it reaches.';
 revoke execute on function pgquorum.conflict_event() from public;
--- A restore makes an event of its own for what it replaces.
+-- A restore emits an event of its own for what it replaces.
 create trigger conflict_found after insert on pgquorum.conflict
   for each row when (new.kind <> 'replaced') execute function pgquorum.conflict_event();
 create trigger conflict_advanced after update on pgquorum.conflict
@@ -194,7 +196,7 @@ begin
 end
 $$;
 comment on function pgquorum.pause_event() is
-  'Makes an event when a collection is paused, for another reason, or no longer.';
+  'Emits an event when a collection is paused or resumed, or when the reason changes.';
 revoke execute on function pgquorum.pause_event() from public;
 create trigger pause_changed after insert or delete on pgquorum.pause
   for each row execute function pgquorum.pause_event();

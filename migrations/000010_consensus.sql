@@ -36,12 +36,12 @@ comment on column pgquorum.raft.lineage is
   'System identifier and timeline on which the member last took part. Null if it is known to have lost writes since.';
 comment on column pgquorum.raft.nonce is
   'Each write draws a new one. A replicator that finds its last nonce after a start knows that nothing was lost.';
-comment on column pgquorum.raft.waits_for is 'Why the member took no part when it last waited after a start.';
+comment on column pgquorum.raft.waits_for is 'Why the member last had to wait after a start before it could take part.';
 comment on column pgquorum.raft.resume_asked is
   'A start of the server after which an operator has allowed the member to resume unconfirmed.';
 comment on column pgquorum.raft.base_index is 'Older entries are only in the snapshot.';
 comment on column pgquorum.raft.starts is
-  'Which starts of other members this one knows. What they had promised before does not count any more.';
+  'The restarts of other members that this member knows. Their promises from before a restart no longer count.';
 comment on column pgquorum.raft.floor_index is
   'The member may have confirmed entries up to here and lost them. It votes only for candidates that have them.';
 
@@ -69,4 +69,4 @@ alter table pgquorum.raft_message alter column body set storage external;
 comment on table pgquorum.raft_message is
   'Raft messages to this node. Their senders write them here. They may get lost: Raft sends again what matters.';
 comment on column pgquorum.raft_message.is_answered is
-  'False: the sender of this heartbeat fetches the answer here. True: the answer is the same as the last one.';
+  'False: the sender of this heartbeat fetches the answer here. True: the answer is the same as the previous one.';

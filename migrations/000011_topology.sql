@@ -27,13 +27,15 @@ create table pgquorum.topology (
 ) with (fillfactor = 50);
 comment on table pgquorum.topology is 'The part of this database in the decisions of the cluster, in one row.';
 comment on column pgquorum.topology.member is 'Its number in the Raft group.';
-comment on column pgquorum.topology.index is 'The place in the log of the last command in pgquorum.topology_part.';
-comment on column pgquorum.topology.placed is 'The members, edges and shard maps here follow this index.';
-comment on column pgquorum.topology.reconciled is 'A replicator has found everything up to this index done here.';
-comment on column pgquorum.topology.lease_index is 'The place in the log of the last command in pgquorum.lease.';
+comment on column pgquorum.topology.index is 'The index in the Raft log of the last command in pgquorum.topology_part.';
+comment on column pgquorum.topology.placed is
+  'The members, edges and shard maps of this node are reconciled up to this index.';
+comment on column pgquorum.topology.reconciled is
+  'A replicator has confirmed that all decisions up to this index are reconciled here.';
+comment on column pgquorum.topology.lease_index is 'The index in the Raft log of the last command in pgquorum.lease.';
 comment on column pgquorum.topology.lease_generations is 'Counts the takeovers of shards in leased collections.';
 comment on column pgquorum.topology.transaction_index is
-  'The place in the log of the last command in pgquorum.transaction_decision.';
+  'The index in the Raft log of the last command in pgquorum.transaction_decision.';
 comment on column pgquorum.topology.current_since is
   'A start of the server after which this node has caught up with the log. After a later one, it may lack leases.';
 comment on column pgquorum.topology.applied is 'How far the member was when it last reported the leader and voters.';
@@ -61,7 +63,8 @@ create view pgquorum.topology_node as
   where p.kind = 'nodes';
 comment on view pgquorum.topology_node is 'All nodes and witnesses that the cluster ever had.';
 comment on column pgquorum.topology_node.liveness is 'What a leader has last decided: up, suspect, down or returning.';
-comment on column pgquorum.topology_node.failures is 'How often it has failed without ten good minutes between.';
+comment on column pgquorum.topology_node.failures is
+  'How often the node has failed. Ten minutes without a failure reset the count.';
 
 create view pgquorum.topology_collection as
   select p.name, (p.value ->> 'epoch')::bigint as epoch, (p.value ->> 'revision')::integer as revision,
@@ -108,7 +111,7 @@ begin
   return null;
 end
 $$;
-comment on function pgquorum.throttle_event() is 'Makes an event when this node learns of new bandwidth limits.';
+comment on function pgquorum.throttle_event() is 'Emits an event when this node learns of new bandwidth limits.';
 revoke execute on function pgquorum.throttle_event() from public;
 create trigger throttle_set after insert or update on pgquorum.topology_part
   for each row when (new.kind = 'settings' and new.name = 'throttle') execute function pgquorum.throttle_event();
@@ -149,7 +152,7 @@ create table pgquorum.reconciled (
   constraint reconciled_pkey primary key (collection)
 );
 comment on table pgquorum.reconciled is
-  'How far each collection on this node follows the topology. The row stays after a drop.';
+  'How far each collection on this node is reconciled with the topology. The row stays after a drop.';
 comment on column pgquorum.reconciled.epoch is
   'Changes with a lower epoch belong to a dropped collection of this name, and are skipped.';
 comment on column pgquorum.reconciled.statements is 'How many of its "alter table" statements have run here.';

@@ -10,7 +10,7 @@ create table pgquorum.lease (
   constraint lease_pkey primary key (resource)
 ) with (fillfactor = 70);
 comment on table pgquorum.lease is 'The leases of the cluster. A free resource has no row.';
-comment on column pgquorum.lease.epoch is 'The place in the Raft log of the command that granted the lease.';
+comment on column pgquorum.lease.epoch is 'The index in the Raft log of the command that granted the lease.';
 comment on column pgquorum.lease.details is
   'Since when it is held, by which session, and who waits for it (libs/core/src/cluster/topology/lease-state.ts).';
 
@@ -48,7 +48,7 @@ exception when lock_not_available then
 end
 $$;
 comment on function pgquorum.take_lock(bigint, integer) is
-  'Waits for those that share this advisory lock, and makes later ones wait. False if that takes too long.';
+  'Takes this advisory lock exclusively: waits for its holders, and blocks later ones. False if that takes too long.';
 
 create function pgquorum.take_lease_lock() returns boolean
   language plpgsql set search_path = pg_catalog, pg_temp as $$
@@ -159,8 +159,8 @@ begin
 end
 $$;
 comment on function pgquorum.fence(text, bigint) is
-  'Call this in a transaction that needs a lease. It raises an error unless the lease is held with this epoch, and so'
-  ' does the commit. It asks only this node.';
+  'Call this in a transaction that needs a lease. It raises an error unless the lease is held with this epoch. The'
+  ' commit checks this again. Both checks read only this node.';
 
 -- Leased collections: one node writes each shard
 -- ---------------------------------------------------------------------------------------------------------------------
@@ -179,16 +179,18 @@ comment on table pgquorum.shard_writer is
   'The shards of leased collections that are open for writes on this node. A row counts only while the node has the'
   ' lease with this epoch, and until the server stops.';
 comment on column pgquorum.shard_writer.collection is 'A leased collection, or a group of transaction leases.';
-comment on column pgquorum.shard_writer.generation is 'The epoch since which the shard was only handed over in order.';
+comment on column pgquorum.shard_writer.generation is
+  'The writer generation: the epoch since which the shard has only had orderly hand-overs.';
 comment on column pgquorum.shard_writer.version_epoch is 'The epoch that versions get when they are written here.';
 
 create function pgquorum.writer_lock_key(of_collection text) returns bigint
   language sql immutable strict parallel safe
   return hashtextextended('pgquorum writers of ' || of_collection, 0);
 comment on function pgquorum.writer_lock_key(text) is
-  'The key of the advisory lock that writers of a leased collection share. A hand-over takes it alone.';
+  'The key of the advisory lock that writers of a leased collection share. A hand-over takes it exclusively.';
 
--- The triggers turn sequential scans off. Reading pgquorum.topology then looks so costly that it would be compiled.
+-- The triggers turn sequential scans off. Reading pgquorum.topology then looks so costly that JIT would compile the
+-- query.
 create function pgquorum.refuse_other_writer(of_collection text, of_shard integer) returns void
   language plpgsql set search_path = pg_catalog, pg_temp set jit = off as $$
 declare
@@ -247,8 +249,8 @@ begin
 end
 $$;
 comment on function pgquorum.write_shards(text, integer[]) is
-  'Called by the triggers of leased collections. Raises an error unless this node writes all these shards, and so does'
-  ' the commit. Returns the epoch for the new versions of each shard.';
+  'Called by the triggers of leased collections. Raises an error unless this node writes all these shards. The commit'
+  ' checks this again. Returns the epoch for the new versions of each shard.';
 revoke execute on function pgquorum.write_shards(text, integer[]) from public;
 
 create function pgquorum.check_writer(of_collection text, wanted integer[], generations bigint[]) returns void

@@ -17,7 +17,8 @@ create unlogged table pgquorum.lease_request (
   constraint lease_request_state check (state in ('new', 'taken', 'granted', 'held', 'failed'))
 );
 comment on table pgquorum.lease_request is 'The leases that SQL sessions of this node have asked for.';
-comment on column pgquorum.lease_request.id is 'The key of the advisory lock. The row goes when the session lets go.';
+comment on column pgquorum.lease_request.id is
+  'The key of the advisory lock. The row is deleted when the session releases the lock.';
 comment on column pgquorum.lease_request.detail is 'Who else holds the lease, or why the request has failed.';
 
 create function pgquorum.request_lease(resource text, holder text, ttl_ms integer, wait_ms integer) returns bigint

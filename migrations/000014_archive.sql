@@ -27,7 +27,8 @@ comment on table pgquorum.archive is
 comment on column pgquorum.archive.number is 'The number that this node had when the archive began.';
 comment on column pgquorum.archive.tables is 'The archived tables and their columns. Null until the slot exists.';
 comment on column pgquorum.archive.fingerprints is 'Texts that change when these tables are altered or not published.';
-comment on column pgquorum.archive.position is 'The target has all commits up to here. The slot is never further.';
+comment on column pgquorum.archive.position is
+  'The target has all commits up to here. The slot is never advanced beyond it.';
 comment on column pgquorum.archive.last_position is
   'Set when a table was altered: the last position at which it was known to be as in the backup.';
 comment on column pgquorum.archive.whole_at is
@@ -37,11 +38,12 @@ comment on column pgquorum.archive.nodes is 'All nodes that the backup has dumpe
 comment on column pgquorum.archive.outdated is 'Why a new backup is needed, although this archive may continue.';
 comment on column pgquorum.archive.ended is 'Why this archive cannot continue. Its slot is dropped.';
 comment on column pgquorum.archive.error is 'The last failure, until a file is written again.';
-comment on column pgquorum.archive.received is 'pgquorum.heartbeat.received, as the target has it last.';
+comment on column pgquorum.archive.received is 'The last value of pgquorum.heartbeat.received that the target has.';
 
--- Each heartbeat calls this. It costs one index probe for each collection and origin that has something waiting.
--- An edge stores its position only after it has applied, parked or buried the changes before it. A state that was
--- copied, or that is still to be copied, has no time. It keeps the result where the previous heartbeat had it.
+-- Each heartbeat calls this. It costs one index probe for each collection and origin that has something waiting. An
+-- edge stores its position only after it has applied the changes before it, or stored them as parked changes or dead
+-- letters. A state that was copied, or is still to be copied, has no commit time. In that case the result stays as it
+-- was at the previous heartbeat.
 create function pgquorum.received(previous jsonb) returns jsonb
   language plpgsql stable set search_path = pg_catalog, pg_temp set jit = off as $$
 begin

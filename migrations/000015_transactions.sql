@@ -53,7 +53,8 @@ comment on table pgquorum.transaction_marker is
   'Each transaction writes a row here with its other rows. So the row shows that this database has the part of that'
   ' node. Not replicated.';
 comment on column pgquorum.transaction_marker.is_committed is
-  'False: somebody has asked for the outcome first. The row then keeps the transaction from committing here.';
+  'False: somebody asked for the outcome before the commit. The row then prevents the transaction from committing'
+  ' here.';
 comment on column pgquorum.transaction_marker.answer is 'What a repeated commit needs, as JSON. Null after a redo.';
 
 -- The locks of a prepared transaction have no process. They share the virtual transaction with the lock on its id.
@@ -97,9 +98,9 @@ create table pgquorum.key_lock (
   constraint key_lock_pkey primary key (collection, key)
 );
 comment on table pgquorum.key_lock is
-  'Always empty. A transaction that inserts and deletes a row makes others wait that insert the same row.';
+  'Always empty. A transaction inserts and deletes a row, which blocks other transactions that insert the same row.';
 
--- Not advisory locks: the server has room for a limited number of those.
+-- Not advisory locks, because the server's lock table has a limited size.
 create function pgquorum.lock_keys(of_collection text, keys text[]) returns void
   language plpgsql set search_path = pg_catalog, pg_temp as $$
 begin
@@ -123,8 +124,8 @@ create table pgquorum.transaction_gate (
     on delete cascade
 );
 comment on table pgquorum.transaction_gate is
-  'A transaction locks the row of each shard that it uses. So a move can stop new transactions and wait for the others,'
-  ' while plain writes go on.';
+  'A transaction locks the row of each shard that it uses. So a move can stop new transactions and wait for the'
+  ' others, while plain writes continue.';
 comment on column pgquorum.transaction_gate.collection is 'A collection, or a group of transaction leases.';
 comment on column pgquorum.transaction_gate.sealed_epoch is
   'Other nodes may take over the shard at any moment. The gate is closed until this node has a newer entry.';
@@ -188,17 +189,19 @@ end
 $$;
 comment on function pgquorum.check_settled(text, integer[], boolean) is
   'For a transaction, before it uses shards whose transactions may have run on another node. Raises an error if an'
-  ' earlier transaction is committed, but neither its rows nor its locks may be here.';
+  ' earlier transaction is committed, and this node may have neither its rows nor its locks.';
 revoke execute on function pgquorum.check_settled(text, integer[], boolean) from public;
 
 create table pgquorum.commit_gate ();
 comment on table pgquorum.commit_gate is
-  'Always empty. A transaction shares its lock while it commits. A backup takes it alone while it takes its snapshots.';
+  'Always empty. A transaction holds a shared lock on it while it commits. A backup locks it exclusively while it'
+  ' takes its snapshots.';
 
 create function pgquorum.lock_request(request uuid) returns void
   language sql set search_path = pg_catalog, pg_temp
   return pgquorum.lock_keys('', array[request::text]);
-comment on function pgquorum.lock_request(uuid) is 'Locks the idempotency key of a transaction, until that ends.';
+comment on function pgquorum.lock_request(uuid) is
+  'Locks the idempotency key of a transaction until the transaction ends.';
 revoke execute on function pgquorum.lock_request(uuid) from public;
 
 create function pgquorum.record_commit(id uuid, of_request uuid, hash text, answer text, has_two_phases boolean)
@@ -289,5 +292,5 @@ create unlogged table pgquorum.gateway_message (
 );
 alter table pgquorum.gateway_message alter column body set storage external;
 comment on table pgquorum.gateway_message is
-  'Requests that a gateway passes on to the gateway that has begun their transaction, and the answers. The receiver'
+  'Requests that a gateway forwards to the gateway that has begun their transaction, and the answers. The receiver'
   ' deletes them. They may get lost.';

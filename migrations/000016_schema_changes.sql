@@ -22,11 +22,11 @@ create table pgquorum.schema_change (
   constraint schema_change_pkey primary key (number)
 );
 comment on table pgquorum.schema_change is 'The schema changes that have run on this node, numbered without gaps.';
-comment on column pgquorum.schema_change.node is 'Where the application has run it.';
+comment on column pgquorum.schema_change.node is 'The node on which the application has run the statement.';
 comment on column pgquorum.schema_change.query is
   'The query string with all its statements. If nested, the text that a function has run, and the context after it.';
 comment on column pgquorum.schema_change.ordinal is
-  'Which of the statements in the query it is. Only those count that fire event triggers.';
+  'The position of the statement in the query. Only statements that fire event triggers count.';
 comment on column pgquorum.schema_change.collections is 'The collections that it has made, changed or dropped.';
 comment on column pgquorum.schema_change.sequences is
   'The sequences that it has made, and the place of each node. With the tag SETVAL, the numbers that are used.';
@@ -60,8 +60,8 @@ create table pgquorum.install_template (
   constraint install_template_pkey primary key (key_types)
 );
 comment on table pgquorum.install_template is
-  'The statements that make a table with such a key a collection (libs/core/src/schema/changes/templates.ts). Those'
-  ' for no key remove one.';
+  'The statements that turn a table with such a key into a collection (libs/core/src/schema/changes/templates.ts). The'
+  ' template without a key removes a collection.';
 
 create unlogged table pgquorum.just_made (
   transaction xid8 not null,
@@ -90,9 +90,10 @@ create table pgquorum.quiesce (
 );
 create unique index quiesce_one_permit on pgquorum.quiesce ((true)) where state <> 'closed';
 comment on table pgquorum.quiesce is
-  'The runs of "pgquorum migrate". The schema node has closing and then quiesced. The other nodes have closed.';
+  'The runs of "pgquorum migrate". On the schema node the state is closing, and then quiesced. On the other nodes it'
+  ' is closed.';
 comment on column pgquorum.quiesce.holder is
-  'On the schema node: the server process of the command, which renews this.';
+  'On the schema node: the server process of the command, which renews this row.';
 
 comment on column pgquorum.quiesce.absent is 'On the schema node: the nodes that are down, and so are not closed.';
 comment on column pgquorum.quiesce.merge is 'On the schema node: the option --merge of the command.';
@@ -112,8 +113,8 @@ comment on column pgquorum.keyless_table.filled_on is
 
 create sequence pgquorum.closed as smallint minvalue 0 start 0;
 comment on sequence pgquorum.closed is
-  '0: this node is open. 1: only transactions that have written go on. 2: it is closed. Unlike a row, this is the same'
-  ' in every snapshot.';
+  '0: this node is open. 1: only transactions that have written may continue. 2: it is closed. Unlike a row, this is'
+  ' the same in every snapshot.';
 
 -- Not an advisory lock: any role could take that exclusively, and so stop all writers.
 create table pgquorum.open_gate ();
@@ -187,7 +188,7 @@ end
 $$;
 comment on function pgquorum.require_quiesced(text) is 'Raises an error unless the other nodes are closed and drained.';
 
--- What a table is like
+-- Describing a table
 -- ---------------------------------------------------------------------------------------------------------------------
 
 create function pgquorum.comparable(definition text) returns text
@@ -268,7 +269,8 @@ create function pgquorum.why_unfit(of_table regclass) returns text
     where a.attrelid = r.oid and a.attnum > 0 and not a.attisdropped
   ) found (reason) where r.oid = of_table
 $$;
-comment on function pgquorum.why_unfit(regclass) is 'Why a table cannot be replicated, and the way out. Or null.';
+comment on function pgquorum.why_unfit(regclass) is
+  'Why a table cannot be replicated, and how to fix it. Null if it can be replicated.';
 
 create function pgquorum.definition_for(of_table oid, definition jsonb) returns jsonb
   language plpgsql stable set search_path = pg_catalog, pg_temp as $$
@@ -308,7 +310,7 @@ $$;
 comment on function pgquorum.definition_for(oid, jsonb) is
   'The definition of a collection, with the columns for embeddings and metadata that its table has now.';
 
--- Our objects follow the tables. This runs on every node, with the same entries.
+-- Reconciling our objects with the tables. This runs on every node, with the same entries.
 -- ---------------------------------------------------------------------------------------------------------------------
 
 create function pgquorum.fill_template(statement text, entry jsonb) returns text
@@ -467,7 +469,8 @@ begin
   return found;
 end
 $$;
-comment on function pgquorum.place_moved_triggers() is 'Makes our triggers follow partitions. False if none has moved.';
+comment on function pgquorum.place_moved_triggers() is
+  'Reconciles our triggers with the partitions. False if no partition has moved.';
 
 create function pgquorum.restore_triggers(change pgquorum.schema_change, of_table oid) returns void
   language plpgsql set search_path = pg_catalog, pg_temp as $$
@@ -487,7 +490,8 @@ begin
 end
 $$;
 comment on function pgquorum.restore_triggers(pgquorum.schema_change, oid) is
-  'DISABLE TRIGGER USER and ENABLE TRIGGER USER mean the triggers of the application. This undoes them for ours.';
+  'DISABLE TRIGGER USER and ENABLE TRIGGER USER are meant for the triggers of the application. This undoes their'
+  ' effect on our triggers.';
 
 create function pgquorum.follow_schemas(made jsonb) returns void
   language plpgsql set search_path = pg_catalog, pg_temp as $$
@@ -541,7 +545,8 @@ begin
 end
 $$;
 comment on function pgquorum.finish_schema_change(pgquorum.schema_change, boolean) is
-  'Writes the row of a schema change, and then gives versions to the rows of the tables that it has made collections.';
+  'Writes the row of a schema change, and then gives versions to the rows of the tables that it has turned into'
+  ' collections.';
 
 -- On the schema node
 -- ---------------------------------------------------------------------------------------------------------------------
@@ -569,7 +574,8 @@ create function pgquorum.made_schemas(event jsonb) returns jsonb
     exists (select from pgquorum.schema_change c where c.schemas ? (o ->> 'schema')) end
 $$;
 comment on function pgquorum.made_schemas(jsonb) is
-  'The value of pgquorum.schema_change.schemas. A schema change may drop only a schema that another one has created.';
+  'The value of pgquorum.schema_change.schemas. A schema change may drop only a schema that another schema change has'
+  ' created.';
 
 create function pgquorum.check_statement(event jsonb, made jsonb) returns void
   language plpgsql set search_path = pg_catalog, pg_temp as $$
@@ -794,7 +800,8 @@ begin
 end
 $$;
 comment on function pgquorum.why_quiesce(oid, jsonb) is
-  'Why a row that another node has written before this change might not fit the table after it. Null if it only adds.';
+  'Why a row that another node has written before this change might not fit the table after it. Null if the change'
+  ' only adds.';
 
 create function pgquorum.has_rows(of_table regclass) returns boolean
   language plpgsql set search_path = pg_catalog, pg_temp as $$
@@ -841,7 +848,7 @@ begin
 end
 $$;
 comment on function pgquorum.describe_collection(regclass, text, jsonb) is
-  'An entry of pgquorum.schema_change.collections for a table as it is now. Chooses a free name if it gets none.';
+  'An entry of pgquorum.schema_change.collections for a table as it is now. Chooses a free name if none is given.';
 
 create function pgquorum.ended_collection(here pgquorum.collection, reason text) returns jsonb
   language plpgsql set search_path = pg_catalog, pg_temp as $$
@@ -1089,7 +1096,7 @@ begin
 end
 $$;
 comment on function pgquorum.follow_table(oid, jsonb) is
-  'Checks what a statement has done to one table, and makes our objects follow. Returns the entries.';
+  'Checks what a statement has done to one table, and reconciles our objects with it. Returns the entries.';
 
 create function pgquorum.repartition(here pgquorum.collection) returns jsonb
   language plpgsql set search_path = pg_catalog, pg_temp as $$
@@ -1265,7 +1272,7 @@ $$;
 comment on function pgquorum.record_schema_change(jsonb) is
   'The event trigger calls this at the end of a statement that has changed a replicated schema. An error undoes it.';
 
--- Postgres has no hook for setval. So the schema node tells the others where its sequences stand afterwards.
+-- Postgres has no hook for setval. So the schema node sends the values of its sequences to the other nodes afterwards.
 -- ---------------------------------------------------------------------------------------------------------------------
 
 create function pgquorum.sequence_positions() returns jsonb
@@ -1308,7 +1315,7 @@ begin
 end
 $$;
 comment on function pgquorum.send_sequences(oid[]) is
-  'Makes all nodes go on above the numbers at which these sequences stand here. The caller has the collections lock.';
+  'Makes all nodes continue above the values that these sequences have here. The caller has the collections lock.';
 
 create function pgquorum.send_new_sequences() returns void
   language plpgsql set search_path = pg_catalog, pg_temp set lock_timeout = 100 as $$

@@ -19,4 +19,4 @@ create table pgquorum.replaced_statement (
   constraint replaced_statement_pkey primary key (number)
 );
 comment on table pgquorum.replaced_statement is
-  'An operator writes here what this node runs in place of a schema change that fails. Null runs nothing.';
+  'An operator writes here the statement that this node runs instead of a schema change that fails. Null runs nothing.';

@@ -75,7 +75,8 @@ create function pgquorum.wanted_vectors(definition jsonb) returns jsonb
     jsonb_build_object('column', definition #> '{nextEmbedder,into}',
       'dimension', definition #> '{nextEmbedder,dimension}') else '{}' end;
 comment on function pgquorum.wanted_vectors(jsonb) is
-  'Like indexed_vectors, for the next generation. Before a collection switches to a new model, that is its column.';
+  'Like indexed_vectors, for the next generation. Before a collection switches to a new model, it names the column of'
+  ' the new model.';
 
 create function pgquorum.index_source(c pgquorum.collection) returns text
   language sql stable
@@ -156,7 +157,7 @@ begin
 end
 $$;
 comment on function pgquorum.largest_elements(anyelement, integer) is
-  'Leaves a sparse vector only as many elements as an HNSW index takes.';
+  'Keeps only as many elements of a sparse vector as an HNSW index accepts.';
 
 create view pgquorum.index_state as
 select g.*, p.round, p.watermark, p.linked, p.waiting_max,

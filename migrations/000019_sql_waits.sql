@@ -44,7 +44,7 @@ begin
 end
 $$;
 comment on function pgquorum.applied_position(bigint, bigint) is
-  'This node has read all that concerns it of what the origin committed before this position. Null during a resync.'
+  'This node has read all relevant changes that the origin committed before this position. Null during a resync.'
   ' edges_index is the last decision about the edges of the origin.';
 
 -- The message of a dead letter may contain values, and any role can see this text.
@@ -64,14 +64,15 @@ $$;
 comment on function pgquorum.why_unapplied(bigint) is
   'Null if this node has applied all that it has read of the origin.';
 
--- Each check wakes a process. So the pauses grow quickly to 8 ms, which is little beside the way to another region.
+-- Each check wakes a process. So the pauses grow quickly to 8 ms, which is short compared with a round trip to another
+-- region.
 create function pgquorum.pause_since(began timestamptz) returns void
   language plpgsql as $$
 begin
   perform pg_sleep(least(0.002 + date_part('epoch', clock_timestamp() - began) / 3, 0.008));
 end
 $$;
-comment on function pgquorum.pause_since(timestamptz) is 'Sleeps between two checks of a wait that began then.';
+comment on function pgquorum.pause_since(timestamptz) is 'Sleeps between two checks of a wait that began at this time.';
 
 create function pgquorum.await_position(
   of_origin bigint, wanted bigint, edges_index bigint, within_ms integer, out applied bigint, out problem text
@@ -90,7 +91,8 @@ begin
 end
 $$;
 comment on function pgquorum.await_position(bigint, bigint, bigint, integer) is
-  'Waits for a position of the origin. Unless there is a problem, this node has all changes before the result.';
+  'Waits for a position of the origin. Unless it reports a problem, this node has all changes before the returned'
+  ' position.';
 
 -- Waiting for replicas
 -- -----------------------------------------------------------------------------

@@ -63,7 +63,8 @@ begin
 end
 $$;
 comment on function pgquorum.changes_between(jsonb, jsonb, text[]) is
-  'One pair for columns_after. A trigger uses this slower way until it is renewed for the columns that its table has.';
+  'One pair for columns_after. A trigger uses this slower function until it is renewed for the columns that its table'
+  ' has.';
 
 create function pgquorum.planned_columns_fingerprint(of_table regclass) returns text
   language plpgsql immutable set search_path = pg_catalog, pg_temp as $$

@@ -1,4 +1,4 @@
-/** All operations of the gateway. A new file in features/ is entered here. */
+/** All operations of the gateway. A new file in features/ must be added here. */
 import { aliasOperations } from './features/aliases.ts';
 import { attachSchemaOperations } from './features/attach-schemas.ts';
 import { backupScheduleOperations } from './features/backup-schedule.ts';

@@ -2,7 +2,7 @@
  * Checks a request against its declaration, and makes the input of the method. Every transport comes through here.
  *
  * Parameters of the path and headers are passed on as texts. They name things, such as a job or a version, and the
- * method that looks for the thing knows the right error: a malformed id of a job is `job_not_found`.
+ * method that looks up the thing knows the right error: a malformed id of a job is `job_not_found`.
  */
 import { z } from 'zod';
 import { PgquorumError } from '#core/platform/errors/error.ts';
@@ -70,12 +70,14 @@ export function checkedByCollection<T extends z.ZodType>(field: T): T {
   return field;
 }
 
-/** zod makes an error for each wrong value, and cannot be told to stop. */
+/** zod creates an error for each wrong value, and has no option to stop early. */
 const fieldValuesMax = 20_000;
 
 const checkedParts = new WeakMap<z.ZodObject, z.ZodObject>();
 
-/** The schema without the required fields that are passed on. Their parser says if they are missing. */
+/**
+ * The schema without the required fields that are passed on unchecked. Their own parser reports if they are missing.
+ */
 function checkedPart(schema: z.ZodObject): z.ZodObject {
   if (!checkedParts.has(schema)) {
     const passed = Object.entries(schema.shape).filter(

@@ -61,7 +61,7 @@ const textOf = (value: unknown): string => (typeof value === 'string' ? value : 
 function segmentOf(name: string, value: unknown): string {
   if (value == null) throw invalid(`${name}: is missing`);
   const text = textOf(value);
-  // These would make the path that of another operation.
+  // With these texts, the path could name another operation.
   if (/^\.{0,2}$/.test(text) || !text.isWellFormed()) throw invalid(`${name}: cannot be a part of a path`);
   return encodeURIComponent(text);
 }

@@ -32,7 +32,7 @@ export interface Wire<Value = never> {
 
 const exceptions = new WeakMap<z.ZodType, Wire>();
 
-/** Applies wherever this very schema is used. For a single field, pass its `.optional()`. */
+/** Applies wherever this schema object is used. To affect a single field, pass its `.optional()`. */
 export function wire<T extends z.ZodType, Value = NonNullable<z.output<T>>>(schema: T, how: Wire<Value>): T {
   exceptions.set(schema, how as Wire);
   return schema;
@@ -158,7 +158,7 @@ function readValue(sent: unknown, form: Form, field: FieldBase): unknown {
 /** Takes the place of a text of JSON in a request message, before the message reaches its method. */
 export class ParsedJson {
   readonly #text: string;
-  /** The error, if the text is not valid. */
+  /** The parsed value, or the error if the text is not valid. */
   readonly value: unknown;
 
   constructor(text: string, value: unknown) {
@@ -177,7 +177,7 @@ export function readJson(field: string, sent: SentJson | undefined): unknown {
   if (sent === undefined || sent === '') return undefined;
   const { value } = sent;
   if (!isPgquorumError(value)) return value;
-  // Only here is it known where the field is.
+  // The name of the field is only known here, so it is put into the error now.
   throw new PgquorumError(value.code, value.detail.replace(/^\w+:?/, `${field}:`), { cause: value.cause });
 }
 

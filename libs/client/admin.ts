@@ -152,7 +152,7 @@ export class Cluster extends ClusterCalls {
     return this.transport.json(request, waiting(timeoutMs, options));
   }
 
-  /** Takes the vote from a node. With a `url`, starts a job that adds a new node as a learner. */
+  /** Makes a node a learner, which has no vote. With a `url`, starts a job that adds a new node as a learner. */
   addLearner(learner: NewLearner & { readonly url: string }, options?: CallOptions): Promise<StartedJob>;
   addLearner(
     learner: { readonly name: string; readonly url?: undefined },

@@ -122,7 +122,7 @@ export class PgquorumClient extends Groups {
       else yield { ...(JSON.parse(data) as object), position: id } as Change;
       if (type === 'end') return;
     }
-    // Otherwise the caller would take the changes so far for all.
+    // Throws after an abort. Otherwise the caller would think that it has received all changes.
     if (until !== undefined) signal?.throwIfAborted();
   }
 

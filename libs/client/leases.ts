@@ -34,7 +34,7 @@ function holderIn(fields: object): LeaseInfo | null {
   return typeof holder === 'string' ? { resource, holder, epoch, since, ttlMs, waiting } : null;
 }
 
-/** Returns the holder that the error names. Throws every error that has another code. */
+/** Returns the holder that the error names. Rethrows an error that has another code. */
 function holderAfter(cause: unknown, code: 'lease_held' | 'lease_lost'): LeaseInfo | null {
   if (!(cause instanceof PgquorumError) || cause.code !== code) throw cause;
   return holderIn(cause.body);
@@ -145,7 +145,7 @@ export class Lease implements AsyncDisposable {
   readonly kind = 'granted';
   readonly resource: string;
   readonly holder: string;
-  /** Higher than that of every earlier holder. */
+  /** Higher than the epoch of every earlier holder. */
   readonly epoch: string;
   readonly since: string;
   readonly ttlMs: number;

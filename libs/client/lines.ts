@@ -21,7 +21,10 @@ import type { ExportedVector, ExportEnd, ImportItem, ImportReport } from './type
 
 const partLinesMax = 4000;
 const partCharactersMax = 8 * 1024 * 1024;
-/** A browser shows no answer until it has sent the whole part, and the gateway reads texts only as it embeds them. */
+/**
+ * Parts with texts are smaller: a browser shows no answer until it has sent the whole part, and the gateway reads texts
+ * only as fast as it embeds them.
+ */
 const weightOfTexts = 4;
 /** For one part with all its retries, since its last progress. The database may have to build an index meanwhile. */
 const partDeadlineMs = 300_000;

@@ -97,7 +97,10 @@ export class Sequence {
     return done;
   }
 
-  /** Throws unless all operations have succeeded. Code that waits for an unfinished one may have more to write. */
+  /**
+   * Throws unless all operations have succeeded. An unfinished operation counts as failed, because the code that awaits
+   * it may have more to write.
+   */
   close(): void {
     this.#isClosed = true;
     if (this.#unfinished > 0) {
@@ -181,7 +184,7 @@ export class Transaction {
   }
 }
 
-/** Longer than the failure of a node takes, and than a dead client keeps its locks by default. */
+/** Longer than a failover takes, and longer than a dead client keeps its locks by default. */
 const retryForMsDefault = 40_000;
 const pauseMsMax = 1000;
 
@@ -217,7 +220,10 @@ async function repeating<T>(
   }
 }
 
-/** Repeats a whole transaction that has an idempotency key. A later refusal does not end the doubt about a commit. */
+/**
+ * Repeats a whole transaction that has an idempotency key. If a commit was in doubt, a later temporary refusal does not
+ * replace that error.
+ */
 export async function repeatRun<T>(
   errors: Errors,
   options: RetryOptions,
@@ -244,7 +250,7 @@ export async function commit(steps: Steps, options: RetryOptions): Promise<Commi
   let doubt: unknown;
   const mayRepeat = (error: unknown): boolean => {
     const kind = errors.read(error)?.status === 500 ? 'doubt' : kindOf(errors, error);
-    // An error of another class is the reason of a signal, which has ended the request.
+    // An error of another class comes from a signal that has aborted the request.
     if ((kind === 'doubt' || errors.read(error) === null) && !isCommitted(errors, doubt)) doubt = error;
     return kind === 'doubt' || kind === 'busy';
   };
@@ -266,8 +272,8 @@ export async function commit(steps: Steps, options: RetryOptions): Promise<Commi
   }
 }
 
-/** The caller gets the error that led here, also if the rollback fails. */
-const abandon = (steps: Steps): Promise<void> => steps.rollback().catch(() => undefined); // its time limit ends it
+/** Ignores a failed rollback, so that the caller gets the original error. */
+const abandon = (steps: Steps): Promise<void> => steps.rollback().catch(() => undefined); // it then times out
 
 export function runFunction<T>(
   { errors, begin }: { readonly errors: Errors; readonly begin: () => Promise<Steps> },

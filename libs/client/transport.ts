@@ -20,7 +20,7 @@ export interface TransportOptions extends CallOptions {
    */
   readonly url: string;
   readonly apiKey?: string;
-  /** Acts as this tenant. A key or token that is bound to a tenant does so without it. */
+  /** Acts as this tenant. Not needed if the key or token is bound to a tenant. */
   readonly tenant?: string;
   /** Sent with each request, for example for a proxy. */
   readonly headers?: Readonly<Record<string, string>>;
@@ -292,7 +292,7 @@ function throwIfOver(signal: AbortSignal, deadline: AbortSignal, last: PgquorumE
 }
 
 function mayRepeat({ repeatable, method }: Request, { status, code, cause }: PgquorumError): boolean {
-  // After these answers nothing has happened.
+  // After these answers, the request has had no effect.
   if (status === 429 || (code === 'table_busy' && method === 'DELETE')) return true;
   if (code === 'connection_failed') return repeatable || neverReached(cause);
   return repeatable && (status === 502 || status === 503 || status === 504);

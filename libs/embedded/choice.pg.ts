@@ -1,6 +1,6 @@
 /**
- * Chooses the Postgres of a data folder. A new folder takes the first source whose server really starts, and remembers
- * it in `nodes/postgres.json`. Later starts take the same one, unless the settings name another: builds differ in their
+ * Chooses the Postgres of a data folder. A new folder takes the first source whose server really starts, and records it
+ * in `nodes/postgres.json`. Later starts take the same one, unless the settings name another: builds differ in their
  * versions of pgvector, and a server of another major version cannot read the data at all.
  */
 import { existsSync, readFileSync, readdirSync, renameSync, rmSync, writeFileSync } from 'node:fs';
@@ -24,7 +24,7 @@ export interface ChoiceOptions extends PostgresSettings {
 const nodesFolderOf = (folder: DataFolder): string => join(folder.serverFolder, 'nodes');
 const memoryOf = (folder: DataFolder): string => join(nodesFolderOf(folder), 'postgres.json');
 
-/** Folders that remember nothing are from the time when the wheel was the first choice. */
+/** A folder without this file was made when the wheel was the first choice. */
 const originOf = (folder: DataFolder): Origin =>
   existsSync(memoryOf(folder))
     ? (JSON.parse(readFileSync(memoryOf(folder), 'utf8')) as Origin)

@@ -14,7 +14,7 @@ import { EmbeddedNode, majorOfData } from './node.pg.ts';
 const zones = 3;
 const restartBackoff = { firstMs: 200, maxMs: 10_000 };
 
-/** The zones take turns. A folder never has fewer nodes than before, because these may hold shards. */
+/** Assigns the zones round-robin. A folder never gets fewer nodes than before, because they may hold shards. */
 function placesIn(nodesFolder: string, count: number | undefined): { name: string; zone: string }[] {
   let known = zones;
   while (majorOfData(nodesFolder, `n${known + 1}`) !== undefined) known += 1;
@@ -41,7 +41,7 @@ export class EmbeddedCluster {
   readonly #repairs = new Map<EmbeddedNode, Promise<void>>();
   /** The nodes that were stopped on request. Nothing stores this, so the next run starts all nodes. */
   readonly #stopped = new Set<EmbeddedNode>();
-  /** Requests to stop and start nodes take turns. */
+  /** Requests to stop and start nodes run one at a time. */
   #lastRequest: Promise<unknown> = Promise.resolve();
   #nodes: EmbeddedNode[] = [];
   /** The settings with which backups and trial restores use the Postgres of the nodes, once these are started. */

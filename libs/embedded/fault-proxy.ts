@@ -3,8 +3,8 @@
  * traffic. `npm start`, the tests and the benchmarks use it. Each direction has its own faults. They apply to all
  * following bytes, on open and on new connections. The handshake of TCP is not delayed.
  *
- * If bytes of a connection were swallowed, it stays silent for good, also after `heal`. TCP would send lost data again,
- * and no network creates a stream with missing bytes. So the other side has to notice the silence itself.
+ * If bytes of a connection were swallowed, it stays silent permanently, also after `heal`. TCP would send lost data
+ * again, and no network creates a stream with missing bytes. So the other side has to notice the silence itself.
  */
 import net from 'node:net';
 import { setTimeout as sleep } from 'node:timers/promises';

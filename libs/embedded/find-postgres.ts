@@ -89,7 +89,9 @@ export async function findPostgres(options: FindOptions): Promise<Installation> 
   );
 }
 
-/** A source that is merely absent is passed over in silence. If it has begun to work, its failure is printed. */
+/**
+ * A source that is not installed is skipped silently. If a source fails after it has started, the failure is printed.
+ */
 async function tryBriefly(source: PgSource, options: FindOptions): Promise<Installation | string> {
   const { patienceMs = 45_000, tryOut } = options;
   const late = AbortSignal.timeout(patienceMs);

@@ -1,7 +1,6 @@
 /**
  * The small model that `pgquorum up --local-model` serves for a trial. The program that runs it is larger than all of
- * pgquorum. So it is no dependency: its first use installs it into the cache of the machine, from its own lock
- * file.
+ * pgquorum. So it is not a dependency: its first use installs it into the cache of the machine, from its own lock file.
  */
 import { createHash } from 'node:crypto';
 import { copyFileSync, existsSync, mkdirSync, mkdtempSync, readFileSync, renameSync, rmSync } from 'node:fs';

@@ -129,7 +129,7 @@ function setupSql({ roles, owner }: Original, password: string): string {
     ...(isKnown(owner!.name) ? [`alter role ${role} login password ${quoteText(password)}`] : []),
     ...(owner!.mayCreate ? [`grant create on database ${runtimeDatabase} to ${role}`] : []),
     `grant usage, create on schema public to ${role}`,
-    // The plan refuses the tables of a superuser, and says why.
+    // A superuser gets no script: the plan refuses its tables, and says why.
     ...(owner!.reachesSuper
       ? []
       : [schemaChangeScript({ ownRole: runtimeRole, migrationRole: owner!.name })]),
@@ -169,7 +169,7 @@ async function copy({
     await run('--no-tablespaces', `--use-list=${list}`, `--dbname=${runtimeDatabase}`);
     return null;
   } catch (cause) {
-    // pg_restore has gone on after the error, so the rest can be rehearsed.
+    // pg_restore has continued after the error, so the rest can be rehearsed.
     if (!hasCode(cause, 'pg_dump_failed')) throw cause;
     return cause.detail;
   } finally {
@@ -194,10 +194,10 @@ const risksOf = ({ uniques, foreignKeys, triggersAll, columns }: ExistingTable):
   ),
 ];
 
-/** A rehearsal sees no writes, so only the name of a column tells that it is probably counted. */
+/** A rehearsal sees no writes, so only its name suggests that a column is a counter. */
 const countedName =
   /balance|count|total|amount|stock|quantity|qty|views|likes|hits|votes|points|credit|^num/i;
-/** A table that notes the time of its last update has updates. */
+/** A column for the time of the last update suggests that the table gets updates. */
 const updatedName = /^(last_?)?(updated|modified|changed)|^(date_)?modified/i;
 
 async function updateRisks(

@@ -45,7 +45,7 @@ const unpackedDir = (cacheDir: string) =>
 
 const isWheelCached = (cacheDir: string) => existsSync(unpackedDir(cacheDir));
 
-/** Postgres does not depend on the version of Python. So the same wheel is asked for, whatever Python is installed. */
+/** Postgres does not depend on the version of Python. So the same wheel is requested, whatever Python is installed. */
 const onlyThatWheel = ['--no-deps', '--only-binary=:all:', '--python-version=3.11', '--require-hashes'];
 
 /** Ways to download the wheel, the best first. `args` ends with the option that names the folder. */

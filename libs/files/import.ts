@@ -69,7 +69,7 @@ export async function isTaken(client: PgquorumClient, collection: string, id: st
 }
 
 export interface SourceOptions extends Omit<ImportOptions, 'from' | 'onProgress'> {
-  /** The last report of the previous file: its counts and its row numbers go on. */
+  /** The last report of the previous file: its counts and its row numbers continue. */
   readonly before?: FileProgress;
   /** Called about once a second, and with each report. */
   readonly onProgress?: (rows: Pick<FileProgress, 'done' | 'total'>) => void;
@@ -85,7 +85,7 @@ export async function* importSource(
   { before = none, onProgress, ...options }: SourceOptions = {},
 ): AsyncGenerator<FileProgress, void> {
   checkFits(source, definition);
-  // The user has seen, and agreed to, only the ids of the first file.
+  // The user has only seen and approved the ids of the first file.
   const isNumbered = source.id === null;
   if (isNumbered && before.isNumbered === false)
     throw new FileError(

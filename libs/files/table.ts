@@ -23,7 +23,7 @@ export const fileOfBlob = (name: string, blob: Blob): DataFile => ({
 
 export type Values = Readonly<Record<string, unknown>>;
 
-/** The check of the core would bring zod into the browser. */
+/** Does not use `isObject` of the core, because that would bring zod into the browser. */
 export const isObject = (value: unknown): value is Values =>
   typeof value === 'object' && value !== null && !(Symbol.iterator in value) && !isRawNumber(value);
 

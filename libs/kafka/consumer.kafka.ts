@@ -36,7 +36,10 @@ export interface ConsumeOptions<Row = VectorRow> {
   readonly collections?: readonly string[];
   /** Gets each upsert and delete that is newer than what `versions` has for its row. */
   readonly onChange: (change: RowChange<Row>) => unknown;
-  /** The consumer goes on when it has returned. Without it, a gap ends the consumer with a `GapError`. */
+  /**
+   * The consumer continues when this handler has returned. Without this handler, a gap ends the consumer with a
+   * `GapError`.
+   */
   readonly onGap?: (gap: Gap) => unknown;
   readonly onConflict?: (conflict: ConflictMessage) => unknown;
   /** Gets each change with CRDT fields, whatever its version: their operations do not change the version. */
@@ -45,7 +48,7 @@ export interface ConsumeOptions<Row = VectorRow> {
   readonly versions?: VersionStore;
   /** Ends the consumer after the handler that is running. */
   readonly signal?: AbortSignal;
-  /** How often it looks for the topics of new nodes. Default: 5000. */
+  /** How often it polls for the topics of new nodes. Default: 5000. */
   readonly topicsEveryMs?: number;
   /** More settings of kafkajs's consumer. */
   readonly consumer?: Omit<ConsumerConfig, 'groupId' | 'partitionAssigners' | 'allowAutoTopicCreation'>;
@@ -106,7 +109,7 @@ const refusals =
   /SASLAuthentication|AUTHORIZATION_FAILED|INVALID_SESSION_TIMEOUT|INCONSISTENT_GROUP_PROTOCOL/;
 
 class Delivery<Row> {
-  /** Debezium's formats cannot mark a gap, so the first topics are read too, only for their gap messages. */
+  /** Debezium's formats cannot report a gap, so the protobuf topics are read too, only for their gap messages. */
   readonly gapTopics: RegExp | null;
   readonly #options: ConsumeOptions<Row>;
   readonly #versions: VersionStore;

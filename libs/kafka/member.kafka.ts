@@ -220,7 +220,10 @@ export class Member {
     }
   }
 
-  /** A new leader may lack what the last one has sent. Returns whether the last message is fetched again first. */
+  /**
+   * A new leader may lack messages that the previous leader has sent. Returns whether the last message is fetched again
+   * first.
+   */
   #goesBack(position: Position, first: KafkaMessage): boolean {
     const { topic, partition, next, lastId, epoch } = position;
     const found = epochOf(first);
@@ -281,7 +284,9 @@ export class Member {
   }
 }
 
-/** A group without an offset may be new, or Kafka may have forgotten it. Either way it has not read what is gone. */
+/**
+ * A group without an offset may be new, or Kafka may have forgotten it. In both cases, removed messages count as a gap.
+ */
 function gapAtStart(
   position: Position,
   { low, high, wasRead }: { low: bigint; high: bigint; wasRead: boolean },

@@ -110,7 +110,7 @@ export interface Gap {
   readonly reason: string;
 }
 
-/** A heartbeat, or an operation that a later version has added. */
+/** A heartbeat, or an operation that a later release of pgquorum has added. */
 export interface Skipped {
   readonly op: 'skip';
 }

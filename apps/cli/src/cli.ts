@@ -58,7 +58,10 @@ export class Cli {
     return this.options.url ?? url ?? readClusterFile(dataFolderPaths(dataDir).clusterFile)?.http ?? local;
   }
 
-  /** Whether the command may use the databases: they are known, and no other cluster's gateway may be meant. */
+  /**
+   * Whether the command may connect to the databases: their addresses are known, and the user cannot mean the gateway
+   * of another cluster.
+   */
   get hasDatabases(): boolean {
     const { url, nodes, discovery, dataDir } = this.settings;
     if (this.options.url !== undefined) return false;
@@ -71,7 +74,7 @@ export class Cli {
     return (this.#client ??= this.connect({ signal: this.signal }));
   }
 
-  /** Another client for the same gateway, for example one that goes on after `--timeout`. */
+  /** Another client for the same gateway, for example one that keeps working after `--timeout`. */
   connect(more: { readonly signal?: AbortSignal; readonly retries?: number } = {}): PgquorumClient {
     const { url } = this;
     if (!/^https?:\/\/[^@]+$/.test(url) || !URL.canParse(url))
@@ -133,7 +136,7 @@ export class Cli {
       this.note(`There are more: raise --limit, or add --cursor ${page.nextCursor}`);
   }
 
-  /** Tells the user something that is not the result. */
+  /** Prints a message for the user that is not the result. */
   note(text: string): void {
     this.#emit({ note: withoutPasswords(forTerminal(text, false)) }, text);
   }
@@ -183,7 +186,7 @@ export class Cli {
 
   /**
    * Like `follow`, but it always waits. Ctrl-C cancels the job, and a second one ends the command at once. `ofJob`
-   * makes the result for a key that may not see it.
+   * builds the result if the API key may not read the job's own result.
    */
   async resultOf<Result>({ job: { id } }: StartedJob, ofJob?: (job: Job) => Result): Promise<Result> {
     const cancel = (): void =>

@@ -29,7 +29,7 @@ export function terminateAll(command: CommandProcesses): void {
   for (const id of [-command.leader, ...outside.map(({ pid }) => pid)]) signalProcess(id, 'SIGTERM');
 }
 
-/** Looks again until it finds no new process, because a process may start another one before the signal arrives. */
+/** Repeats until it finds no new process, because a process may start another one before the signal arrives. */
 export function killAll(command: CommandProcesses): void {
   signalProcess(-command.leader, 'SIGKILL');
   const killed = new Set<number>();

@@ -34,7 +34,10 @@ interface Described {
   readonly destroys?: boolean;
   /** Adds `--no-wait`, for `cli.follow`. */
   readonly startsJob?: boolean;
-  /** It runs until a signal arrives, and then stops in good order. It has no `--timeout`, and needs no reader. */
+  /**
+   * It runs until a signal arrives, and then stops cleanly. It has no `--timeout`, and continues if nobody reads its
+   * output.
+   */
   readonly serves?: boolean;
   readonly hidden?: boolean;
   readonly commands?: readonly Command[];

@@ -21,7 +21,7 @@ const lateCodes = new Set(['connection_failed', 'deadline_exceeded', 'timeout', 
 export const exitCodeOf = (code: string): number =>
   lateCodes.has(code) ? exitCodes.notInTime : exitCodes.failed;
 
-/** The detail of such a code often has only the name of the object, because the answer has a title too. */
+/** The detail of a `_not_found` error often has only the name of the object, so this makes a sentence of it. */
 export const sentenceOf = ({ code, detail }: Pick<Failure, 'code' | 'detail'>): string =>
   code.endsWith('_not_found') && /^(dead letter|\w+) (".*"|\S+)$/.test(detail)
     ? `${detail} does not exist`
@@ -100,7 +100,7 @@ function reasonOf(cause: unknown): string {
   return typeof code === 'string' && !(cause instanceof ClientError) ? ` (${code})` : '';
 }
 
-/** The names that exist, for suggestions. There are none if the gateway does not tell them quickly. */
+/** The names that exist, for suggestions. There are none if the gateway does not answer quickly. */
 export async function namesOf(kind: 'collection' | 'node', cli: Cli): Promise<string[]> {
   const quickly = { deadlineMs: 5000, retries: 0 };
   try {

@@ -27,7 +27,7 @@ exec "$@" 3<&-`;
 export interface Permit {
   /** Aborts when the command must end. */
   readonly signal: AbortSignal;
-  /** How long the command may go on, if this process does nothing any more. */
+  /** How long the command may continue if this process freezes. */
   readonly remainingMs: number;
 }
 

@@ -14,8 +14,8 @@ import { colored } from './terminal.ts';
 import { durationText, jsonLine } from './text.ts';
 
 /**
- * scripts/run.mjs starts this program with a channel, which closes if the script is killed. Whoever killed it meant
- * this process. A command that serves first stops its servers.
+ * scripts/run.mjs starts this program with a channel, which closes if the script is killed. This process must then end
+ * too. A command that serves first stops its servers.
  */
 function endWithParent(serves: boolean): void {
   const end = (): void => void process.kill(process.pid, serves ? 'SIGTERM' : 'SIGKILL');
@@ -34,7 +34,9 @@ function endOnSignalsAsFirstProcess(): void {
     process.on(name, () => process.listenerCount(name) === 1 && process.exit(128 + number));
 }
 
-/** Ends the process after an error that no command can catch. A reader such as `head` may stop early: that is none. */
+/**
+ * Ends the process after an error that no command can catch. It is not an error if a reader such as `head` stops early.
+ */
 function endOnStrayErrors(isJson: boolean): void {
   const fail = (cause: unknown): void => {
     debuglog('pgquorum')('%O', cause);
@@ -71,7 +73,7 @@ async function run({ command, path, given }: Call): Promise<number> {
     const late = new CommandError('timeout', detail, { exitCode: exitCodes.notInTime });
     const giveUp = (): void => {
       over.abort(late);
-      // Work on the databases does not watch the signal.
+      // Work on the databases ignores the signal, so the process exits after the grace time.
       timer = setTimer(() => void report(late).then((code) => process.exit(code)), cli.graceMs);
     };
     timer = setTimer(giveUp, given.timeout);

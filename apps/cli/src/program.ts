@@ -79,7 +79,7 @@ function declare(parser: Parser, command: Command, path: readonly string[]): voi
     if (cause.exitCode === 0) throw cause;
     // The options of a misspelled command are unknown too, but its name is the mistake.
     refuseUnknown(parser, command, path);
-    // Other vector databases call it so.
+    // Other vector databases use this name for the embedding.
     if (
       /^error: unknown option '--vector['=]/.test(cause.message) &&
       command.options?.['embedding'] !== undefined

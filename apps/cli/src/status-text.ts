@@ -150,7 +150,7 @@ function inFull(
       : field('also', `${alike.length} alike: ${alike.map(subjectOf).join(', ')}`, 1)),
     ...field('why', why, 3),
     ...field('next', next, nextMax),
-    // A command that is cut off would be another command.
+    // Shows the command only if it fits, because a truncated command would do something else.
     ...(command === undefined || command.length > width - 9 ? [] : field('run', command, 1)),
   ];
 }

@@ -278,7 +278,7 @@ async function endOfTopic(
     try {
       return await reader.hasTransaction({ from, until: positions, signal: AbortSignal.any([signal, late]) });
     } catch (cause) {
-      // Without an answer the caller goes on waiting. An edge that has lost its position says so itself.
+      // Without an answer the caller goes on waiting. An edge that has lost its position reports that itself.
       if (late.aborted || hasCode(cause, 'position_lost')) return true;
       throw cause;
     } finally {

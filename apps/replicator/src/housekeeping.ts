@@ -88,7 +88,7 @@ async function publish(client: pg.Client, logger: Logger): Promise<void> {
   }
 }
 
-/** It has a session of its own, because the node may take long to answer. */
+/** Uses a separate session, because the node may take long to answer. */
 async function follow(address: ClusterNode['address'], collection: string, logger: Logger): Promise<void> {
   try {
     await withConnection(address, { application: 'pgquorum partitions' }, (client) =>

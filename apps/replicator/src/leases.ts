@@ -18,7 +18,7 @@ export const endGoneLeases =
 /** With less than three seconds, a busy machine would lose its leases again and again. */
 const ttlMsOf = ({ failureTimeoutMs }: Settings): number => Math.max(3000, failureTimeoutMs);
 
-/** This loop goes on when nodes come or go, because it would lose its leases otherwise. */
+/** This loop keeps running when nodes join or leave, because it would lose its leases otherwise. */
 export const serveSqlHolders =
   (r: Replication) =>
   (schedule: Schedule, node: ClusterNode): Promise<void> =>
@@ -34,7 +34,7 @@ export const serveSqlHolders =
       schedule,
     );
 
-/** This loop also continues when nodes come or go, for the same reason. */
+/** This loop also keeps running when nodes join or leave, for the same reason. */
 export const writeShards =
   (r: Replication) =>
   (schedule: Schedule, node: ClusterNode): Promise<void> => {

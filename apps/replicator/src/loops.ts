@@ -50,7 +50,7 @@ interface Kind<On extends readonly Numbered[]> {
   readonly name: string;
   readonly everyMs: number | ((settings: Settings) => number);
   readonly does: string;
-  /** Set if the loop does not work with all nodes. It then goes on when other nodes come or go. */
+  /** Set if the loop does not work with all nodes. It then keeps running when other nodes join or leave. */
   readonly alone?: true;
   /** The kind is not started if this returns false. */
   readonly when?: (r: Replication) => boolean;

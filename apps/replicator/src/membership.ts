@@ -55,7 +55,7 @@ const runRaftMember =
         settings: controlSettings(r.settings),
         watch: {
           failureTimeoutMs: r.settings.failureTimeoutMs,
-          // This loop goes on when the view is replaced.
+          // Reads `r.view` at each call, because this loop keeps running when the view is replaced.
           hasCaughtUp: (peer, since) => r.view.nodes.hasCaughtUp(peer, since),
         },
         logger: r.logger.child({ node: name }),

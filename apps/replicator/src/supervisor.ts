@@ -1,7 +1,7 @@
 /**
- * Starts, restarts and stops the loops of a replicator. When a node joins, leaves or takes another
- * number, only the loops that concern it start or stop, and those that work with all nodes. The edges between the
- * other nodes go on.
+ * Starts, restarts and stops the loops of a replicator. When a node joins, leaves or takes another number, only the
+ * loops that concern it start or stop, and those that work with all nodes. The edges between the other nodes keep
+ * running.
  */
 import { openCluster, type OpenedCluster } from '#core/membership/door.pg.ts';
 import { isConnectionError } from '#core/postgres/classify.ts';
@@ -32,7 +32,7 @@ export class Supervisor {
 
   start(): void {
     const r = this.#replication;
-    // The nodes that it serves are the nearest.
+    // The nodes that this process serves come first, because they are the nearest.
     const nodes = () => r.view.nodes.inOrder([...r.served, ...r.nodes].map(({ name }) => name));
     this.#reporter = new ProcessReporter({ application: 'replicator', nodes, logger: r.logger });
     this.#startLoops();
@@ -60,7 +60,7 @@ export class Supervisor {
     void this.#follow();
   }
 
-  /** Stops the loops that are no longer wanted, and then starts the new ones. Calls take turns. */
+  /** Stops the loops that are no longer wanted, and then starts the new ones. Calls run one at a time. */
   #follow(): Promise<void> {
     const follow = async (): Promise<void> => {
       const wanted = wantedLoops(this.#replication);

@@ -19,7 +19,7 @@ export function verifyShards(r: Replication): (schedule: Schedule, me: ClusterNo
       await using checks = WorkChecks.on(me.address);
       const openedMs = new Map<string, number>();
       await every(schedule, async () => {
-        // The first round looks at all collections, for the metrics.
+        // The first round checks all collections, for the metrics.
         const areAllUp = openedMs.size > 0 && r.view.nodes.live.length === nodes.length;
         const share = areAllUp
           ? { place: nodes.findIndex(({ name }) => name === me.name), of: nodes.length }

@@ -44,7 +44,7 @@ const plan = shows<SchemaPlan>()(
     .meta({ id: 'SchemaPlan' }),
 );
 
-// The nodes get functions and grants, and the plan names roles.
+// Needs `cluster:admin`, because the nodes get functions and grants, and the plan names roles.
 const shared = {
   guide: 'guides/whole-database.md',
   needs: ['cluster:admin'],

@@ -1,4 +1,4 @@
-/** Two rows that different nodes accepted, and that have one unique value. */
+/** Clashes: two rows that different nodes accepted, and that have the same value in a unique column. */
 import { z } from 'zod';
 import type { ClashList, InspectedClash, ResolvedClash } from '#core/data/door.pg.ts';
 import type { Clash } from '#core/replication/door.ts';
@@ -53,7 +53,7 @@ const resolvedClash = shows<ResolvedClash>()(
 
 const byId = z.object({ id: z.string().regex(/^[0-9a-f]{16}$/) });
 
-// A decision writes rows of any collection.
+// Resolving a clash may write rows of any collection.
 const needs = ['cluster:admin'] as const;
 
 export const clashOperations = operations('clashes', {

@@ -210,11 +210,11 @@ const putResult = z.object({
   collection,
 });
 
-// In a change, an empty text search removes it. Elsewhere, an empty value counts as left out.
+// In a change, an empty `textSearch` removes the text search. Elsewhere, an empty value counts as left out.
 const unlessEmpty = (sent: object) => (Object.keys(sent).length === 0 ? undefined : sent);
 wire(changeRequest.shape.textSearch, { read: (sent: object) => unlessEmpty(sent) ?? null });
 wire(changeRequest.shape.embedder, { read: (sent: object) => unlessEmpty(sent) ?? null });
-// A message cannot tell an empty list from none.
+// A gRPC message cannot distinguish an empty list from a missing one, so the list is wrapped.
 wire(changeRequest.shape.rangeFields, {
   as: z.object({ fields: z.array(z.string()) }).meta({ id: 'RangeFields' }),
   read: ({ fields }: { fields: string[] }) => fields,

@@ -80,7 +80,7 @@ export const conflict = shows<ConflictView>()(
     .meta({ id: 'Conflict' }),
 );
 
-/** The message is flat, and has less about the winner. */
+/** The gRPC message is flat, and has fewer fields about the winner. */
 wire(conflict, {
   as: conflict.omit({ stateHlc: true }).extend({
     loser: version,

@@ -37,7 +37,7 @@ export const consoleOperations = operations('operating', {
     summary: 'The console, for browsers.',
     http: 'GET /',
     client: null,
-    // The files contain no data. The calls that the console makes do, and need the key.
+    // The files contain no data, so they need no key. The calls that the console makes need one.
     needs: 'no key',
     answers: { 200: { description: 'The page.', schema: z.string(), type: 'text/html' } },
   },

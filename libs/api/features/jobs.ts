@@ -1,4 +1,4 @@
-/** Jobs: work that goes on after the answer. */
+/** Jobs: work that continues after the request is answered. */
 import { z } from 'zod';
 import type { JobList } from '#core/data/door.pg.ts';
 import { operations } from '../operation.ts';

@@ -158,7 +158,7 @@ export const shardOperations = operations('cluster', {
     http: 'POST /v1/cluster/rebalance',
     rpc: 'Cluster/Rebalance',
     client: { byHand: 'cluster.rebalance' },
-    // A plan names nodes.
+    // Also needs `topology:read`, because a plan names nodes.
     needs: ['cluster:admin'],
     topology: true,
     audit: { action: 'rebalance.start', fields: ['by', 'dryRun'] },

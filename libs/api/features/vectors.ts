@@ -74,7 +74,7 @@ export const writeHeaders = leaseHeader.extend({
     ),
 });
 
-/** Transactions and writes by filter need no flag: they always ask all nodes for their key. */
+/** Transactions and writes by filter do not need this header: they always ask all nodes for their idempotency key. */
 export const retryHeaders = writeHeaders.extend({
   'Idempotency-Retry': z
     .enum(['true', 'false'])

@@ -30,7 +30,10 @@ const ownTypes: Readonly<Record<string, string>> = {
   Problem: 'Problem',
 };
 
-/** Requests need exactly one of these fields. OpenAPI says so only in prose, because not all generators accept more. */
+/**
+ * Requests need exactly one of these fields. OpenAPI says so only in prose, because not all generators accept a formal
+ * rule.
+ */
 const alternatives: Readonly<Record<string, Alternatives>> = {
   SearchRequest: { fields: ['embedding', 'id'], orOnly: 'text' },
   TextSearchRequest: { fields: ['field', 'column'] },
@@ -38,7 +41,7 @@ const alternatives: Readonly<Record<string, Alternatives>> = {
 
 interface Alternatives {
   readonly fields: readonly string[];
-  /** A request with this field needs none of them. */
+  /** A request with this field needs none of `fields`. */
   readonly orOnly?: string;
 }
 
@@ -130,7 +133,7 @@ function apiType(schema: z.ZodType): string {
 function declarationOf(name: string, schema: Schema): string {
   const choice = alternatives[name];
   if (choice !== undefined) return `type ${name} = ${oneOf(choice, schema)}`;
-  // Prettier keeps a line break behind the first bracket.
+  // Prettier keeps a line break after the first bracket.
   if (schema.properties !== undefined) return `interface ${name} ${objectType(schema).replace('{', '{\n')}`;
   return `type ${name} = ${typeOf(schema)}`;
 }

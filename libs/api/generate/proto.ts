@@ -1,7 +1,7 @@
 /**
  * Makes the .proto files from the declarations. wire.ts has the rules.
  *
- * The files are their own memory. What was once written stays: the number of a field, its width, whether it is
+ * The generator reads the existing files, and keeps what they define: the number of a field, its width, whether it is
  * `optional`, the name of a message and its file. So declarations say nothing about these, and their order does not
  * matter. A new field gets the next number, and the number of a removed field is reserved. Below the line `ownLine`, a
  * file has the messages that are written by hand. Pure.

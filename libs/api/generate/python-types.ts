@@ -69,7 +69,7 @@ const scalars: Readonly<Record<string, string>> = {
 
 const nameOf = ($ref: string): string => $ref.split('/').at(-1)!;
 
-/** Collects declarations. Each stands after those that it uses. */
+/** Collects declarations. Each comes after the declarations that it uses. */
 export class PythonTypes {
   readonly declarations: string[] = [];
   readonly #schemas: Readonly<Record<string, Schema>>;
@@ -102,7 +102,7 @@ export class PythonTypes {
     return [...new Set(found)];
   }
 
-  /** An object without a name is declared as `wanted`. `module` stands before the names of declared types. */
+  /** An object without a name is declared as `wanted`. `module` is put before the names of declared types. */
   typeOf(schema: Schema, wanted: string, module = ''): string {
     const { $ref, anyOf, enum: values, type, items = {}, properties, additionalProperties: others } = schema;
     const union = (parts: readonly Schema[]): string =>
@@ -162,7 +162,7 @@ export class PythonTypes {
       ...docstring(schema.description, 4).flatMap((text) => [text, '']),
       ...fields.flatMap(({ field, type, text }) => [fitted(4, [`${field}: `, type]), ...docstring(text, 4)]),
     ];
-    // Type checkers tell the members of a union apart by `"field" in value` only if they are final.
+    // Type checkers narrow a union by `"field" in value` only if its members are final.
     const final = schema.additionalProperties ? [] : ['@final'];
     return [...final, `class ${name}(TypedDict):`, ...(fields.length === 0 ? ['    pass'] : body)];
   }

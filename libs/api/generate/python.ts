@@ -12,7 +12,7 @@ import { Components, namedSchemas } from './openapi.ts';
 import { docstring, fitted, pascalCase, PythonTypes, snakeCase } from './python-types.ts';
 
 interface Special {
-  /** The method is private. One that is written by hand calls it. */
+  /** The method is private. A hand-written method calls it. */
   readonly isPrivate?: true;
   /** This optional field may be given by position, like the required ones. */
   readonly positional?: string;
@@ -64,7 +64,7 @@ export function pythonFiles(written: ReadonlyMap<string, string>): Map<string, s
   ]);
 }
 
-/** What turns the asynchronous code into the synchronous one. `_runtime.py` has the pairs that differ by more. */
+/** The replacements that turn the asynchronous code into synchronous code. `_runtime.py` has what differs by more. */
 const rewrites: readonly (readonly [RegExp, string])[] = [
   [/^.*# async only\n|^# `npm run generate`.*\n/gm, ''],
   [/\bAsyncGenerator\[(.+), None\]/g, 'Generator[$1, None, None]'],

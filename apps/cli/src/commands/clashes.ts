@@ -1,4 +1,4 @@
-/** The commands for two rows that have one unique value. */
+/** The commands for two rows that have the same value in a unique column. */
 import { command, group } from '../command.ts';
 import { flag, required, text } from '../options.ts';
 import { agoText, counted, fieldsText } from '../text.ts';

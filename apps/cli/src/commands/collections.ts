@@ -268,7 +268,7 @@ const drop = command({
           : `${collection} is an alias of ${name}, and both stay. This drops the collection that the alias hides.`,
       );
     }
-    // A backup locks all tables until it ends, and one begins after a restore has created a collection.
+    // A backup locks all tables until it ends. A backup also starts after a restore has created a collection.
     await cli.client.collections.drop(collection, { retries: 0 }).catch((error: PgquorumError) => {
       if (error.code !== 'table_busy') throw error;
       cli.note(`will try again: ${error.detail}`);
@@ -316,7 +316,7 @@ const withOptions = (advice: string): string =>
     .replace('send fix: true', 'add --fix')
     .replace('send {"force": true}', 'add --force');
 
-/** Prints each reason once, and below it each way out with the nodes that need it. */
+/** Prints each reason once, and below it each remedy with the nodes that need it. */
 export function refusalsText(refusals: readonly Refusal[]): string {
   const lines = [...Map.groupBy(refusals, ({ reason }) => reason)].flatMap(([reason, alike]) => [
     reason,

@@ -10,7 +10,7 @@ import { choice, flag, option, pageOptions, readDuration, text, type Given } fro
 import { agoText, counted, fieldsText, yellow } from '../text.ts';
 import { embedding, metadata, model } from './vectors.ts';
 
-/** The gateway checks a time. */
+/** Converts a duration to a time. Other texts are passed on, and the gateway checks them. */
 const moment = (about: string) =>
   option('time', about, (given) =>
     /^[\d.]+[a-z]+$/.test(given) ? new Date(wallClockMs() - readDuration(given)).toISOString() : given,

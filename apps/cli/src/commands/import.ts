@@ -159,7 +159,7 @@ async function created(
   return made;
 }
 
-/** The rows of an earlier file without ids have the same numbers. */
+/** Asks first, because row numbers as ids could overwrite the rows of an earlier file without ids. */
 async function confirmNumbers({ collection, idPrefix = '' }: ImportOptions, cli: Cli): Promise<void> {
   if (cli.options.yes === true) return;
   const { isTaken } = await import('../../../../libs/files/import.ts');

@@ -156,7 +156,7 @@ export const exportRows = command({
   run: async ({ collection, versions, ...given }, cli) => {
     const { vectors } = cli.client;
     const chosen = { filter: given.filter };
-    // A stream would try to connect for a long time.
+    // Checks the gateway first, because a stream would retry for a long time.
     await cli.client.alive();
     const hasBar = process.stderr.isTTY && !process.stdout.isTTY;
     const total = hasBar ? (await vectors.count(collection, chosen, patient)).count : null;

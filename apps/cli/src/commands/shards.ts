@@ -18,7 +18,9 @@ const shardColumns: Columns<Shard> = {
   'READS/S': (one) => one.readsPerSecond,
 };
 
-/** One request for all collections: the topology has each map, and an empty one means that all nodes hold all. */
+/**
+ * One request for all collections: the topology has each map, and an empty map means that all nodes hold all shards.
+ */
 async function printShardsByNode(cli: Cli): Promise<void> {
   const topology = await cli.client.cluster.topology();
   const names = topology.nodes

@@ -1,4 +1,4 @@
-/** `pgquorum status`. It asks the gateway if one is named, and otherwise or after a failure the databases. */
+/** `pgquorum status`. It asks the gateway if one is named. Otherwise, or if that fails, it reads the databases. */
 import { wallClockMs } from '#core/platform/runtime.ts';
 import type { PgquorumClient, PgquorumError } from '../../../../libs/client/index.ts';
 import type { Cli } from '../cli.ts';
@@ -20,7 +20,7 @@ async function ofGateway(client: PgquorumClient, options = {}): Promise<Status> 
     client.replication.lag(options).catch(ifAllowed),
   ]);
   const found = { health, nodes, lagMs: lag?.maxMs ?? null };
-  // In trouble the problems need the screen, and must not wait for further calls.
+  // If the cluster is not healthy, the problems fill the screen, and must not wait for further calls.
   if (health.status !== 'healthy') return found;
   const [aliases, collections] = await Promise.all([
     client.aliases.list(options),
@@ -36,7 +36,7 @@ async function ofGateway(client: PgquorumClient, options = {}): Promise<Status> 
 async function read(cli: Cli): Promise<Status> {
   if (!cli.hasDatabases) return ofGateway(cli.client);
   const { url, nodes, discovery } = cli.settings;
-  // Databases that only the settings name may belong to another cluster than a gateway on this machine.
+  // If the settings name databases but no gateway, skip the gateway: a local one may belong to another cluster.
   if (url !== undefined || (nodes ?? discovery) === undefined)
     try {
       return await ofGateway(cli.client, { deadlineMs: 5000, retries: 0 });

@@ -227,7 +227,7 @@ export const tail = command({
   examples: ['pgquorum tail docs', 'pgquorum tail docs --json'],
   run: async ({ collection, from, limit = Infinity }, cli) => {
     const { client, signal } = cli;
-    // A stream would try to connect for ever.
+    // Checks the gateway first, because a stream would retry forever.
     await client.alive();
     from ??= await client.position(collection, { signal });
     cli.note(`waiting for changes of ${collection}`);

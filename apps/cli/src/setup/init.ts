@@ -54,7 +54,7 @@ function fromFlags({ node = [], zone = [] }: { readonly node?: Pairs; readonly z
   return nodes.data;
 }
 
-/** `role` is that of the application. */
+/** `role` is the role of the application. */
 async function check(nodes: readonly NodeAddress[], role: string | undefined, cli: Cli): Promise<Checked[]> {
   const needs = needsOf(cli.settings);
   const inspections = await inspectNodes({ nodes, ...needs });

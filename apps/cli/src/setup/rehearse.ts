@@ -22,7 +22,7 @@ export interface Given {
   readonly command: readonly string[];
 }
 
-/** Those of `attach`. An import would split the file that every command loads. */
+/** The texts of `attach`. They are passed in, because an import would split the bundle that every command loads. */
 export interface PlanTexts {
   plan(plan: SchemaPlan): string;
   refusals(refusals: SchemaPlan['refusals']): string;
@@ -97,7 +97,7 @@ async function play(given: Given, rehearsal: Rehearsal, cli: Cli): Promise<Outco
   const patiently = { deadlineMs: 3_600_000 };
   let plan = await collections.planSchemas(request, patiently);
   for (const { node, script } of plan.nodes) if (script !== null) await rehearsal.administer(node, script);
-  // pgquorum may read more now.
+  // After the scripts, pgquorum may have more rights to read, so plan again.
   if (plan.nodes.some(({ script }) => script !== null))
     plan = await collections.planSchemas(request, patiently);
   const refused = plan.tables.flatMap(({ action, table }) => (action === 'refused' ? table : []));

@@ -1,6 +1,6 @@
 /**
- * `pgquorum down` stops the `up` of the data folder, and whatever a killed one has left. A process gets a signal only
- * if it has the recorded start time as well as the recorded pid, or if it works in the data of a node.
+ * `pgquorum down` stops the `up` of the data folder, and all processes that a killed `up` has left. A process gets a
+ * signal only if it has the recorded start time as well as the recorded pid, or if it works in the data of a node.
  */
 import { existsSync } from 'node:fs';
 import { serverAccount } from '#embedded/account.ts';
@@ -38,7 +38,7 @@ async function stop(folder: DataFolder, cli: Cli): Promise<boolean> {
     await waitForExit(lock, Infinity);
     lock = tryLock(folder.lockFile);
   }
-  // If another `up` has begun meanwhile, the processes are its own.
+  // If another `up` has started meanwhile, the processes belong to it.
   if (!isHeld(lock)) return true;
   try {
     const children = await new ProcessRecord(folder.childrenFile).endLeftovers();

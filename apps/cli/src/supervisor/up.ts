@@ -139,7 +139,7 @@ async function runUntilStopped(settings: Settings, folder: DataFolder, given: Up
       const listed = servers?.nodes ?? (await listedNodes(settings, print));
       const opening = openingOf(settings, listed, stop.signal);
       const { nodes, topology } = await (servers ? openEmbedded(opening, folder) : openCluster(opening));
-      // The cluster was opened with the real addresses, because it stores them.
+      // The proxies start only now: the cluster stores its addresses, so it was opened with the real ones.
       regions = await openRegions(settings, listed);
       applications = new Applications({
         settings: completed(settings, folder, servers, model),
@@ -187,7 +187,7 @@ async function serve(
   await applications.start();
   const starting = new Nodes(nodes, { poolMax: 1, application: 'pgquorum up' });
   try {
-    // The commands that get replication going again need the addresses.
+    // The commands that repair replication need the addresses.
     const board = new StatusBoard(starting, settings, 100);
     await applications.waitUntilReady(board, stop.signal, () => writeAddresses(nodes));
   } finally {
@@ -264,7 +264,9 @@ function stopSignal(): StopSignal {
   };
 }
 
-/** This command starts all processes of embedded nodes. So no older one runs, and it ends an upgrade by itself. */
+/**
+ * This command starts all processes of embedded nodes, so no older release is running. It can finish an upgrade itself.
+ */
 async function openEmbedded(opening: InitOptions, { root }: DataFolder): Promise<OpenedCluster> {
   const opened = await openOrInitAgain(opening).catch((cause: unknown) => {
     if (hasCode(cause, 'node_misfit'))

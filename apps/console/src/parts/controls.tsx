@@ -135,7 +135,7 @@ export function Field({
   );
 }
 
-/** A value that is its own label, or both. */
+/** Either a value that is also its label, or a value with a separate label. */
 export type Option<Value> = Value | { readonly value: Value; readonly label: string };
 
 interface Choice<Value> {

@@ -38,7 +38,9 @@ export interface Asked {
   readonly operation: Operation;
   readonly path: Readonly<Record<string, unknown>>;
   readonly query: Readonly<Record<string, unknown>>;
-  /** Set if the caller has named the collection by an alias. A refusal must not tell what is behind it. */
+  /**
+   * Set if the caller has named the collection by an alias. A refusal must not reveal the collection behind the alias.
+   */
   readonly alias?: string | undefined;
 }
 
@@ -91,8 +93,8 @@ export class Guard {
   }
 
   /**
-   * Identifies the caller of an HTTP request. `operation` is undefined if there is no such route. Only known callers
-   * are told so.
+   * Identifies the caller of an HTTP request. `operation` is undefined if there is no such route. Only authenticated
+   * callers learn that a route does not exist.
    */
   async identifyHttp(headers: Headers, operation: Operation | undefined): Promise<Identity> {
     if (!this.#asks) checkOwnPage(headers, operation);
@@ -139,7 +141,7 @@ export class Guard {
     if (!allows(rights, operation, collection)) throw denied(needs, alias ?? collection);
   }
 
-  /** A caller without any right on the collection, or of another tenant, is not told whether the record exists. */
+  /** A caller without any right on the collection, or of another tenant, does not learn whether the record exists. */
   async #checkConflict(rights: Rights, needs: readonly Capability[], id: unknown): Promise<void> {
     const text = typeof id === 'string' ? id.toLowerCase() : '';
     const { collection, key, hasTenants } = await this.#options.findConflict(text);

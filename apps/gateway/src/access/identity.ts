@@ -6,7 +6,9 @@ import { timeoutSignal, wallClockMs } from '#core/platform/runtime.ts';
 export interface Identity {
   /** `key:…`, `jwt:<subject>` or `anonymous`. It is shown in logs, and limits are counted for it. */
   readonly principal: string;
-  /** They have the tenant as which the caller acts: that of its key or token, or else that of its request. */
+  /**
+   * The rights include the tenant as which the caller acts. It comes from the key or token, or else from the request.
+   */
   readonly rights: Rights;
   /** When the caller's token expires. Undefined for an API key. */
   readonly expiresAtMs?: number;

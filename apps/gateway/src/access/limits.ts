@@ -25,7 +25,7 @@ export interface HeldSlot extends Slot {
   readonly arrived: () => void;
 }
 
-/** A request of more than this keeps its slot while it waits for another one, so that memory stays limited. */
+/** A larger request keeps its slot while it waits for a slot for remote work, so that memory stays limited. */
 const small = { bytes: 512 * 1024, rows: 100 };
 
 /** After this time, a request whose body is still incomplete gives up its slot. */
@@ -62,8 +62,8 @@ export class Limits {
 
   /**
    * `first` releases the slot that the request has got in `queueOf`. Streams have none. A request that is slow to send
-   * its body moves to other slots, so that it holds up nobody who has sent theirs. If these are taken, `refuse` is
-   * called, and must stop the reading.
+   * its body moves to other slots, so that it does not delay complete requests. If those slots are all taken, `refuse`
+   * is called, and must stop the reading.
    */
   hold(first: Leave | undefined, identity: Identity, refuse?: (error: PgquorumError) => void): HeldSlot {
     const caller = callerOf(identity);
@@ -97,7 +97,7 @@ export class Limits {
     };
   }
 
-  /** Open transactions have slots of their own. All other slots may be taken by requests that wait for their locks. */
+  /** Open transactions have separate slots, because requests that wait for their locks may take all other slots. */
   queueOf(operation: Operation | undefined): AdmissionQueue {
     return operation?.inTransaction === undefined ? this.#queue : this.#transactionQueue;
   }

@@ -68,7 +68,7 @@ export class Tokens {
       throw refused(`the claim sub of the token must have 1 to ${subjectCharactersMax} characters`);
     const granted = readClaim(payload, jwtClaim, rightsOfClaim);
     const bind = (tenant: unknown): Rights => {
-      // Otherwise a token that lacks it by mistake would get the rows of all tenants.
+      // Otherwise a token that lacks the claim by mistake would get the rows of all tenants.
       if (tenant === undefined) throw new GrantMistake('is missing');
       return granted.boundTo(Number.isSafeInteger(tenant) ? String(tenant) : tenant);
     };

@@ -152,7 +152,7 @@ export class CollectionsController {
     const embedder =
       change.embedder && parseEmbedder(change.embedder, this.embedders.known, definition!.embedder);
     if (embedder) {
-      // Its errors say more than a wrong dimension.
+      // Checks the change first, because its errors are more helpful than one about a wrong dimension.
       parseChange({ ...change, embedder }, definition!);
       await this.#tried({ embedder, dimension: definition!.dimension }, definition);
     }

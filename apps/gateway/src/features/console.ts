@@ -1,4 +1,4 @@
-/** Serves the files that scripts/bundle-console.mjs has built, and tells callers their rights. */
+/** Serves the files that scripts/bundle-console.mjs has built, and reports the rights of a caller. */
 import { readFile } from 'node:fs/promises';
 import { extname, join } from 'node:path';
 import { Controller, Module, Param, Req, Res } from '@nestjs/common';

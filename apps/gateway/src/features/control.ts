@@ -84,7 +84,9 @@ export class ControlController implements OnModuleDestroy, OnApplicationShutdown
     return { index: reading.topology.index, ...leaderView(reading) };
   }
 
-  /** Wait until this gateway uses the nodes of the topology, so that the caller's next request sees them. */
+  /**
+   * The cluster is stable only when this gateway uses the nodes of the topology, so that the next request sees them.
+   */
   #reasons(reading: ControlReading): string[] {
     const reasons = unstableReasons(reading);
     if (reasons.length > 0) return reasons;

@@ -15,7 +15,7 @@ import { ControlModule } from './control.ts';
 
 @Controller()
 export class EmbeddedNodesController {
-  /** Stops take turns. Otherwise two of them could each count on the other node for the majority. */
+  /** Stops run one at a time. Otherwise two stops could each count on the other node for the majority. */
   #lastStop: Promise<unknown> = Promise.resolve();
 
   constructor(

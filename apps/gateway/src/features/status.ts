@@ -39,7 +39,9 @@ export class StatusViews {
       .map((view) => ({ ...view, primaryOf: primaries === null ? null : (primaries.get(view.id) ?? 0) }));
   }
 
-  /** An embedded node that was stopped on request only needs a start. Only the supervisor knows that it was. */
+  /**
+   * An embedded node that was stopped on request only needs a start. Only the supervisor knows which nodes these are.
+   */
   async health(): Promise<Health> {
     const health = await this.board.health();
     if (this.supervisor === null || !health.problems.some(({ code }) => code === 'node_unreachable'))

@@ -83,7 +83,7 @@ export class TransactionsController {
         throw inOperation(cause, at);
       }
     });
-    // A repeat after a switch of an alias is the same request.
+    // A request that is repeated after an alias was switched still counts as the same request.
     const isRenamed = operations.some((operation, at) => operation !== given[at]);
     await this.#checkSize(operations);
     await call.slot?.moveAside({ bytes: body?.length ?? 0, rows: operations.length }, call.signal);
@@ -166,7 +166,7 @@ const callOf = (
   timeoutMs: options.timeoutMs ?? timeoutMs,
 });
 
-/** A check tells something about a row, so it is a read. A lock stops other writers, so it is a write. */
+/** A check reveals something about a row, so it is a read. A lock stops other writers, so it is a write. */
 function needsOf(operation: Fields): Capability[] {
   const { op } = headOf(operation);
   const needs: Capability[] = [];
@@ -175,7 +175,7 @@ function needsOf(operation: Fields): Capability[] {
   return needs;
 }
 
-/** The ids of the rows that pass a filter are data of the collection. */
+/** The ids of the rows that pass a filter are data of the collection, so they need the right to read. */
 const shown = (result: OperationResult, operation: Fields, rights: Rights) =>
   (deletesByFilter(operation) && !rights.has('vectors:read', String(operation['collection']))
     ? { count: result.count }

@@ -86,7 +86,8 @@ export class Admission {
     const tenant = tenants.length === 0 ? undefined : tenants.join(',');
     const identity = await guard.identify({ authorization, apiKey, tenant });
     const operation = operationOfMethod(path);
-    // A refusal must roll the transaction back, and only the message names it. So that call is counted later.
+    // A refusal must roll the transaction back, and only the message names the transaction. So that call is counted
+    // later.
     if (operation?.inTransaction !== 'continues') limits.count(identity);
     // The library serves reflection, so no handler of ours would release the slot.
     if (path.startsWith('grpc.reflection.')) return;

@@ -1,5 +1,5 @@
 /**
- * Every use of the private parts of grpc-js. Its version is exact, and private-parts.test.ts fails when these parts
+ * Every use of the private parts of grpc-js. Its version is pinned, and private-parts.test.ts fails when these parts
  * change. The library has no public way to do either of these things.
  */
 import type { Http2Server, ServerHttp2Session } from 'node:http2';

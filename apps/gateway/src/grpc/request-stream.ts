@@ -74,7 +74,7 @@ const onDemand = new WeakMap<Metadata, OnDemandCall>();
 
 /** Applies to calls that send a stream of requests, except those of the library's own services. */
 export const readOnDemand: ServerInterceptor = ({ path, requestStream }, call) => {
-  // Other calls do without a further layer, which would cost processor time.
+  // Other calls get no further layer, which would cost processor time.
   if (!requestStream || path.startsWith('/grpc.')) return call as ServerInterceptingCall;
   const intercepted: OnDemandCall = new OnDemandCall(call, {
     start: (next) =>

@@ -75,7 +75,7 @@ const holderOf = ({ extra: { holder, epoch } }: PgquorumError): object =>
 
 const transactionFields = ['reason', 'operation', 'transaction', 'committed'];
 
-/** The fields with which errors of transactions tell the caller what to repeat. */
+/** The fields in errors of transactions that say what the caller should repeat. */
 const transactionOf = ({ extra }: PgquorumError): object =>
   Object.fromEntries(
     transactionFields

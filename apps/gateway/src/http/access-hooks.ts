@@ -116,7 +116,7 @@ async function acquireSlot(request: FastifyRequest, reply: FastifyReply, limits:
   request.slot = slot;
   let isHalfDone = false;
   const onPart = (): void => {
-    slot.arrived(); // or it never will
+    slot.arrived(); // also if the body will never arrive
     if (isHalfDone) slot.leave();
     isHalfDone = true;
   };

@@ -69,7 +69,8 @@ export function lineBodyOf({ body, headers, raw }: FastifyRequest): LineBody {
     share: length > 0 ? () => (packed?.bytesWritten ?? read) / length : undefined,
     end: () => {
       taking.delete(raw.socket);
-      // The stream stays paused while `parts` reads it, and the next request on the connection would be cut with it.
+      // Stops reading `parts`. Otherwise the stream stays paused, and the next request on the connection is cut off
+      // too.
       void parts.return();
       if (unpacked !== body) unpacked.destroy();
       if (raw.complete) return;

@@ -151,7 +151,7 @@ function installParser(instance: FastifyInstance, valuesMax: number): void {
   const read = callbackify(readJsonBytes);
   instance.removeAllContentTypeParsers();
   instance.addContentTypeParser('application/json', { parseAs: 'buffer' }, (request, body, done) => {
-    // It was too slow, and has its answer.
+    // The body arrived too slowly, and the request was already refused.
     if (request.refusal !== undefined) return;
     request.slot?.arrived();
     const bytes = body as Buffer;

@@ -18,7 +18,7 @@ import { checkReadable } from '../grpc/request-stream.ts';
 import type { WriteOptionsMessage } from '../grpc/messages.ts';
 import { identityOf } from '../http/call.ts';
 
-/** All tenants share the names of leases, so the answer would tell one what another holds. */
+/** All tenants share the names of leases, so the answer would reveal to one tenant what another holds. */
 function checkLease({ rights: { tenant } }: Identity, lease: unknown): void {
   if (tenant !== null && lease != null)
     throw new PgquorumError('permission_denied', `tenant ${tenant}: leases are not for tenants`);
@@ -76,7 +76,7 @@ export class RightsGuard implements CanActivate {
   async #checkRpc(call: RpcCall): Promise<boolean> {
     const identity = await call.admitted();
     const { operation, request, metadata } = call;
-    // A message that cannot be read names no collection, so the rights would be the wrong reason.
+    // An unreadable message names no collection. Report that first, instead of an error about missing rights.
     checkReadable(request);
     await this.#check(identity, { operation, path: request, query: request });
     await call.parse();

@@ -38,7 +38,7 @@ export interface ChangeLogReader {
    * often, and late.
    */
   confirm(stream: number, position: Position): void;
-  /** Somebody waits until a position is reached. An idle reader learns the end of the log without a pause. */
+  /** Call this when somebody waits for a position. An idle reader then learns the end of the log without delay. */
   expedite?(): void;
   positions(): Promise<HeldPositions>;
   close(): Promise<void>;

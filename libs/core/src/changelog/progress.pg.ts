@@ -16,7 +16,7 @@ export interface EdgeStart {
   readonly source: SourceRow;
   /** Start time of the server from which this was read. */
   readonly serverStarted: string;
-  /** What has stopped the edge last. */
+  /** The last problem that stopped the edge. */
   readonly problem: string | null;
   /** Maps each stream to its position. A stream that is missing is read from its beginning. */
   readonly from: ReadonlyMap<number, bigint>;

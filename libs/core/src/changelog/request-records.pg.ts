@@ -24,7 +24,7 @@ const isSameSql = '(r.request, r.kind, r.name) = (u.request, u.kind, u.name)';
 
 /**
  * Rows are inserted in the order of their keys, so that two sessions do not deadlock. A row that is there already may
- * not be on disk yet, so the statement always has something to commit.
+ * not be on disk yet, so the statement always writes WAL for its commit to flush.
  */
 const insertSql = `with inserted as (
     insert into pgquorum.request_record (request, kind, name, body_hash, content, at, applied)
@@ -56,7 +56,7 @@ export async function insertRecords(
   ]);
 }
 
-/** Leaves out those that the node does not have. */
+/** Leaves out the records that the node does not have. */
 export const readRecords = async (client: Querying, keys: readonly RecordKey[]): Promise<RequestRecord[]> =>
   (
     await client.query<RequestRecord>(
@@ -68,7 +68,7 @@ export const readRecords = async (client: Querying, keys: readonly RecordKey[]):
 const pageKeys = 2000;
 const pageBytes = 4 << 20;
 
-/** A page ends with the record that fills it. */
+/** The record that reaches the size limit is the last one of its page. */
 const pageSql = `select p.request, p.kind, p.name from (
     select r.*, sum(r.bytes) over (order by r.request, r.kind, r.name) - r.bytes as before from (
       select r.request, r.kind, r.name, coalesce(octet_length(r.content), 0) as bytes from pgquorum.request_record r

@@ -39,11 +39,11 @@ export interface SourceState {
   readonly state: string;
   readonly synced: string;
   readonly gap: string;
-  /** The slot keeps its name when a node gets another number. */
+  /** The name is stored because the slot keeps it when a node gets another number. */
   readonly slot: string | null;
   /** The decision that has opened the edge. */
   readonly since: number;
-  /** As decided, and as the log is read. */
+  /** `kind` is the kind that was decided. `readKind` is the kind with which the log is read now. */
   readonly kind: EdgeKind;
   readonly readKind: EdgeKind;
   readonly resync: Resync | null;
@@ -249,7 +249,7 @@ export async function saveCursor(
 
 /**
  * With Kafka: call this before a batch from beyond a gap of the topic is applied. It begins a resync, unless this node
- * knows the gap already. Returns whether it has begun one.
+ * knows the gap already. Returns whether a resync began.
  */
 export const resyncForGap = (
   client: Client,

@@ -151,7 +151,7 @@ const lockWithinMs = 5000;
 
 /**
  * Takes the collections lock, through `lock`, for a caller that holds the membership locks. Every process that starts
- * waits for those, so this waits only briefly. Throws `not_ready` if the lock does not become free in
+ * waits for the membership locks, so this waits only briefly. Throws `not_ready` if the lock does not become free in
  * time.
  */
 export async function lockBriefly(client: pg.Client, lock: () => Promise<unknown>): Promise<void> {

@@ -21,9 +21,9 @@ import { writeStep } from '../model/versioning/derived.ts';
 export interface TableShape {
   /** See `columnsFingerprintSql`. */
   readonly fingerprint: string;
-  /** Those that can be written, without the key. */
+  /** The columns that can be written, without the key. */
   readonly columns: readonly string[];
-  /** Those of them whose type fits a counter. */
+  /** Those of `columns` whose type fits a counter. */
   readonly numbers: readonly string[];
 }
 
@@ -53,8 +53,8 @@ export function changesSql({ counters = [] }: ConflictRules, shape: TableShape |
 }
 
 /**
- * Selects each key of an update with `__changes`. That is null if the key has come or gone, which is no change of
- * columns. Postgres never runs a full join as a nested loop, whatever number of rows it had when it planned.
+ * Selects each key of an update with `__changes`. That is null if the key has appeared or disappeared, which is not a
+ * change of columns. Postgres never runs a full join as a nested loop, whatever number of rows it had when it planned.
  */
 export function pairedSql(table: CollectionTable, changes: string): string {
   const numbered = (rows: string): string =>

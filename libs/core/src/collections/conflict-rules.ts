@@ -13,7 +13,7 @@ import type { MergeRules } from '../model/versioning/merge-columns.ts';
 export const strategies = ['lww', 'vector-clock', 'crdt', 'custom'] as const;
 export type Strategy = (typeof strategies)[number];
 
-/** What happens by itself if two rows have one unique value. */
+/** What happens automatically if two rows have the same value in a unique column. */
 export const clashRules = ['report', 'delete', 'merge'] as const;
 
 /** `conflictRulesSchema` says what each field is. */
@@ -195,8 +195,8 @@ function checkRules({ strategy, crdt, resolver: named, models, merge, together }
 
 /**
  * The rules after a change. Settings that the change does not name stay as they are. Models may only be appended,
- * because versions store the place of their model. The type of a CRDT field cannot change, because every node has
- * states of that type.
+ * because versions store the position of their model in the list. The type of a CRDT field cannot change, because every
+ * node has states of that type.
  */
 export function changedRules(before: ConflictRules, change: ConflictRulesRequest): ConflictRules {
   const strategy = change.strategy ?? before.strategy;

@@ -100,7 +100,7 @@ export type KeySql = Readonly<Record<'text' | 'shard', string>>;
 
 /**
  * The part of a trigger function that keeps the queue. The triggers of nested statements run in any order, so the table
- * says whether a key waits. A new text ends the failure of an entry.
+ * says whether a key waits. A new text clears the error of an entry.
  */
 export function queueStatements(
   table: CollectionTable,

@@ -61,7 +61,10 @@ export interface KnownEndpoint {
   readonly model?: string | undefined;
 }
 
-/** Fills in the defaults. What the request leaves out of `before` stays, unless it belongs to another model. */
+/**
+ * Fills in the defaults. Fields that the request omits keep their values from `before`, unless they belong to another
+ * model.
+ */
 export function parseEmbedder(
   request: EmbedderRequest,
   endpoints: readonly KnownEndpoint[],

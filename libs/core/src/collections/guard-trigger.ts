@@ -38,7 +38,7 @@ export const guardFunctionName = (table: Pick<CollectionTable, 'collection'>): s
 export const insertingSetting = ({ collection }: CollectionTable): string =>
   `pgquorum.inserting_${collection}`;
 
-/** It must see the text as the triggers of users have left it, and `~` is the last visible character. */
+/** This trigger must see the text as the triggers of users have left it, and `~` is the last visible character. */
 export const textTriggerName = '~pgquorum_text';
 
 /** Condition: the trigger `g` has the name of one of ours. */

@@ -19,7 +19,7 @@ const ownColumns: ReadonlySet<string> = new Set(
 );
 
 /**
- * The name of a key column in the version table. pgquorum.version_key_name has the same rule. `__` alone would not do
+ * The name of a key column in the version table. pgquorum.version_key_name has the same rule. `__` alone is not enough
  * as a prefix: the triggers have the variables `__rank` and `__request`, and a column would hide them.
  */
 export const versionKeyName = (name: string): string => (ownColumns.has(name) ? `__key_${name}` : name);

@@ -23,8 +23,8 @@ const mayBeFloat = (type: string): boolean =>
   ['float', 'real', 'double precision'].some((name) => mayBe(type, name));
 
 /**
- * SQL: the canonical text of a key column's value. 1.0 and 1.00 are one key, so numbers lose their trailing zeros. So
- * are 0 and -0, and their sum is 0. The cast itself takes the trailing blanks from a char(n).
+ * SQL: the canonical text of a key column's value. 1.0 and 1.00 are one key, so numbers lose their trailing zeros. 0
+ * and -0 are one key too, and adding 0 turns both into 0. The cast itself removes the trailing blanks from a char(n).
  * The session must have the settings of `keyFormats`.
  */
 export const keyPartTextSql = (type: string, value: string): string => {
@@ -57,5 +57,7 @@ export const isWidening = (from: string, to: string): boolean =>
   lengthOf(from) <= lengthOf(to) &&
   (!/^(numeric|timestamp)\(/.test(to) || from === to);
 
-/** Whether a column of this base type may have the numbers of large objects. So does pgquorum.names_large_objects. */
+/**
+ * Whether a column of this base type may hold OIDs of large objects. pgquorum.names_large_objects has the same rule.
+ */
 export const namesLargeObjects = (baseTypeName: string): boolean => /^(_?oid|_lo)$/.test(baseTypeName);

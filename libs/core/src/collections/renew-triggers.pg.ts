@@ -82,8 +82,8 @@ export async function replaceTriggerFunctions(client: pg.Client, name: string): 
 async function outdated(client: pg.Client): Promise<{ collection: string; statement: string }[]> {
   const collections = await listCollections(client);
   const { rows } = await client.query<{ role: string; name: string; body: string }>(
-    // A trigger function only lets replication pass that runs under the role of its owner. So functions of another role
-    // are left to the processes that run under that role.
+    // A trigger function recognizes replication only if replication runs as the function's owner. So the functions of
+    // another role are left to the processes that run as that role.
     `select session_user::text as role, n.name, p.prosrc as body from unnest($1::text[]) n(name)
       join pg_proc p on p.oid = to_regproc(n.name)
      where p.proowner = (select r.oid from pg_roles r where r.rolname = session_user)`,

@@ -5,7 +5,7 @@
  * check before a write could keep equal ids of two tenants apart. Different keys do.
  *
  * The **stored id** is the text of the whole key: `acme/7`, or `["acme","7"]` in an attached table. A caller that acts
- * as a tenant sends and gets the **plain id**, `7`. Wherever `tenant` is null, the caller acts as none.
+ * as a tenant sends and gets the **plain id**, `7`. Wherever `tenant` is null, the caller does not act as a tenant.
  */
 import { tenantLengthMax, tenantNameRule, tenantNameSource } from '../platform/access/rights.ts';
 import { PgquorumError } from '../platform/errors/error.ts';
@@ -47,7 +47,7 @@ export function storedId(table: CollectionTable, tenant: string | null, plain: s
 export const isOfTenant = (tenant: string | null, stored: string): boolean =>
   tenant === null || stored.startsWith(`${tenant}/`) || stored.startsWith(`["${tenant}",`);
 
-/** Every id that a tenant gets passes through here. So a mistake elsewhere fails the request, and shows nothing. */
+/** Every id that a tenant gets passes through here. So a mistake elsewhere fails the request, and leaks nothing. */
 export function plainId(tenant: string | null, stored: string): string {
   if (tenant === null) return stored;
   if (!isOfTenant(tenant, stored))

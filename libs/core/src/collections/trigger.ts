@@ -65,8 +65,8 @@ export const triggerFunctionName = (
 ): string => `pgquorum.${quoteName(`bump_${event}_${table.collection}`)}`;
 
 /**
- * The key columns of the version table, where they can have no alias. pgquorum.follow_rename tells them from the
- * columns of the user's table by this comment, and everywhere else by the alias `v`.
+ * The key columns of the version table, where they can have no alias. pgquorum.follow_rename distinguishes them from
+ * the columns of the user's table by this comment, and everywhere else by the alias `v`.
  */
 const versionKeys = (table: CollectionTable): string => keyColumnsSql(inVersions(table), '/* v */');
 
@@ -358,7 +358,9 @@ const recordLostWrites = (table: CollectionTable): string => `
       when not pgquorum.note_lost_writes(${quoteText(table.collection)}, ${keyTextSql(inVersions(table), 'v.')},
       v.clock, v.seen) then null`;
 
-/** The changes come in the place of the state. A new version stores them, as a state that describes no version. */
+/**
+ * The changes are passed in the column `crdt`. A new version stores them there, as a state that describes no version.
+ */
 const changesAsState = `case when k.__changes is not null then jsonb_build_object('columns', k.__changes) end`;
 
 const setColumns = `,
@@ -429,9 +431,10 @@ ${redrawCounters(table, event, rules)}${handleOpenConflicts(table, event, { rule
 }
 
 /**
- * On a node that holds only some shards, these statements would leave the rows of the others as they are. An insert
- * with `on conflict do update` names its keys, so `refuseElsewhere` is enough for it. Its update trigger runs between
- * the guard, which has noted the insert, and its insert trigger. Only the text tells it from a merge that inserts.
+ * Refuses update, delete and truncate on a node that holds only some shards, because they would miss the rows of the
+ * other shards. An insert with `on conflict do update` names its keys, so `refuseElsewhere` is enough for it. Its
+ * update trigger runs between the guard, which has noted the insert, and its insert trigger. Only the statement's text
+ * distinguishes it from a `merge` that inserts.
  */
 function refusePart(table: CollectionTable, event: TriggerEvent): string {
   if (table.nonHostWrites === undefined) return '';
@@ -477,9 +480,9 @@ const recordTouchedKeys = (table: CollectionTable, event: TriggerEvent): string 
 export const isKeyedSql = (id: string): string => `(get_byte(uuid_send(${id}), 6) >> 4) = 8`;
 
 /**
- * A repeat of a request finds here what this one wrote. Without an idempotency key, requests are repeated for minutes
- * only. For them the version is enough until it is replaced (see install.ts). With CRDT fields, a node must
- * also remember what the write had seen.
+ * Stores what a request wrote, so that a retry finds it. Without an idempotency key, requests are repeated for minutes
+ * only. For them the version is enough until it is replaced (see install.ts). With CRDT fields, a node must also
+ * remember what the write had seen.
  */
 const rememberRequest = (table: CollectionTable, event: TriggerEvent, rules: ConflictRules): string =>
   `  if __requests is not null or ${rules.strategy === 'crdt' ? '__request is not null' : isKeyedSql('__request')} then
@@ -499,7 +502,7 @@ const modelVariables = `  __model text := nullif(current_setting('pgquorum.model
   __rank smallint;
 `;
 
-/** A write may name its embedding model. The rank of its version is the place of the model in the list. */
+/** A write may name its embedding model. The rank of its version is the position of the model in the list. */
 function modelRank({ models }: ConflictRules): string {
   if (models === undefined) return '';
   return `  if __model is not null then

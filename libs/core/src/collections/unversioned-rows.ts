@@ -109,7 +109,7 @@ export const unversionedSql = (table: CollectionTable): string =>
   `select from (select ${keyColumnsSql(table)} from ${targetOf(table)} limit 10000) t
     where not exists (select from ${versionTable(table)} v where ${isVersionOfSql(table, 'v', 't')}) limit 1`;
 
-/** The next key after a place. Used to skip a row that stays locked. Parameters as in nextRowsSql. */
+/** The next key after a given key. Used to skip a row that stays locked. Parameters as in nextRowsSql. */
 export const nextKeySql = (table: CollectionTable, after: boolean): string =>
   `select ${keyTextsSql(table, 't.')} as key from (${nextRowsSql(table, after)}) t`;
 

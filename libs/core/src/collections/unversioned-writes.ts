@@ -30,7 +30,7 @@ export interface ChildTable {
   readonly table: string;
   readonly parent: string;
   readonly isPartition: boolean;
-  /** Why a partition cannot be replicated, and the way out. */
+  /** Why a partition cannot be replicated, and the remedy. */
   readonly unfit: string | null;
 }
 

@@ -53,7 +53,7 @@ export const nearestFunction = (number: number): string => `pgquorum.index_neare
 /** Matches the names of the tables of all generations. */
 export const generationTablePattern = '^index_(graph|tail)_[0-9]+$';
 
-/** The columns of an entry, for a key of so many columns. */
+/** The columns of an entry, for a key of `keyLength` columns. */
 export const entryColumnsSql = (keyLength: number): string =>
   [...Array.from({ length: keyLength }, (_, at) => `key${at}`), 'code'].join(', ');
 
@@ -64,7 +64,7 @@ export function codeBytes(vectors: Vectors, quantization: Quantization): number 
   return bytes[indexedAs(vectors, quantization).vectorType];
 }
 
-/** The binary codes that a search needs as candidates grow with this power of the rows. */
+/** The number of binary codes that a search needs as candidates grows with this power of the row count. */
 export const candidatesPower = 0.25;
 
 const halfMax = 65_504;
@@ -93,15 +93,15 @@ export const fetchedSql = ({ vectorType, dimension }: Vectors, column: string): 
   vectorType === 'bit' ? column : `public.${vectorType}(${column}, ${dimension}, true)`;
 
 /**
- * The HNSW index gets only so many copies of one code. More of them would link only to each other, and a search that
- * reached one could not get out again. The last one that it gets stands for all later ones.
+ * The HNSW index gets only this many copies of one code. More of them would link only to each other, and a search that
+ * reached one could not get out again. The last indexed copy represents all later ones.
  */
 const copiesMax = 10;
 
 /** SQL: the condition of the HNSW index. */
 export const isLinkedSql = `copy <= ${copiesMax}`;
 
-/** SQL: adds the entries that a query returns to the graph's table. Concurrent writers may give a number twice. */
+/** SQL: adds the entries that a query returns to the graph's table. Concurrent writers may repeat a `copy` number. */
 export function intoGraphSql(number: number, keyLength: number, entries: string): string {
   const [graph, entry] = [graphTable(number), entryColumnsSql(keyLength)];
   return `insert into ${graph} (${entry}, digest, copy)

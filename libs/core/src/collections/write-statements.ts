@@ -156,8 +156,8 @@ export const deletedVersionsStatement = (table: CollectionTable, confirmedSql: s
   );
 
 /**
- * Refuses the commit, and returns a row, if a request has written its key before, or left one alone. $2 requests, $3
- * keys.
+ * Refuses the commit, and returns a row, if one of the requests was executed before: it has written its key, or has a
+ * record of leaving a key unchanged. $2 requests, $3 keys.
  */
 export const newRequestsStatement = (): NamedStatement =>
   statement(

@@ -46,7 +46,7 @@ export const groupText = ({ name, epoch }: Named): string => `${name} ${epoch}`;
 
 export interface ShardWriter {
   readonly node: string;
-  /** The epoch since which the shard was only handed over in order, with all its writes. */
+  /** The writer generation: since this epoch, every hand-over of the shard was orderly and included all its writes. */
   readonly generation: number;
 }
 

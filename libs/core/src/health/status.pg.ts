@@ -24,7 +24,10 @@ import type { Node, Nodes } from '../cluster/nodes/door.pg.ts';
 import { livenessNamed } from '../cluster/topology/door.ts';
 
 const keptDefaultMs = 250;
-/** With the time of a replicator, this still gives each sample a reading (traffic/samples.ts). */
+/**
+ * While idle, a reading is kept this many times longer. Each sample of a replicator still gets one
+ * (traffic/samples.ts).
+ */
 const idleTimes = 4.7;
 /** How long readiness waits for all nodes. Load balancers often wait for only a second. */
 const readinessPatienceMs = 250;
@@ -93,8 +96,8 @@ export class StatusBoard {
   }
 
   /**
-   * Why this process cannot serve; empty if it can. Never returns a kept "not ready". Waits for a slow node only if
-   * none of the other nodes will do.
+   * Why this process cannot serve; empty if it can. Never returns a cached "not ready". Waits for a slow node only if
+   * no other node is enough for readiness.
    */
   async notReady(): Promise<string[]> {
     const kept = this.#kept;

@@ -130,7 +130,7 @@ interface Group {
  * Finds jobs that are due and that nobody runs: waiting jobs, and jobs in state `running` whose lock is free. The locks
  * that this query takes are released at its end.
  *
- * Callers take turns, so that nobody waits behind all jobs of another. A job names its `caller` in its secret.
+ * Callers are served round-robin, so that nobody waits behind all jobs of another. A job's secret names its `caller`.
  */
 async function findJobs(
   client: pg.Client,

@@ -1,6 +1,6 @@
 /**
- * The text that Postgres writes for a real or a double precision. JavaScript's is not the same: it also takes a decimal
- * that lies exactly between two floats, such as 1e23, and it knows no real. Pure.
+ * The text that Postgres writes for a real or a double precision. JavaScript's text differs: it may choose a decimal
+ * that lies exactly between two floats, such as 1e23, and it has no single precision. Pure.
  */
 
 const formats = {
@@ -28,7 +28,10 @@ function bitsOf(type: FloatType, value: number): bigint {
 
 const powerOf = (base: bigint, power: number): bigint => base ** BigInt(Math.max(0, power));
 
-/** Of the shortest decimals that are nearer to the value than to any other float, the nearest: `digits * 10^power`. */
+/**
+ * Finds the shortest decimals that are nearer to the value than to any other float. Returns the nearest of them, as
+ * `digits * 10^power`.
+ */
 function shortest(type: FloatType, value: number): { digits: string; power: number } {
   const { fractionBits, bias } = formats[type];
   const bits = bitsOf(type, value);

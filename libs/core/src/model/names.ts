@@ -5,7 +5,7 @@
 import type { NodeNumber } from './clocks/dot.ts';
 
 export const publicationName = 'pgquorum';
-/** The same without the tables of sharded collections. */
+/** The publication without the tables of sharded collections. */
 export const thinPublicationName = 'pgquorum_thin';
 export const publicationNames = [publicationName, thinPublicationName];
 /** A `thin` edge reads the thin publication (cluster/topology/edges.ts). */
@@ -58,5 +58,5 @@ export const formatTopicName = (cluster: string, originName: string, format: str
 
 export type LogKind = 'wal' | 'kafka';
 
-/** How the names of a node's replication origins begin. A number follows. */
+/** The prefix of the names of a node's replication origins. A number follows. */
 export const originPrefix = (cluster: string, node: string): string => `pgquorum_${cluster}/${node}/`;

@@ -5,7 +5,7 @@ import type { NodeNumber } from './clocks/dot.ts';
 export interface FoundNode {
   readonly name: string;
   readonly number: NodeNumber;
-  /** Null while the node could not get one. */
+  /** Null if the node could not get a spare number yet. */
   readonly spare: NodeNumber | null;
 }
 

@@ -7,7 +7,7 @@ import { monotonicMs } from './runtime.ts';
 export interface BatchLimits {
   readonly first: number;
   readonly max: number;
-  /** How long a batch should take. It does not become smaller than `first` for that. */
+  /** How long a batch should take. A slow batch does not shrink below `first`. */
   readonly aimMs: number;
 }
 
@@ -26,7 +26,9 @@ export class BatchSize {
     return this.#keys;
   }
 
-  /** Runs a batch, and chooses the next size by its time. `keys` is its actual size, if that is smaller. */
+  /**
+   * Runs a batch, and chooses the next size by its time. Pass `keys` if the batch has fewer keys than the current size.
+   */
   async run<T>(batch: (keys: number) => Promise<T>, keys = this.#keys): Promise<T> {
     const { first, max, aimMs } = this.#limits;
     const beganMs = monotonicMs();
@@ -36,7 +38,7 @@ export class BatchSize {
     return done;
   }
 
-  /** After a failure. Returns false if the batch had one key already. */
+  /** Call this after a failure. Returns false if the batch had only one key already. */
   shrink(): boolean {
     const before = this.#keys;
     this.#keys = Math.max(1, before >> 3);

@@ -1,7 +1,7 @@
 /**
- * Makes the regular work of a process, and of all processes on a machine, begin at the same moments. A process that
- * wakes up for one statement needs four times as much processor time for it as for one of twenty that it sends at once
- * (bench/README.md). An idle cluster does nothing but such work. Pure.
+ * Makes the regular work of a process, and of all processes on a machine, begin at the same moments. A statement costs
+ * four times as much processor time if the process wakes up for it alone, compared with twenty statements that are sent
+ * at once (bench/README.md). An idle cluster does nothing but such work. Pure.
  */
 
 /** Work that is repeated more often is not delayed. */

@@ -14,7 +14,7 @@ export interface Schedule {
   readonly healthy?: (() => void) | undefined;
 }
 
-/** Like `pause`, for work that is repeated all the time: it ends at a moment when other such work begins, too. */
+/** Like `pause`, for periodic work. The pause ends at a moment when other periodic work begins too. */
 export const pauseTogether = (ms: number, signal: AbortSignal | undefined): Promise<void> =>
   pause(toCommonMoment(ms, wallClockMs()), signal);
 
@@ -75,7 +75,7 @@ async function pauseWithin(limits: Limits, ms: number): Promise<boolean> {
 
 /**
  * Polls until `check` returns something other than false or null, and returns that. If it gives up, it returns the last
- * false or null. An error of `check` ends it.
+ * false or null. If `check` throws, the polling ends.
  */
 export async function until<T extends {} | null>(
   check: (pauses: number) => T | Promise<T>,

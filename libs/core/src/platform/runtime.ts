@@ -48,7 +48,7 @@ export const toWallClockMs = (atMs: number): number => performance.timeOrigin + 
 export const setTimer = (work: () => void, ms: number): Timer =>
   simulated()?.setTimer(work, ms) ?? setTimeout(work, realMs(ms));
 
-/** Does the work when the process has read all input that has arrived. */
+/** Runs the work later in the event loop, after the process has read all input that has arrived. */
 export const afterThisTurn = (work: () => void): void =>
   void (simulated()?.setTimer(work, 0) ?? setImmediate(work));
 
@@ -98,8 +98,8 @@ export const randomHex = (bytes: number): string =>
   ).toString('hex');
 
 /**
- * For tests: from now on, timeouts and pauses take 1 / `factor` of their time. Timers that are pending keep theirs.
- * Returns the factor before.
+ * For tests: from now on, timeouts and pauses take 1 / `factor` of their time. Pending timers do not change. Returns
+ * the previous factor.
  */
 export function setSpeed(factor: number): number {
   const before = speed;
@@ -109,8 +109,8 @@ export function setSpeed(factor: number): number {
 }
 
 /**
- * For simulations, until the result is disposed of. Other work of the process may go on in real time, so `find` says
- * for each call whether it belongs to the simulation. Repeating timers, timeout signals and ids stay real.
+ * Uses simulated time until the result is disposed of. Other work of the process may continue in real time, so `find`
+ * says for each call whether it belongs to the simulation. Repeating timers, timeout signals and ids stay real.
  */
 export function simulate(find: Simulation): Disposable {
   simulated = find;

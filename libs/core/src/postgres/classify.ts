@@ -10,7 +10,7 @@ import { byCondition, classifySqlState, hasCondition, sqlStateOf, type Condition
 export type ErrorKind =
   /** The driver has lost this connection, or could not open it. A commit that was sent may have taken effect. */
   | 'connection-lost'
-  /** pgquorum has found that a node does not answer. The connection at hand may lead to another node, and be intact. */
+  /** pgquorum has found that a node does not answer. The current connection may lead to another node, and be intact. */
   | 'unreachable'
   /** The node answers, but cannot write: it is read-only, its disk is full, or its commits hang. */
   | 'unwritable'
@@ -111,7 +111,7 @@ export function classify(error: unknown): ErrorKind {
 export const isKind = (error: unknown, ...kinds: readonly ErrorKind[]): boolean =>
   kinds.includes(classify(error));
 
-/** The connection at hand can no longer be used. */
+/** The current connection can no longer be used. */
 export const isConnectionError = (error: unknown): boolean => isKind(error, 'connection-lost');
 
 /** A node does not answer. */
@@ -136,7 +136,7 @@ export const isStatementError = (error: unknown): boolean =>
 export const isDatabaseError = (error: unknown): boolean =>
   sqlStateOf(error) !== null || isUnreachable(error);
 
-/** The error may pass without anybody's help, as the registry of codes or the table of SQLSTATEs says. */
+/** The error may go away by itself, according to the registry of codes or the table of SQLSTATEs. */
 export const isTemporary = (error: unknown): boolean =>
   hasRetryCode(error) || isConnectionError(error) || classifySqlState(sqlStateOf(error) ?? '') === 'retry';
 

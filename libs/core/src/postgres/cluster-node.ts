@@ -13,7 +13,8 @@ export interface ExpectedNode {
 export interface ClusterNode extends FoundNode {
   readonly address: NodeAddress & {
     /**
-     * Set if another database was found at the address. Every new connection is refused until the right one is there.
+     * Set if another database was found at the address. Every new connection is refused until the expected database is
+     * back.
      */
     readonly expected?: ExpectedNode | undefined;
   };

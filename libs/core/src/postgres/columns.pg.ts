@@ -39,17 +39,17 @@ export const namesObjectsSql = (typeOid: string): string =>
 /** Where the only element of an array begins in its binary format. */
 const elementAt = 25;
 
-/** The facts that `create table` declares. They include the defaults, so they lock the table. */
+/** The facts that `create table` declares. They include the defaults, so reading them locks the table. */
 const declared = {
   name: fact<string>('att.attname'),
   /** Stays the same when the column is renamed. */
   number: fact<number>('att.attnum'),
   /** As SQL writes it under the search path, with its modifier: `vector(3)`, `text`. */
   type: fact<string>('format_type(att.atttypid, att.atttypmod)'),
-  /** Like `type`, but for a domain the type under it, with the length or precision of the domain. */
+  /** Like `type`, but for a domain its base type, with the length or precision of the domain. */
   plainType: fact<string>(`case when att.atttypid < 16384 then format_type(att.atttypid, att.atttypmod)
     else ${underDomains('format_type(u.type, u.modifier)')} end`),
-  /** The name without schema. For a domain that of the type under it, which the replication protocol announces. */
+  /** The type's name without schema. For a domain, the name of its base type, as the replication protocol sends it. */
   baseType: ofType<string>(
     `case typ.typtype when 'd' then ${underDomains('b.typname')} else typ.typname end::text`,
   ),
@@ -71,7 +71,7 @@ const declared = {
   identity: fact<string>('att.attidentity'),
   /** The default, or the expression of a generated column. Locks the table, so it waits behind an `alter table`. */
   defaultSql: ofDefault('pg_get_expr(d.adbin, d.adrelid)'),
-  /** The same in the form of expressions.ts. Locks the table too. No other fact does. */
+  /** `defaultSql` in the comparable form (expressions.ts). Only these two facts lock the table. */
   comparableDefault: ofDefault(comparableSql('pg_get_expr(d.adbin, d.adrelid, true)')),
   /** Null if it is the default of the type. */
   storage: ofType<string | null>('nullif(att.attstorage, typ.typstorage)'),

@@ -1,6 +1,6 @@
 /**
  * Connections to nodes. Every session of pgquorum commits durably (`synchronous_commit = on`), because nothing that it
- * acknowledges or reads on may be lost.
+ * has acknowledged or relied on may be lost.
  */
 import { Socket } from 'node:net';
 import type { ConnectionOptions } from 'node:tls';
@@ -27,8 +27,8 @@ export interface ConnectOptions {
   /** How long to wait for the connection (timeouts.ts). */
   readonly patience?: ConnectPatience;
   /**
-   * The longest time that the server may take for a statement. The way there and back is added. A node that fell
-   * silent (a cut cable, a frozen machine) sends no error.
+   * The longest time that the server may take for a statement. The round trips are added. An unresponsive node (a cut
+   * cable, a frozen machine) sends no error.
    */
   readonly answerWithinMs?: number;
   /**
@@ -74,8 +74,8 @@ const sessionOptions =
 const byKeyOptions = '-c enable_seqscan=off -c jit=off';
 
 /**
- * The client speaks first, so the first answer on a new socket has made one round trip, also through a proxy. So has
- * the refusal of a machine whose server is stopped.
+ * The client sends first, so the first answer on a new socket takes one round trip, also through a proxy. So does a
+ * refused connection to a machine whose server is stopped.
  */
 function measureRoundTrip(node: Pick<NodeAddress, 'url'>, socket: Socket): Socket {
   let sentMs = monotonicMs();
@@ -97,8 +97,9 @@ const timeoutsOf = (node: Pick<NodeAddress, 'url'>, { patience, answerWithinMs }
 });
 
 /**
- * A server does not notice that its client has given up while a statement waits for a lock. Without this limit, each
- * new attempt would leave one more session behind. It is longer than the client's, so no caller gets its error.
+ * A server does not notice that its client has given up while a statement waits for a lock. Without a `lock_timeout`,
+ * each new attempt would leave one more session behind. It is longer than the client's timeout, so no caller gets its
+ * error.
  */
 const abandonedOptions = (
   node: Pick<NodeAddress, 'url'>,
@@ -137,7 +138,9 @@ export function loginOf({ url }: Server): { readonly role: string; readonly data
   return { role, database };
 }
 
-/** The variables that make a program of Postgres connect as the driver does, and check the server as strictly. */
+/**
+ * The environment variables that make a libpq program connect as the driver does, and verify the server as strictly.
+ */
 export function libpqVariables({ url }: Server): Record<string, string> {
   const { host, port, user, password, database, ssl } = new pg.Client(url);
   const given = new URLSearchParams(url.slice(url.indexOf('?') + 1));
@@ -292,7 +295,7 @@ export function createPool(
     // Without this, the server would continue with a statement that the client has given up.
     statement_timeout: options.answerWithinMs ?? false,
   });
-  // The pool outlives the measurements, so each new connection must get the timeouts of its moment.
+  // The round trip is measured again while the pool lives, so each new connection must get the current timeouts.
   useLiveOptions(pool, timeoutsOf(node, options));
   pool.on('error', () => undefined); // an idle connection was lost: the pool opens a new one
   if (options.pipeline === true) pool.on('connect', groupStatements);

@@ -27,18 +27,18 @@ export function connectionShares({
   };
 }
 
-/** Further whole transactions wait. They are short, and more at once would only wait for each other's locks. */
+/** How many single-request transactions run at once. They are short, so more would only wait for each other's locks. */
 export const runsAtOnce = 8;
 
 /**
- * Each of these may have one connection and one prepared transaction on a node. The connections are not part of
- * `connectionsPerNode`.
+ * Each of these transactions may have one connection and one prepared transaction on a node. The connections are not
+ * part of `connectionsPerNode`.
  */
 export const transactionsAtOnce = ({ openTransactionsMax }: Pick<Settings, 'openTransactionsMax'>): number =>
   openTransactionsMax + runsAtOnce;
 
 /**
- * The replication origins that all gateways share on a node. An origin keeps its place on the server and on its
- * standbys for ever, so their number must not grow with that of the gateways. Further deliveries stay untagged.
+ * The replication origins that all gateways share on a node. An origin occupies shared memory on the server and its
+ * standbys forever, so their number must not grow with the number of gateways. Further deliveries use no origin.
  */
 export const briefOriginsMax = 2;

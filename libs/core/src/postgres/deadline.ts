@@ -8,7 +8,7 @@ export interface Deadline {
   readonly timeoutMs: number;
   /** Aborted when the caller is gone: the call was cancelled, or the connection closed. */
   readonly signal?: AbortSignal;
-  /** For whom the work is done. It keeps to this caller's share of the connections. */
+  /** The caller for whom the work is done. The work is limited to this caller's share of the connections. */
   readonly caller?: Claimant | undefined;
 }
 

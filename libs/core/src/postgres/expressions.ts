@@ -6,7 +6,8 @@ export const msSql = (time: string): string => `(extract(epoch from ${time}) * 1
 
 /**
  * SQL: whether a role is a superuser, may `set role` to one, or may use the files and programs of the server, which
- * leads there too. pgquorum's role must not become a member of such a role: the owners of all its tables would follow.
+ * gives the same power. pgquorum's role must not become a member of such a role: the owners of all its tables would
+ * gain that power too.
  */
 export const reachesSuperuserSql = (role: string): string =>
   `exists (select from pg_catalog.pg_roles mighty where pg_catalog.pg_has_role(${role}, mighty.oid, 'member')
@@ -52,6 +53,6 @@ const arrayCasts = String.raw`(::character varying(?:\(\d+\))?)::text\M|(\])::te
 export const comparableSql = (definition: string): string =>
   `regexp_replace(${definition}, ${quoteText(arrayCasts)}, ${quoteText(String.raw`\1\2`)}, 'g')`;
 
-/** For two statements of pg_dump, which has no pretty form. It may miss a difference in the order of operators. */
+/** Compares two statements from pg_dump, which has no pretty form. May miss a difference in the order of operators. */
 export const isSameStatement = (a: string, b: string): boolean =>
   new Set([a, b].map((text) => text.replaceAll(/[()]|::text(\[\])?/g, ''))).size === 1;

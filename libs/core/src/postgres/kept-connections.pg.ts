@@ -62,7 +62,7 @@ export class KeptConnections implements AsyncDisposable {
   }
 }
 
-/** The server may have restarted or fallen silent since the connection was used. */
+/** The server may have restarted or stopped answering since the connection was last used. */
 async function answers(client: pg.Client, withinMs: number): Promise<boolean> {
   const timer = setTimer(() => destroySocket(client), withinMs);
   try {

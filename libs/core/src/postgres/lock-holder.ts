@@ -14,8 +14,8 @@ export interface HoldingSession {
 }
 
 /**
- * SQL: the name of a prepared transaction of this database. Postgres does not say which one is in the way, so this is
- * the oldest one with a lock on the relation, or else the oldest one.
+ * SQL: the name of a prepared transaction of this database. Postgres does not say which one blocks, so this is the
+ * oldest one with a lock on the relation, or else the oldest of all.
  */
 export const preparedHolderSql = (relation: string): string => `(select x.gid from pg_prepared_xacts x
   where x.database = current_database()
@@ -32,7 +32,7 @@ export function describePrepared(name: string | null = null): string {
   return id === undefined ? `the prepared transaction ${quoteText(name)}` : `transaction ${id} of pgquorum`;
 }
 
-/** To commit or roll back one of our own parts by hand would tear its transaction. */
+/** Committing or rolling back one of our own parts by hand would break the atomicity of its transaction. */
 export function howToEndPrepared(name: string | null = null): Advice {
   if (name === null) return { next: 'try again: the prepared transaction has just ended' };
   const id = ownIdOf(name);

@@ -1,11 +1,13 @@
-/** Lets a caller wait for the transactions that use a table now, without making later ones wait, as a lock would. */
+/**
+ * Lets a caller wait for the transactions that use a table now. Unlike a lock, this does not block later transactions.
+ */
 import type pg from 'pg';
 
 export interface LockHolderQuery {
   /** The quoted name or the oid of a table or a sequence. The partitions of a table count too. */
   readonly table: string;
   readonly mode: 'RowShareLock' | 'RowExclusiveLock';
-  /** An earlier result. Then only those of them are returned that have not ended. */
+  /** An earlier result. If set, only its transactions that are still open are returned. */
   readonly among: readonly string[] | null;
 }
 

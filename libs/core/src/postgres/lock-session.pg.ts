@@ -14,21 +14,21 @@ import { clearTimer, monotonicMs, setTimer, wallClockMs, type Timer } from '../p
 import { closeClient, connect } from './connect.pg.ts';
 import { sqlStateOf } from './sqlstate.ts';
 
-/** Several times within the period after which others take a silent holder for frozen. */
+/** Renews several times within the period after which other processes consider a silent holder frozen. */
 const renewEveryMs = 2000;
 /** An answer is valid for this time, because loops may call `check` before each short round. */
 const answerValidMs = 900;
 const answerWithinMs = 10_000;
 /**
- * For a machine that disappears without closing its connections: the server then closes them before others would take
- * the holder for frozen.
+ * For a machine that disappears without closing its connections. The server then closes them before other processes
+ * would consider the holder frozen.
  */
 export const keepAliveSql =
   'set tcp_keepalives_idle = 3; set tcp_keepalives_interval = 2; set tcp_keepalives_count = 2';
 
 /**
- * The sessions that the locks of a process share. Edges send statements of their own on theirs. If one of these hangs,
- * no other lock must be lost.
+ * The sessions that the locks of a process share. Edges have a separate session, because they run statements on it. If
+ * such a statement hangs, the other locks must not be lost.
  */
 const sessions = {
   locks: new WeakMap<NodeAddress, Promise<LockSession>>(),
@@ -56,7 +56,6 @@ export class LockSession {
   constructor(client: pg.Client, onClosed: () => void = () => undefined) {
     this.#client = client;
     this.#onClosed = onClosed;
-    // Lock holders see `lost`.
     this.#renewLater();
     client.once('end', () => this.#lose());
   }
@@ -177,7 +176,7 @@ export class LockSession {
     this.#users -= 1;
     if (this.#users === 0) return this.#close();
     if (key === undefined) return;
-    // If this fails, only the end of the session releases the lock. Otherwise no other process could ever get it.
+    // If the unlock fails, close the session to release the lock. Otherwise no other process could ever get it.
     await this.query('select pg_advisory_unlock($1)', [key]).catch((cause: unknown) => this.#lose(cause));
     this.#held.delete(key);
   }

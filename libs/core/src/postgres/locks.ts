@@ -21,7 +21,6 @@ export type NodeLockName =
   | 'control'
   /** Applies the changes of an origin. */
   | `edge ${string} ${number}`
-  /** Records a new position in an origin's log after the old position was lost. */
   /** Copies the changes that an edge has missed. */
   | `copy ${string} ${number}`
   /** Fills a joining node from one peer, while the other peers wait. */
@@ -73,7 +72,7 @@ const keyOf = (name: string, of?: string): string =>
 export const locks = {
   /** For the process that runs a job, until the run ends. */
   job: (id: string): string => keyOf('job', `${id}::text`),
-  /** For the session that corrects the sequences of the users. It is only tried. */
+  /** For the session that corrects the sequences of the users. Taken without waiting. */
   sequences: keyOf('sequences'),
   /** For the job that builds indexes of a collection, on the node where it builds them. */
   indexes: (collection: string): string => keyOf('indexes of', collection),
@@ -85,7 +84,7 @@ export const locks = {
   anchor: keyOf('anchor'),
   /** On the schema node, for the job that registers a new node. Schema changes and `pgquorum migrate` share it. */
   joining: keyOf('joining'),
-  /** Shared by backups while they have a snapshot. `pgquorum migrate` takes it exclusively. It is only tried. */
+  /** Shared by backups while they have a snapshot. `pgquorum migrate` takes it exclusively. Taken without waiting. */
   snapshots: keyOf('snapshots'),
   /** For migrating the schema. */
   migration: keyOf('migration'),

@@ -3,7 +3,7 @@
  * lets one of them do the work, and the others find it done. Everything runs in one transaction, so a failing migration
  * changes nothing.
  *
- * Processes of the release before go on working meanwhile and afterwards (docs/internals/compatibility.md).
+ * Processes of the previous release keep working meanwhile and afterwards (docs/internals/compatibility.md).
  */
 import { readFile, readdir } from 'node:fs/promises';
 import { join } from 'node:path';

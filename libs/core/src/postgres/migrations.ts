@@ -26,11 +26,13 @@ export function readMigration(file: string, sql: string): Migration {
 export interface AppliedMigration {
   readonly number: number;
   readonly checksum: string;
-  /** Programs that do not know this cluster version cannot work with the schema. Null in a development build's. */
+  /**
+   * Programs that do not know this cluster version cannot work with the schema. Null if a development build made it.
+   */
   readonly minVersion: number | null;
 }
 
-/** Reads the table as JSON, because that of a development build may lack a column. */
+/** Reads the rows as JSON, because the table of a development build may lack the column `min_version`. */
 export const appliedSql = `select m.number, m.checksum, to_jsonb(m) -> 'min_version' as "minVersion"
   from pgquorum.migration m order by m.number`;
 

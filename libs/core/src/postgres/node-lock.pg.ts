@@ -108,7 +108,7 @@ export class NodeLock {
     return NodeLock.#takeAlone(node, resource, signal, options);
   }
 
-  /** Takes the lock on a connection of the caller if it is free. It ends with that connection. */
+  /** Takes the lock on the caller's connection, if the lock is free. The lock is released when that connection ends. */
   static async tryOn(client: pg.Client, resource: NodeLockName): Promise<boolean> {
     const key = await keyOf(client, resource);
     return (await lock(client, key, true)) && (await validate(client, resource, key)) !== null;
@@ -201,7 +201,7 @@ export class NodeLock {
 
   /**
    * SQL: one row while the key of the lock is valid. The key cannot be deleted until the transaction ends. A statement
-   * that writes through `query` joins this, because the removal of a node ends only members.
+   * that writes through `query` must join this subquery, because the removal of a node ends only the member sessions.
    */
   get validKeySql(): string {
     return `(select from pgquorum.lock k where k.key = '${this.#held.key}'::bigint for key share)`;

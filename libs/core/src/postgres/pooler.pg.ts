@@ -10,7 +10,7 @@ const connection = { application: 'pgquorum preflight', answerWithinMs: 5000, pl
 const poolerTries = 5;
 
 /**
- * Detects a connection pooler. A server tells each new session the id of its process. A pooler makes up an id, because
+ * Detects a connection pooler. A server sends each new session the id of its process. A pooler makes up an id, because
  * it needs one to find the session that a cancel request means. In transaction mode, the process behind a session
  * changes as soon as another session has taken it.
  */

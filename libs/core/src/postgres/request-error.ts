@@ -85,8 +85,8 @@ const cannotServe: Partial<Record<Condition, string>> = {
 };
 
 /**
- * The error for a database that is busy or in trouble, which is no fault of pgquorum and none of the caller. Null for
- * any other error. Use it where no other node will be tried any more.
+ * The error for a database that is busy or failing, through no fault of pgquorum or the caller. Null for any other
+ * error. Use it when no other node will be tried.
  */
 export function troubleError(cause: unknown): PgquorumError | null {
   const sqlstate = sqlStateOf(cause);

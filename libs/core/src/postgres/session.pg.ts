@@ -47,8 +47,8 @@ export interface SessionOptions {
 }
 
 /**
- * For queries of users. Their results are held in memory, which all requests share. Ten thousand vectors of 1,000
- * dimensions fit.
+ * The limit for queries of users. Their results are held in memory, which all requests share. Ten thousand vectors of
+ * 1,000 dimensions fit.
  */
 export const forUsers = { bytesMax: 128 * 1024 * 1024 };
 
@@ -89,7 +89,7 @@ export async function withSession<T>(
     return await work(taken);
   } catch (cause) {
     isBroken = isConnectionError(cause);
-    // A session stays read-only if its database or role was when it began.
+    // A session that began while its database or role was read-only stays read-only, so old sessions are replaced.
     if (isStalePlan(cause) || hasCondition(cause, 'read_only_sql_transaction'))
       alteredMs.set(pool, monotonicMs());
     throw cutOff ?? cause;

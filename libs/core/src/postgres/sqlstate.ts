@@ -149,8 +149,8 @@ export const classifySqlState = (sqlstate: string): ErrorClass =>
   byCondition<readonly [string, ErrorClass]>(conditions, sqlstate)?.[1] ?? 'operator';
 
 /**
- * The SQLSTATE of a driver's error. Null if the error came from the network or from our own code. The network's EPIPE
- * has five letters too.
+ * The SQLSTATE of a driver's error. Null if the error came from the network or from our own code. Codes such as EPIPE
+ * also have five letters, but are no SQLSTATEs.
  */
 export function sqlStateOf(error: unknown): string | null {
   const code = (error as { code?: unknown } | null)?.code;

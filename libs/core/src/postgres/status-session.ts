@@ -2,7 +2,7 @@
 import type { Prepared, Querying } from './driver/statements.pg.ts';
 
 export interface StatusSession {
-  /** The node is in another region, and nothing has happened for a while. Regular questions may be rarer then. */
+  /** The node is in another region, and nothing has happened for a while. Periodic queries may then run less often. */
   readonly isIdle: boolean;
   /** When a probe last found a change in anything but times and positions, by `monotonicMs()`. */
   readonly changedAtMs: number;

@@ -9,13 +9,13 @@ interface Located {
   readonly url: string;
 }
 
-/** For a server that has not answered yet: the other side of the earth. */
+/** For a server that has not answered yet, assume that it is on the other side of the earth. */
 const assumedRoundTripMs = 400;
 /** A server that takes longer is slow, not far. */
 const roundTripMsMax = 1000;
 /** Distances that differ by less count as equal, because a busy machine changes a measurement by as much. */
 const sameDistanceMs = 25;
-/** TCP, the request for TLS, up to two for TLS, the start of the session, two for SCRAM, and one to spare. */
+/** One for TCP, one to request TLS, up to two for TLS, one to start the session, two for SCRAM, and one to spare. */
 const roundTripsToConnect = 8;
 
 /**
@@ -41,7 +41,7 @@ export function noteRoundTrip({ url }: Located, tookMs: number): void {
   measured.set(url, [...(measured.get(url) ?? []).slice(-1), tookMs]);
 }
 
-/** Without a server, for one whose round trip is not measured. */
+/** Without `server`, returns the timeout for a server whose round trip is not measured. */
 export const connectTimeoutMs = (server?: Located, patience: ConnectPatience = 'usual'): number =>
   beginMs[patience] + roundTripsToConnect * roundTripMs(server);
 
@@ -54,11 +54,11 @@ export const sessionTimeoutMs = (server: Located | undefined, workMs: number): n
 
 /** The round trips that work on several nodes may need, each to the farthest of them. */
 const roundTripsOf = {
-  /** The question whether the others would vote, and the vote. */
+  /** The pre-vote and the vote. */
   election: 2,
   /** To the leader, to a majority and back, and to all nodes. */
   decision: 3,
-  /** The changes of a node are marked, sent, applied, and found to be there. */
+  /** A barrier is taken, and the changes before it are sent, applied and confirmed. */
   catchUp: 6,
   /** A change of collections keeps its locks for that long. An attach needs the most. */
   change: 20,

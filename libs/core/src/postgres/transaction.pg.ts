@@ -21,7 +21,7 @@ export interface TransactionOptions {
   readonly isolation?: 'read committed' | 'repeatable read';
   /** The default is that of the session. */
   readonly access?: 'read only' | 'read write' | undefined;
-  /** They hold until the transaction ends, and cost no round trip of their own. */
+  /** These settings apply until the transaction ends, and cost no extra round trip. */
   readonly settings?: Readonly<Record<string, string | number>>;
 }
 
@@ -89,8 +89,8 @@ export async function commitStatement(
 
 export interface CommitProgress {
   /**
-   * Still true after an error: nobody knows whether the transaction was committed, because the connection was lost
-   * before the answer came.
+   * If this is still true after an error, nobody knows whether the transaction was committed, because the connection
+   * was lost before the answer came.
    */
   commitSent: boolean;
   /** Called when the commit is sent. Returns a function that is called when the answer arrives. */
@@ -158,7 +158,7 @@ async function rolledBack<T>(
   try {
     return await work();
   } catch (cause) {
-    // If the server answered with an error, it did not commit. The exception is an error that the connection is ending.
+    // If the server answered with an error, it did not commit, unless the error says that the connection is ending.
     if (isStatementError(cause)) progress.commitSent = false;
     if (!progress.commitSent) await rollBack(client);
     throw cause;

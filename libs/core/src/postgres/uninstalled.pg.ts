@@ -2,8 +2,8 @@
  * The flag by which processes know that pgquorum was uninstalled from a database. Without it, a gateway or replicator
  * that is restarted afterwards would find empty databases, and initialize the cluster again.
  *
- * No schema or table of ours may stay, and a role that is no superuser cannot store a setting of its own invention. So
- * the flag is the default `application_name` of pgquorum's role in that database, which changes no behavior.
+ * No schema or table of ours may stay, and only a superuser can store a custom setting. So the flag is the default
+ * `application_name` of pgquorum's role in that database, which changes no behavior.
  */
 import type pg from 'pg';
 import { PgquorumError } from '../platform/errors/error.ts';

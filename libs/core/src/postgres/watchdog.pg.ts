@@ -81,8 +81,7 @@ function isAtWork(node: NodeAddress, pid: number): Promise<boolean> {
     const { rows } = await client.query<{ working: boolean }>(isAtWorkSql, [pid]);
     return rows[0]?.working === true;
   }).catch(
-    // A server that cannot be asked cannot answer the work either. The exception is a server that has no free
-    // connection.
+    // An unreachable server cannot answer the statement either, unless it only has no free connection.
     (cause: unknown) =>
       [cause, (cause as Error).cause].some((one) => hasCondition(one, 'too_many_connections')),
   );

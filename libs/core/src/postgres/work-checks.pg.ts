@@ -1,7 +1,7 @@
 /**
  * Asks a node whether there is work for the loops that serve it. Mostly there is none. The loops of a process share one
- * session per node for these questions. Questions that are asked at the same moment are sent as one statement, and the
- * rounds of loops begin at common moments (platform/common-moment.ts).
+ * session per node for these checks. Checks that are made at the same moment are sent as one statement, and the rounds
+ * of loops begin at common moments (platform/common-moment.ts).
  */
 import type pg from 'pg';
 import type { NodeAddress } from '../platform/config/settings.ts';
@@ -9,14 +9,14 @@ import { setTimer } from '../platform/runtime.ts';
 import { closeClient, connect } from './connect.pg.ts';
 import type { Querying } from './driver/statements.pg.ts';
 
-/** Questions that are asked within this time are sent together. */
+/** Checks that are made within this time are sent together. */
 const batchMs = 10;
 const connection = { application: 'pgquorum work', answerWithinMs: 10_000 };
 
 const shared = new WeakMap<NodeAddress, WorkChecks>();
 /** The names of statements, by their text. A session plans a named statement only once, and keeps it. */
 const names = new Map<string, string>();
-/** This is enough for the usual combinations of questions. Further ones are planned each time. */
+/** This is enough for the usual combinations of checks. Further ones are planned each time. */
 const namesMax = 32;
 
 function named(text: string): { readonly text: string; readonly name?: string } {
@@ -29,7 +29,7 @@ export class WorkChecks implements AsyncDisposable {
   readonly #node: NodeAddress;
   #users = 0;
   #client: Promise<pg.Client> | null = null;
-  /** The questions that will be sent next, by their condition. */
+  /** The checks that will be sent next, by their condition. */
   #asked = new Map<string, PromiseWithResolvers<unknown>>();
 
   private constructor(node: NodeAddress) {
@@ -71,7 +71,7 @@ export class WorkChecks implements AsyncDisposable {
     }
   }
 
-  /** Lends the session for one statement that is as cheap as a question. Its commit must not wait for the disk. */
+  /** Lends the session for one statement that is as cheap as a check. Its commit must not wait for the disk. */
   async use<T>(work: (client: Querying) => Promise<T>): Promise<T> {
     const opened = (this.#client ??= connect(this.#node, connection));
     try {

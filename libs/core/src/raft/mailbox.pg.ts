@@ -51,19 +51,20 @@ const sendsMax = 8;
 const nearMs = 10;
 const readMax = 1_000;
 const deleteEveryMs = 10_000;
-/** An acknowledgement is looked for in so many rows. */
+/** How many of the last rows are searched for an acknowledgement. */
 const keptRows = 4;
-/** After so many heartbeats one answer must travel. This shows that the follower still reaches the leader. */
+/** After this many heartbeats, one answer must be sent as a message. It shows that the follower reaches the leader. */
 const inPlaceMax = 20;
 
 const lastSql = 'select coalesce(max(m.number), 0) as last from pgquorum.raft_message m where m.sender = $1';
-/** A process that has just lost the member may still send, and use the same numbers. */
+/** A process that has just lost control of the member may still send, and use the same numbers. */
 const insertSql = `insert into pgquorum.raft_message (sender, number, body)
   select $1, $2::bigint + b.place, b.body from unnest($3::text[]) with ordinality as b (body, place)
   on conflict do nothing`;
 /**
- * An idle group sends the same message again and again. The receiver keeps the last one, so it need not travel. This
- * also fetches the acknowledgements. It returns no row if it finds both the message and an acknowledgement.
+ * An idle group sends the same message again and again. So this copies the last row on the receiver instead of sending
+ * the body. It also fetches the acknowledgements. It returns no row if it finds both the message and an
+ * acknowledgement.
  */
 const repeatSql = (isAnswered: 'null' | 'false'): string => `with repeated as (
     insert into pgquorum.raft_message (sender, number, body, is_answered)
@@ -222,14 +223,14 @@ class Outbox {
 
   async #repeat(client: pg.Client, values: unknown[]): Promise<void> {
     const beats = this.#answer === undefined ? Infinity : ++this.#answer.beats;
-    // The answer that travels has the time of a few heartbeats to arrive.
+    // The answer that is sent as a message has a few heartbeats to arrive.
     const isInPlace = this.#tookMs >= nearMs && beats !== inPlaceMax && beats < inPlaceMax + keptRows;
     const { rows } = await runPrepared<{ isRepeated: boolean; isAnswered: boolean }>(client, {
       ...(isInPlace ? repeats.inPlace : repeats.plain),
       values,
     });
     const { isRepeated = true, isAnswered = true } = rows[0] ?? {};
-    // Somebody has deleted the last message, or used the next number. This one is lost. The next travels whole.
+    // Somebody has deleted the last message, or used the next number. This message is lost. The next is sent in full.
     if (!isRepeated) this.#repeatable = undefined;
     if (isAnswered && this.#answer !== undefined) this.#receive(this.#answer.envelope);
   }

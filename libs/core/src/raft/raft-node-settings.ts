@@ -3,13 +3,13 @@ import { raftDefaults, type RaftSettings } from './core/settings.ts';
 
 export interface RaftNodeSettings {
   readonly heartbeatIntervalMs: number;
-  /** A follower that has not heard of a leader for a random time between these two wants to lead. */
+  /** A follower starts an election if it has not heard from a leader for a random time between these two. */
   readonly electionTimeoutMinMs: number;
   readonly electionTimeoutMaxMs: number;
   readonly maxEntriesPerAppend: number;
   /** After so many entries the state machine is stored as a whole, and older entries are deleted. */
   readonly snapshotThreshold: number;
-  /** Commands of this size together have the same effect. The log keeps about twice as much. */
+  /** Commands of this total size also trigger a snapshot. The log keeps about twice as much. */
   readonly snapshotBytes: number;
   /** How long calls wait for a leader and a majority. */
   readonly requestTimeoutMs: number;

@@ -1,5 +1,5 @@
 /**
- * A node of a Raft group: gives the core (core/raft.ts) time, chance, storage, transport and a state machine.
+ * A node of a Raft group: gives the core (core/raft.ts) time, randomness, storage, transport and a state machine.
  *
  * A single loop does everything in order. What happens meanwhile (messages, ticks, calls) waits, and then goes into one
  * write together. If the storage or the state machine fails, the node stops: nobody knows what is written then.
@@ -43,8 +43,8 @@ export interface RaftNodeOptions<S extends StateMachine> {
   readonly storage: RaftStorage;
   readonly transport: RaftTransport;
   /**
-   * The first voters of a new group, the same on each of them. A node that is added later has none, and neither has one
-   * that starts again: both learn of the others.
+   * The first voters of a new group, the same on each of them. Omit it for a node that is added later or restarts: both
+   * find the voters by themselves.
    */
   readonly voters?: readonly NodeId[];
   readonly settings?: Partial<RaftNodeSettings>;
@@ -73,7 +73,6 @@ export interface Waiting {
 
 const keyBytes = 16;
 const termBytes = 8;
-/** From 0 up to 1. */
 const refused = Symbol('refused');
 const unknown = Symbol('unknown');
 
@@ -172,7 +171,7 @@ export class RaftNode<S extends StateMachine> implements AsyncDisposable {
     this.#do(() => (this.#resumes = true));
   }
 
-  /** On the leader: whether it has lately heard of this node, and the node has all entries that are applied. */
+  /** On the leader: whether it has lately heard from this node, and the node has all entries that are applied. */
   isCaughtUp(node: NodeId): boolean {
     const heardMs = monotonicMs() - (this.#heardAt.get(node) ?? -Infinity);
     const matched = this.#raft?.followers.get(node)?.matched ?? -1;
@@ -393,7 +392,7 @@ export class RaftNode<S extends StateMachine> implements AsyncDisposable {
     for (const [node, { mode }] of raft.followers) {
       const ticks = mode === 'snapshot' ? (this.#snapshotTicks.get(node) ?? 0) + 1 : 0;
       this.#snapshotTicks.set(node, ticks);
-      // It was lost, or it takes long. A second one does no harm.
+      // The snapshot was lost, or it takes long. A second one does no harm.
       if (ticks > 0 && ticks % (2 * coreSettings(this.#settings).electionTicks) === 0)
         raft.reportSnapshot(node, false);
     }
@@ -415,7 +414,7 @@ export class RaftNode<S extends StateMachine> implements AsyncDisposable {
     }
   }
 
-  /** Resolves when there are new ones. */
+  /** The returned promise resolves when there are new inputs. */
   #takeInputs(raft: Raft): Promise<void> {
     const next = new Promise<void>((resolve) => (this.#wake = resolve));
     const inputs = this.#inputs;

@@ -109,7 +109,7 @@ export class PostgresRaftStorage implements RaftStorage {
   #mayHaveLost = false;
 
   /**
-   * Another member number than the stored one begins with nothing. A connection that is given may be shared with
+   * If the member number differs from the stored one, the storage begins empty. A given connection may be shared with
    * others, and stays open.
    */
   constructor(
@@ -159,7 +159,7 @@ export class PostgresRaftStorage implements RaftStorage {
   }: RaftWrite): Promise<void> {
     const rows = entries.map(rowOf);
     const lastKept = replaceFrom === undefined ? null : replaceFrom + entries.length - 1;
-    // A member that waits promises nothing. It leaves the nonce to a process that may remember it.
+    // A waiting member promises nothing. It keeps the stored nonce, because another process may remember it.
     this.#mayHaveLost &&= floor === undefined;
     const nonce = this.#mayHaveLost ? null : randomId();
     if (nonce !== null) this.#memory.nonces = [...this.#memory.nonces, nonce];

@@ -72,7 +72,7 @@ export class Ticker {
     );
   }
 
-  /** At most those of one heartbeat: a process that was frozen has not listened, so nobody was silent. */
+  /** Gives at most the ticks of one heartbeat. A frozen process was not listening, so that time is not silence. */
   #giveDue(raft: Raft): void {
     const { heartbeatTicks, electionTicks } = coreSettings(this.#settings);
     const eachMs = tickMs(this.#settings);

@@ -5,7 +5,7 @@
  * turn. Those that have to wait go together when the group has ended, or in another session if it takes long.
  *
  * - Requests with a common key go one after the other, in the order in which they came, and never together.
- * - If a group fails, its two halves run again, and so on. In the end, whoever is the reason fails alone.
+ * - If a group fails, its two halves run again, and so on. In the end, only the request at fault fails.
  * - No transaction waits long for a lock. If a group gives up, each of its requests runs again alone. Those that meet
  *   the lock again take turns in sessions of their own, for as long as they have time. So a locked row holds up only
  *   its own requests, and locked tables do not keep the sessions that other collections need.

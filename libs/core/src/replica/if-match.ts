@@ -10,7 +10,7 @@ export function parseIfMatch(text: string | null): string | null {
   return bare;
 }
 
-/** A version that has only added an embedding also counts as the one that it has replaced. */
+/** If a version has only added an embedding, If-Match also accepts the version that it has replaced. */
 export function checkIfMatch(
   ifMatch: string | null,
   current: (VersionColumns & { readonly derivedFrom?: string | null }) | null,

@@ -8,7 +8,7 @@
 /** The weight of the last write in the smoothed times. */
 const weight = 1 / 8;
 const patience = { times: 3, minMs: 50, maxMs: 1000, roundTrips: 2 };
-/** The log is too slow if it is later than this many times the time for sending, and a little more. */
+/** The log is too slow if its lag exceeds `times` the time for sending directly, plus `moreMs`. */
 const slow = { times: 2, moreMs: 20 };
 /** Sending takes at least this many round trips. */
 const sendRoundTrips = 2;
@@ -17,7 +17,7 @@ const bypassMs = { first: 1000, max: 16_000 };
 
 export class LogLatency {
   readonly #roundTripMs: () => number;
-  /** The smoothed time that a write needs by the log, beyond the round trip of the question. */
+  /** The smoothed time that a write needs by the log, beyond the round trip of the query. */
   #lagMs = 5;
   /** The smoothed time for sending a write directly. */
   #sendMs = 10;
@@ -35,12 +35,12 @@ export class LogLatency {
     return nowMs >= this.#bypassedUntilMs;
   }
 
-  /** How long a write usually waits for the answer that it has arrived. */
+  /** How long a write usually waits for the confirmation that it has arrived. */
   get usualMs(): number {
     return this.#roundTripMs() + this.#lagMs;
   }
 
-  /** How long the question waits on the node. A large write may need more round trips than the question. */
+  /** How long the query waits on the node. A large write may need more round trips than the query. */
   get patienceMs(): number {
     const { times, minMs, maxMs, roundTrips } = patience;
     const workMs = Math.min(Math.max(times * this.#lagMs, times * this.#sendMs, minMs), maxMs);

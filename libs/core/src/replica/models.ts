@@ -2,9 +2,9 @@
  * The embedding model that a write names. Its position in the collection's list of models becomes the rank of the
  * version.
  *
- * A vector without a model counts as one of the first model, which is that of the rows from before the list. It is
- * never taken for one of the newest. So it is refused if the list has only one, and on a key that has a later model.
- * Pure.
+ * A vector without a model counts as a vector of the first model, like the rows from before the list existed. It never
+ * counts as a vector of the newest model. So it is refused if the list has only one model, and on a key that has a
+ * later model. Pure.
  */
 import { PgquorumError } from '../platform/errors/error.ts';
 import { invalid } from '../platform/requests/fields.ts';

@@ -51,7 +51,7 @@ export interface Replica {
   upsert(group: WriteGroup<WriteItem>): Promise<NodeOutcome>;
   /** Keys that have no row are in no map of the outcome. */
   delete(group: WriteGroup<KeyItem>): Promise<NodeOutcome>;
-  /** The outcomes by id. May also reject with the refusal of a group's only patch. */
+  /** The outcomes by id. If the group has only one patch and that is refused, the call may reject instead. */
   patch(group: WriteGroup<BasedPatch>): Promise<ReadonlyMap<string, PatchOutcome>>;
 
   // Reads leave out keys that have neither a row nor a version.
@@ -126,7 +126,7 @@ export interface ExpectedKeys extends AskedKeys {
   readonly expected: ExpectedTopology;
 }
 
-/** The check of a topology waits while that is being changed. Null: there is no check. */
+/** The check of `expected` waits while the topology is being changed. Null: there is no check. */
 export type VersionKeys = AskedKeys & { readonly expected: ExpectedTopology | null };
 
 export interface RowOptions {
@@ -155,7 +155,7 @@ export interface StoredRow extends Partial<VersionColumns> {
 }
 
 export interface DurableRows {
-  /** They say what was seen of their keys. */
+  /** The rows include `seen`. */
   readonly rows: ReadonlyMap<string, StoredRow>;
   /** Whether the node has applied the logs up to the positions in the token. */
   readonly reached: boolean;
@@ -238,7 +238,7 @@ export interface AwaitedWrites {
 /** The keys whose writes a node has, each with the node's winner. Null: the winner is the first of those writes. */
 export type Arrived = ReadonlyMap<AwaitedKey, Winner | null>;
 
-/** For writes that cannot be sent instead. They wait until they arrive, or the caller calls these functions. */
+/** For writes that cannot be sent directly. The wait lasts until they arrive, or the caller calls these functions. */
 export type Patient = Set<() => void>;
 
 export interface RequestQuestion {

@@ -23,7 +23,10 @@ export interface TokenPosition {
   readonly origin: NodeNumber;
   /** End of its WAL, a number as text. */
   readonly position: string;
-  /** The last decision about its edges. A node that has carried it out, and is no peer, need not wait for it. */
+  /**
+   * The index of the last decision about the origin's edges. A node that has executed that decision, and is no peer of
+   * the origin, need not wait for this position.
+   */
   readonly index: number;
 }
 
@@ -129,7 +132,7 @@ export function checkTokenOf(token: Token, collection: string): void {
     throw new PgquorumError('invalid_token', `token: belongs to collection ${token.collection}`);
 }
 
-/** Whether a read waits for a write would tell a tenant which keys the others have. */
+/** Refuses a token with keys of other tenants. Whether the read waits would reveal which keys they have. */
 export function checkTokenTenant(token: Token | null, tenant: string | null): void {
   if (token?.writes.some(({ id }) => !isOfTenant(tenant, id)) === true)
     throw new PgquorumError('invalid_token', 'token: belongs to another tenant');

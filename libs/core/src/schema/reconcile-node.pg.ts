@@ -60,7 +60,7 @@ const isOwnStateNewSql = `exists (select from pgquorum.node n, pgquorum.topology
   where p.kind = 'nodes' and p.name = t.member::text and not (p.value ->> 'removed')::boolean and n.former is null
   and n.started = pg_postmaster_start_time()
   and ((p.value ->> 'number')::smallint <> n.number or p.value ->> 'joining' = 'copying' and n.joining_since is null))`;
-/** SQL: whether the topology lacks a schema change. The node that made it has some seconds to propose it. */
+/** SQL: whether the topology lacks a schema change. The node that made it gets a few seconds to propose it first. */
 const isSchemaAheadSql = `exists (select from pgquorum.schema_change s, pgquorum.node n
   where s.number = 1 + coalesce((select (p.value ->> 'value')::bigint from pgquorum.topology_part p
     where p.kind = 'settings' and p.name = '${followedSetting}'), 0)
@@ -68,7 +68,7 @@ const isSchemaAheadSql = `exists (select from pgquorum.schema_change s, pgquorum
 const workSql = (): string => `(exists (select from pgquorum.topology t where t.reconciled < t.index)
   or ${isOwnStateNewSql} or ${isSchemaAheadSql} or ${hasQuiesceSql} or ${hasOldTemplatesSql()} or ${hasOldShapeSql})`;
 
-/** How many schema changes one command follows. */
+/** The most schema changes that one command records in the topology. */
 const followedMax = 200;
 
 /** The pause while a collection cannot be brought up to date. */
@@ -168,7 +168,7 @@ export interface ReconcileNodeOptions {
 /** Users have to wait behind a lock request that waits, so it must not wait long. */
 const briefWaitMs = 1000;
 
-/** A statement that fails may have locked its table for long. The pause before its retry is this many times longer. */
+/** A failed statement may have locked its table for long. The pause before the retry is its duration times this. */
 const backoffFactor = 10;
 
 /** Returns false if a collection is still behind. */
@@ -191,7 +191,7 @@ async function reconcileCollections(
   for (const decided of behind) {
     const attempt = `${decided.name} ${decided.revision}`;
     const beganMs = monotonicMs();
-    // The change log brings the schema change, and health reports an edge that does not.
+    // Wait until the change log brings the schema change. If it never does, health reports the edge.
     const isEarly =
       decided.followed !== undefined && decided.followed.number > (await readSchemaNumber(client));
     if (isEarly || beganMs < (options.retryAt?.get(attempt) ?? 0)) {
@@ -245,7 +245,7 @@ async function reconcileLate(
     const like = isNew ? await upToDatePeer(sessions, decided) : undefined;
     const reconcile = (): Promise<void> =>
       reconcileCollection(client, decided, { node, when: 'late', like, logger });
-    // The snapshot keeps the table of the peer and its number of statements together.
+    // One snapshot, so that the peer's table and its count of statements match.
     await (like === undefined
       ? reconcile()
       : transactionWith(like, { isolation: 'repeatable read' }, reconcile));

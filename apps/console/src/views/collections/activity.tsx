@@ -1,4 +1,4 @@
-/** The imports and jobs that this tab has started. They go on while the person looks at other pages. */
+/** The imports and jobs that this tab has started. They continue while the user is on other pages. */
 import { X } from 'lucide-preact';
 import type { JobProgress as Progress, JobState } from '#client/index.ts';
 import { TimeLeft } from '#core/platform/time-left.ts';
@@ -25,7 +25,7 @@ interface Work {
   readonly id: string;
   readonly collection: string;
   readonly label: string;
-  /** Without this, `id` is that of a job. */
+  /** If this is missing, `id` is the id of a job. */
   readonly import?: Import;
 }
 

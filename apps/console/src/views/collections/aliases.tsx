@@ -97,7 +97,7 @@ interface DialogProps {
   readonly onClose: () => void;
 }
 
-/** Changes nothing unless the name still stands for what the person has seen. */
+/** Changes the alias only if it still points to the collection that the user has seen. */
 function AliasDialog({ before, names, onClose }: DialogProps) {
   const [name, setName] = useState(before?.name ?? '');
   const [collection, setCollection] = useState(before?.collection ?? names[0]!);

@@ -123,7 +123,7 @@ function IndexFields({
   before,
 }: Form<Settings> & { readonly before: CollectionDefinition | undefined }) {
   const { index } = values;
-  // Of an attached table, only the index beside it can be added or removed.
+  // For an attached table, only the asynchronous index can be added or removed.
   const isOurs = before?.attached === undefined || index === 'async';
   const other = before?.index.type === 'async' ? 'none' : before?.index.type;
   const types = optionsOf(indexLabels).filter(

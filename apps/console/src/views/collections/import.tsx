@@ -195,7 +195,7 @@ function Preview({ files, into, known, onClose }: ImportProps) {
   );
 }
 
-/** Tells the texts of a column from its vectors, in one list. */
+/** A prefix that distinguishes a column's texts from its vectors in one list of choices. */
 const ofTexts = 'texts in: ';
 
 function Columns({

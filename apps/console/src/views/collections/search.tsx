@@ -44,7 +44,7 @@ async function run(
 ) {
   const embedding = by === 'vector' ? (readEmbedding(q, definition) ?? undefined) : undefined;
   const origin = { embedding: embedding as Embedding | undefined, id: by === 'row' ? q : undefined };
-  // The column of an embedder comes by itself.
+  // The gateway returns the column of an embedder without being asked.
   const { column } = definition.embedder ? {} : textSourceOf(definition);
   const request: SearchRequest = {
     ...(by === 'row' ? { id: q } : by === 'text' ? { text: q } : { embedding: origin.embedding! }),

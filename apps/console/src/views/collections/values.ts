@@ -60,7 +60,7 @@ export function fieldNames(rows: readonly { readonly metadata?: unknown }[]): st
   return [...uses].toSorted(([, a], [, b]) => b.length - a.length).map(([name]) => name);
 }
 
-/** A field named `constructor` is missing in most rows, too. */
+/** Reads only own properties, so that a field named `constructor` is not taken from the prototype. */
 export const fieldOf = (metadata: unknown, name: string): unknown =>
   isObject(metadata) && Object.hasOwn(metadata, name) ? metadata[name] : undefined;
 
@@ -88,7 +88,9 @@ export function passageOf(definition: CollectionDefinition, { metadata, columns 
 
 const passageLengthMax = 320;
 
-/** A part of a passage that has the first word of the question. The pieces at odd places are such words. */
+/**
+ * Splits the part of a passage around the first word of the question. The pieces at odd indexes are the matching words.
+ */
 export function markedPieces(passage: string, question: string): string[] {
   // Short words are mostly articles and the like. The last letters of a long one may be an ending.
   const stems = (question.match(/[\p{L}\p{N}]{4,}/gu) ?? []).map((word) =>

@@ -61,7 +61,7 @@ function filterOf({
 
 function ListPage({ collections }: { readonly collections: readonly Collection[] }) {
   const { job, ...given } = useRoute().query;
-  // A key for some collections must name one of them.
+  // A key that is limited to some collections must name one of them.
   const isLimited = !may('listConflicts');
   const named = collections.find(({ name }) => name === given['collection']) ?? collections[0];
   const query = isLimited ? { ...given, collection: named?.name } : given;

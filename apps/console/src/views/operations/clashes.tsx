@@ -1,4 +1,4 @@
-/** Pairs of rows that have one unique value. */
+/** Pairs of rows that have the same value in a unique column. */
 import { CopyCheck } from 'lucide-preact';
 import { useState } from 'preact/hooks';
 import type { Clash } from '#client/index.ts';

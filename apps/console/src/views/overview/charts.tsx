@@ -19,7 +19,7 @@ const ranges = Object.keys(minutes) as (keyof typeof minutes)[];
 
 interface Line {
   readonly name: string;
-  /** Decides its colour. */
+  /** Decides the colour of the line. */
   readonly place: number;
   readonly values: readonly (number | null)[];
 }

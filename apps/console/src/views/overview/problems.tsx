@@ -22,7 +22,7 @@ interface Started {
 
 type OnStart = (job: Started) => void;
 
-/** A job stays here after it has ended its problem, until it is dismissed. */
+/** A job stays here after it has solved its problem, until it is dismissed. */
 export function Problems({ problems }: { readonly problems: readonly HealthProblem[] }) {
   const [jobs, setJobs] = useState<readonly Started[]>([]);
   if (problems.length === 0 && jobs.length === 0) return null;
@@ -70,7 +70,7 @@ const grave: readonly HealthProblem['code'][] = [
   'kafka_unavailable',
 ];
 
-/** Sets the commands in a sentence as code. */
+/** Formats the commands in a sentence as code. */
 function withCommands(text: string, [action, ...others]: readonly HealthAction[]): ComponentChild[] {
   if (action === undefined) return [text];
   return text

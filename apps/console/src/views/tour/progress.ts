@@ -24,7 +24,7 @@ export interface Tour {
     /** The nodes that confirmed the last write. */
     readonly acks: readonly string[];
   };
-  /** Both conflicting writes contain this time, which tells their record from earlier ones. */
+  /** Both conflicting writes contain this time, which distinguishes their record from earlier ones. */
   readonly editedAt?: string;
 }
 
@@ -45,7 +45,7 @@ export function advance(change: Partial<Tour>): void {
 const mayFill = (name: string): boolean => may('putCollection', name) && may('upsertVectors', name);
 export const mayLoadSample = (): boolean => mayFill(sampleName);
 
-/** Empty for a cluster on other databases. Without data for a caller who may not stop nodes. */
+/** Empty if the cluster has no embedded nodes. Loads nothing for a caller who may not stop nodes. */
 export const useEmbedded = (everyMs?: number): Load<readonly EmbeddedNode[]> =>
   useLoad((options) => client.embedded.nodes(options), [], { everyMs, when: may('listEmbeddedNodes') });
 
@@ -67,7 +67,7 @@ export const passagesName = 'sample_passages';
 const sampleQuestion = 'Which world is encircled by frozen bands?';
 export const mayEmbedSample = (): boolean => mayFill(passagesName);
 
-/** The same documents, with the embeddings of a real model. Then it asks a question. */
+/** Writes the sample documents with the embeddings of a real model, and then opens a search by text. */
 export async function embedSample(endpoint: string): Promise<void> {
   await client.collections.put(passagesName, { embedder: { endpoint, field: 'text' }, shards: 16 });
   const rows = sampleRows().map(({ id, metadata }) => ({ id, metadata }));
@@ -117,7 +117,7 @@ export async function makeConflict(): Promise<void> {
 }
 
 const writeEveryMs = 200;
-/** A tour that somebody leaves open does not fill the disk. */
+/** A limit, so that a tour that is left open does not fill the disk. */
 export const writesMax = 10_000;
 
 /** Writes new rows at QUORUM, one after the other, and counts them. A hidden tab does not write. */

@@ -40,7 +40,7 @@ export class LinesHttpController {
         if (!(await answer.write(`${JSON.stringify(showReport(report, request))}\n`))) return;
       answer.end();
     } catch (cause) {
-      // The answer has begun, so the client can only learn it from the connection.
+      // The answer has begun, so only a broken connection can show the client that it has failed.
       if (reply.raw.headersSent) reply.raw.destroy();
       throw cause;
     } finally {

@@ -38,7 +38,8 @@ export class ChangesController {
     const { from, until, ...rest } = request.query as Record<string, string | undefined>;
     const [unknown] = Object.keys(rest);
     if (unknown !== undefined) throw unknownField(unknown);
-    // A client that reconnects automatically repeats its first URL. The last event that it received is newer.
+    // A client that reconnects automatically repeats its first URL. So `Last-Event-ID` is newer than the position in
+    // the URL.
     const last = request.headers['last-event-id'];
     const after = typeof last === 'string' && last !== '' ? last : from;
     const gone = new AbortController();

@@ -33,7 +33,10 @@ export interface ChangesCall {
   readonly caller: StreamCaller & Pick<Caller, 'tenant'>;
 }
 
-/** The changes of the collection that can be sent after one batch. They have their places among those alone. */
+/**
+ * The changes of the collection that can be sent after one batch. Their places in the transaction count only these
+ * changes.
+ */
 export interface CollectionStep extends ChangeStep {
   readonly changes: readonly PlacedChange<DataChange>[];
 }
@@ -72,8 +75,8 @@ export class ChangeOperations implements OnModuleDestroy, OnApplicationShutdown 
   }
 
   /**
-   * A stream never goes on with another collection: versions of two collections cannot be compared. So it ends when its
-   * name comes to stand for another one, and a position that was got through an alias begins with its collection.
+   * A stream never continues with another collection: versions of two collections cannot be compared. So it ends when
+   * its name points to another collection. With an alias, each position begins with the name of the collection.
    */
   async open({ collection, alias, from: given, until, caller }: ChangesCall): Promise<OpenChangeStream> {
     if (until !== undefined) oneOf('until', until, ['now']);

@@ -31,7 +31,7 @@ export class RowsController {
       nameOf,
       tenant: call.tenant,
     };
-    // The answer has texts of JSON where its schema has their values.
+    // The answer contains unparsed JSON texts where its schema has the parsed values.
     return (await listRows(this.scanner, request)) as Result<'listVectors'>;
   }
 

@@ -1,6 +1,6 @@
 /**
- * The operations on vectors. Each checks the options and the body, and returns the results. Ids are plain ids above
- * this file, and stored ids below it (collections/tenants.ts).
+ * The operations on vectors. Each checks the options and the body, and returns the results. Callers of this file use
+ * plain ids, and the core uses stored ids (collections/tenants.ts).
  */
 import type { ReadRates } from '#core/shards/door.ts';
 import type { CollectionRow } from '#core/collections/catalog.pg.ts';

@@ -33,7 +33,7 @@ export interface ArchiveRequest extends Omit<SlotWait, 'node'> {
 export interface BegunArchive extends AsyncDisposable {
   /** For `set transaction snapshot` and `pg_dump --snapshot`. It is valid until this object is disposed of. */
   readonly snapshot: string;
-  /** `position` and `at` belong into the manifest. */
+  /** `position` and `at` belong in the manifest. */
   readonly position: Position;
   readonly at: Date;
 }
@@ -43,7 +43,7 @@ const application = 'pgquorum archive snapshot';
 export async function beginArchive(request: ArchiveRequest): Promise<BegunArchive> {
   const { cluster, node, backup, place } = request;
   const slot = archiveSlot(cluster, node.number, randomHex(4));
-  // This connection understands only simple queries, and its next one would end the exported snapshot.
+  // This connection understands only simple queries, and its next query would end the exported snapshot.
   const holder = await connect(node.address, { application, replication: true });
   try {
     await requireConfirmedOn(holder, node, request.signal);

@@ -45,7 +45,7 @@ export class RowDecoder {
     this.#tables = tables;
   }
 
-  /** Tables that the snapshot did not have are left out, also if they have the name of one that it had. */
+  /** Tables that the snapshot did not have are left out, even if they reuse the name of a table in the snapshot. */
   describe(relation: Relation): void {
     const note = relation.schema === 'pgquorum' ? notes.get(relation.name) : undefined;
     if (note !== undefined) this.#notes.set(relation.id, note);
@@ -80,7 +80,7 @@ export class RowDecoder {
     return followed.hasNamed ? this.#putNames(table, values).then(() => entry) : entry;
   }
 
-  /** A row that gets another key leaves a tombstone. Without one, every row of the transaction has kept its key. */
+  /** A row that gets another key leaves a tombstone. So without a tombstone, no key has changed in the transaction. */
   commit(): void {
     for (const collection of this.#unsure)
       if (this.#deleting.has(collection))

@@ -23,7 +23,7 @@ export interface RestorePoint {
   readonly timeMs: number;
 }
 
-/** A place in an archive: after the commit at `position`, and after so many rows of the next transaction. */
+/** A position in an archive: after the commit at `position`, and after a number of rows of the next transaction. */
 export interface Cursor {
   readonly position: Position;
   readonly rows: number;
@@ -44,8 +44,8 @@ export interface ArchiveFile {
 export const archiveFolder = (backup: string, node: string): string => `${backup}/changes/${node}`;
 
 /**
- * The last files of an archive leave no gap when they are lost. So this file, which lies outside of their folder, has
- * the position at which the newest one ends.
+ * If the last files of an archive are lost, the listing shows no gap. So this file, which lies outside their folder,
+ * stores the position at which the newest file ends.
  */
 export const reachedName = (backup: string, node: string): string => `${backup}/reached-${node}`;
 
@@ -56,7 +56,7 @@ const cursorText = ({ position, rows }: Cursor): string =>
 export const fileName = (folder: string, { from, to, timeMs }: Omit<ArchiveFile, 'name'>): string =>
   `${folder}/${cursorText(from)}-${cursorText(to)}-${Math.round(timeMs * 1000)}.gz`;
 
-/** Returns null for a file of somebody else. */
+/** Returns null for a file that is not part of an archive. */
 export function parseFileName(name: string): ArchiveFile | null {
   const parts = /\/([\da-f]{16})\.(\d{10})-([\da-f]{16})\.(\d{10})-(\d+)\.gz$/.exec(name);
   if (parts === null) return null;

@@ -182,7 +182,7 @@ class Task {
   }
 }
 
-/** One archive. Its tasks only report. The rounds store what they have found. */
+/** One archive. Its tasks only report their results, and the rounds store them. */
 class KeptArchive {
   readonly #options: KeeperOptions;
   readonly #client: pg.Client;
@@ -285,7 +285,7 @@ class KeptArchive {
     }
   }
 
-  /** The backup has ended in some way. Only its manifest says whether it is whole. */
+  /** The backup has succeeded, failed or been killed. Only its manifest shows whether it is complete. */
   async #checkBackup(signal: AbortSignal): Promise<void> {
     const { backup, place } = this.#archive;
     const target = await openTarget(this.#options.settings, place);

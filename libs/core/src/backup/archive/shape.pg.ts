@@ -47,7 +47,7 @@ const memberSql = (relation: string): string =>
 const versionsOidSql = `(select v.oid from pg_class v where v.relnamespace = 'pgquorum'::regnamespace
   and v.relname = ('version_' || c.name)::name)`;
 
-/** A dump has the values that the enums of its columns had then, and cannot take a row with a later one. */
+/** A dump has the enum values of its time, so it cannot take a row with a value that was added later. */
 const labelsSql = `(select coalesce(string_agg(e.enumlabel, ',' order by e.oid), '')
   from ${columnsFrom('typeOid')} a join pg_type t on t.oid = a."typeOid"
   join pg_enum e on e.enumtypid in (t.oid, t.typelem, t.typbasetype) where a.relation = c.relation)`;
@@ -96,7 +96,7 @@ export interface Drift {
   readonly ends: boolean;
 }
 
-/** Returns the gravest difference, or null. */
+/** Returns the most serious difference, or null. */
 export function driftOf(before: Fingerprints, now: Fingerprints): Drift | null {
   if (now.publication !== before.publication)
     return { reason: `the publication ${publicationName} was changed`, ends: true };

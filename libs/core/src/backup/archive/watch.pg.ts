@@ -1,6 +1,6 @@
 /**
- * Looks after the archives of all nodes for the schedule. It says when only a new backup can keep the archive going,
- * and tells older archives when a newer one has taken over.
+ * Watches the archives of all nodes for the schedule. It reports when only a new backup can keep the archive going, and
+ * notifies older archives when a newer one has taken over.
  */
 import type pg from 'pg';
 import { backoffMs } from '../../platform/backoff.ts';
@@ -35,7 +35,7 @@ interface Surveyed extends NodeArchives {
   readonly needsAll: boolean;
 }
 
-/** A node or a replicator that only restarts must not cause a backup. It may be away for so many intervals. */
+/** A node or a replicator that only restarts must not cause a backup. It may be away for this many intervals. */
 const patienceIntervals = 2;
 const pauseMaxMs = 10 * 60_000;
 
@@ -48,9 +48,9 @@ const surveySql = `select n.joining_since is not null as "isJoining",
 
 export class ArchiveWatch {
   readonly #options: WatchOptions;
-  /** A reason that may pass by itself, and since when it holds. */
+  /** A reason for a new backup that may go away by itself, and since when it has held. */
   #awaited: { readonly reason: string; readonly sinceMs: number } | null = null;
-  /** Nodes that a backup lacks, and the first such backup. If the next one lacks them too, they cannot be dumped. */
+  /** Node -> the first backup that lacks it. If the next backup lacks the node too, it cannot be dumped. */
   #lacking = new Map<string, string>();
   /** The last backup that had to be replaced, and how many had to be in a row. */
   #asked: { readonly backup: string | undefined; readonly atMs: number; readonly times: number } | null =
@@ -160,7 +160,7 @@ export async function tryOnNode<T>(
   }
 }
 
-/** A target that fails is no reason, because a new backup would meet the same target. */
+/** A failing target is no reason for a new backup, because that would use the same target. */
 function whyStalled(newest: BackupArchive | undefined, nodes: readonly Surveyed[]): string | null {
   if (newest === undefined) return 'no node that answers has an archive';
   const archived = [...newest.away, ...newest.parts.map(({ node }) => node)];

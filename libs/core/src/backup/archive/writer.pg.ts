@@ -113,9 +113,9 @@ export interface WriterOptions {
 }
 
 const compress = promisify(gzip);
-/** The files are listed once in so many intervals, to find a gap. */
+/** The files are listed once in this many intervals, to find a gap. */
 const intervalsPerCheck = 4;
-/** Replication runs in the same process, and must get its turn. */
+/** Yield after this many messages, because replication runs in the same process. */
 const messagesPerSlice = 200;
 const lastFileWithinMs = 2000;
 
@@ -144,7 +144,7 @@ export class ArchiveWriter {
   /** Whole transactions that are in no file yet, and the rows of the open one. */
   #committed = new Frames();
   #open = new Frames();
-  /** What the last heartbeat has said: of those that are committed, and with the open transaction. */
+  /** What the last heartbeat has reported: among the committed transactions, and including the open one. */
   #received: Received | null = null;
   #openReceived: Received | null = null;
   #writtenAtMs = monotonicMs();
@@ -297,7 +297,10 @@ export class ArchiveWriter {
     this.#stream.confirm(position);
   }
 
-  /** Compares the files with what this node knows of them. `unfinished` are the files of a transaction without end. */
+  /**
+   * Compares the files with what this node knows of them. `unfinished` are the files of a transaction whose commit is
+   * not archived.
+   */
   async #check(): Promise<{ end: RestorePoint; unfinished: string[] }> {
     const { target, backup, node, client, snapshot, isWhole, signal } = this.#options;
     if (isWhole() && (await target.readWhole(manifestName(backup), { signal })) === null)

@@ -111,7 +111,7 @@ export async function* readCopied(
   options: Cancellable = {},
 ): AsyncGenerator<Buffer, void> {
   const stored = target.read(file, { ...options, expected: fileOf(target, manifest, file) });
-  // The last stream throws the errors of all.
+  // An error of any stream is thrown by the last one.
   const text = pipeline(
     Readable.from(stored, { objectMode: false }),
     createGunzip({ chunkSize: 256 * 1024 }),

@@ -1,4 +1,4 @@
-/** Apart from manifest.ts, which the command line and the console must not load. Pure. */
+/** This is separate from manifest.ts, because the command line and the console must not load that file. Pure. */
 
 const namedMax = 20;
 

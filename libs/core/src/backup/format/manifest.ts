@@ -51,7 +51,7 @@ const copiedSchema = z.object({
   rows: count,
   /** A sum over the rows that does not depend on their order (take/copy-table.pg.ts). A restore must have the same. */
   digest: count,
-  /** The digest covers so many of the first columns. The others may differ after a restore. */
+  /** The digest covers this many of the first columns. The others may differ after a restore. */
   digestColumns: count,
 });
 
@@ -85,12 +85,15 @@ const collectionSchema = z.object({
    * They are not in the dump, because `pg_restore` would fail on them in an empty database.
    */
   additions: z.array(z.string()),
-  /** If its columns merge: those that a constraint ties. A restore merges the dumps before it has the constraints. */
+  /**
+   * With merged columns: the groups of columns that a constraint ties together. A restore merges the dumps before it
+   * has the constraints.
+   */
   ties: z.array(z.array(z.string())).optional(),
   /**
-   * A collection held in parts has a dump of each dumped node. The others have one of the first node, or also one of
-   * each if there is an archive or a transaction: one over several collections is whole only on the node that wrote
-   * it.
+   * A collection held in parts has a dump from each dumped node. Other collections have a dump from the first node.
+   * With an archive or with transactions they also have one from each other node, because a transaction over several
+   * collections is complete only on the node that wrote it.
    */
   dumps: z.array(dumpSchema).min(1),
 });
@@ -146,7 +149,7 @@ export type CopiedTable = z.infer<typeof copiedSchema>;
 export type SplitTransaction = z.infer<typeof splitSchema>;
 export type BackupFile = z.infer<typeof fileSchema>;
 
-/** Whether transactions write the collection on several nodes. One node then has no whole picture of them. */
+/** Whether transactions write the collection on several nodes. No single node then has them completely. */
 export const isSpread = ({ replicationFactor, writes }: CollectionDefinition): boolean =>
   replicationFactor !== undefined || writes === 'leased';
 

@@ -64,8 +64,8 @@ const findTable = (entries: readonly TocEntry[], name: TableName): TocEntry | un
   entries.find(({ kind, schema, tag }) => kind === 'TABLE' && schema === name.schema && tag === name.name);
 
 /**
- * Makes a partitioned table look like a plain one: its entry also creates the partitions, and that of its primary key
- * also creates theirs. Returns the entries, and the other parts of the partitions.
+ * Makes a partitioned table look like a plain one: its entry also creates the partitions, and the entry of its primary
+ * key also creates their primary keys. Returns the entries, and the other parts of the partitions.
  */
 function withPartitions(
   table: TocEntry,

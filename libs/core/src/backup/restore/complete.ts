@@ -4,8 +4,8 @@
  * is in the archives, shortly after the restore points. This chooses those commits, and stage.pg.ts replays them.
  *
  * Invariant: with a commit, the restore has all earlier commits of that node that wrote one of its keys, and all other
- * parts of its transaction. So a completed transaction never lacks one that it has overwritten, and no write replaces a
- * later one. Clocks only decide how far the archives are read.
+ * parts of its transaction. So a completed transaction never lacks a transaction whose rows it has overwritten, and no
+ * write replaces a later one. Clocks only decide how far the archives are read.
  */
 import { keyText, type KeyTexts } from '../../model/changes/change.ts';
 import { join, type Clock } from '../../model/clocks/clock.ts';
@@ -45,7 +45,7 @@ export interface Completion {
   readonly short: string[];
 }
 
-/** The clocks of the nodes may be so far apart. */
+/** The largest clock difference between nodes that is allowed for. */
 export const readAheadMs = 60_000;
 /** Limits the memory for the commits after the restore point of one node. */
 const keysAheadMax = 300_000;
@@ -227,7 +227,7 @@ class Completer {
     if (commit.part !== null) append(this.#byId, commit.part.id, commit);
   }
 
-  /** The restore has a version of the key that has seen this. So it needs the transactions that made those writes. */
+  /** The restore has a version of the key with the clock `seen`. So it needs the commits that this clock covers. */
   #see(key: string, seen: Clock): void {
     for (const commit of this.#byKey.get(key) ?? []) {
       const { number } = commit.node;

@@ -243,7 +243,7 @@ async function completeTable(client: pg.Client, creation: Creation): Promise<voi
 
 /**
  * Adds what needs other tables or roles. A failure is a warning, because the rows matter more. The rows may violate a
- * foreign key, since each node checks only its own writes. The key then holds for new writes.
+ * foreign key, since each node checks only its own writes. The foreign key then applies only to new writes.
  */
 async function addReferences(
   client: pg.Client,
@@ -276,7 +276,7 @@ export async function finishLoading(
   for (const { client } of open) await markLoaded(client, table, { restore, epoch });
 }
 
-/** `nodes` have loaded the collection. The others follow as nodes do that were down. */
+/** `nodes` have loaded the collection. The other nodes catch up later, as if they had been down. */
 export async function decideCreation(
   nodes: readonly JobNode[],
   { name, table, definition, replicas, epoch }: Creation,
@@ -296,8 +296,9 @@ export async function decideCreation(
 }
 
 /**
- * Purging waits for the writes of present nodes only, so it would never remove a tombstone that has seen a write of the
- * old cluster. When every node has the restored states, it has all writes that the old numbers will ever make here.
+ * Raises the purge horizons over the node numbers of the old cluster. Purging waits only for the writes of present
+ * nodes, so it would never remove a tombstone that has seen a write of the old cluster. This is safe when every node
+ * has the restored states, because no more writes under the old numbers can arrive.
  */
 export async function closeOldNumbers(
   client: pg.Client,

@@ -173,7 +173,7 @@ async function mergeConcurrent(client: pg.Client, collection: BackupCollection, 
 
 type Outcome = KeyState<string | null> & { readonly row?: Record<string, string | null> };
 
-/** The merged row keeps the dot of the greater version, because no node makes it. `seen` tells the two apart. */
+/** The merged row keeps the dot of the greater version, because no node writes it. Only `seen` distinguishes them. */
 function mergeRows(collection: BackupCollection, rules: MergeRules, states: readonly Outcome[]): Outcome {
   const sides = states
     .map(({ winner, seen }) => ({ ...winner!, seen }))

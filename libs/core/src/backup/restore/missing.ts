@@ -31,7 +31,7 @@ export interface Missing {
 
 /** Under load, some writes are on their way at every moment. Those of the last second do not count as missing. */
 const inFlightMs = 1000;
-/** Heartbeats and the stored positions of a healthy edge are at most so old. */
+/** Heartbeats and the stored positions of a healthy edge are at most this old. */
 const heardWithinMs = 10_000;
 
 const isBehind = ({ completeMs, obstacle }: Limit, atMs: number): boolean =>
@@ -95,7 +95,7 @@ async function checkArrivals(
   let awaited = limits?.filter(({ completeMs }) => completeMs < namedMs);
   let latest = limits ?? [];
   let [earliestMs, reachedMs] = [Infinity, point.timeMs];
-  // A node that is behind applies only the last of several writes of a row. So any write may stand for an earlier one.
+  // A node that is behind applies only the last of several writes of a row. So any write may hide an earlier one.
   const isLate = (limit: Limit): boolean =>
     earliestMs < (isBehind(limit, namedMs) ? Infinity : namedMs - inFlightMs);
   const latestOf = (limit: Limit): Limit | undefined => latest.find(({ origin }) => origin === limit.origin);

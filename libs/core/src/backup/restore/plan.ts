@@ -46,7 +46,7 @@ interface Candidate {
 
 /** An archive that is being written is at most this far behind. */
 const archiveLagMs = 90_000;
-/** If the archives end in the middle of a transaction, the newest whole state is searched so much earlier. */
+/** If the archives end in the middle of a transaction, the newest whole state is searched for this much earlier. */
 const stepsBackMs = [1000, 15_000];
 
 export async function planRestore(request: RestoreRequest, planning: Planning): Promise<RestorePlan> {
@@ -76,7 +76,7 @@ export async function planRestore(request: RestoreRequest, planning: Planning): 
   ];
   warnings.push(...lacks);
   if (missing.isAtSnapshot) lacks.push(...manifest.warnings);
-  // To overwrite rows with less than the caller has asked for would undo more writes.
+  // Overwriting rows with an incomplete state would undo more writes than the caller has asked for.
   if (
     lacks.length > 0 &&
     request.allowIncomplete !== true &&
@@ -142,7 +142,7 @@ async function backupsWith(
       : { backups: [await readManifest(target, backup)], damaged: [] };
   // An older backup must not stand in for a damaged one unnoticed. Reading the manifest throws the reason.
   if (damaged[0] !== undefined && damaged[0] > (backups[0]?.id ?? '')) await readManifest(target, damaged[0]);
-  // A new cluster may have backed up its emptiness into the same target.
+  // A new cluster may have written an empty backup to the same target.
   const filled = backups.filter((manifest) => backup !== undefined || manifest.collections.length > 0);
   const isOfEverything = collections === undefined && filled.some(({ isOfAll }) => isOfAll);
   const fitting = filled.filter((manifest) =>

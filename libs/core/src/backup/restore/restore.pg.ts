@@ -269,7 +269,7 @@ class Restore {
     };
   }
 
-  /** The collections that are to be created, and of which the cluster has not decided yet. */
+  /** The collections that are to be created, and on which the cluster has not decided yet. */
   #undecided(topology: Topology): Creation[] {
     return this.#at.plan.collections.flatMap((planned) => {
       const { live } = collectionNamed(topology, planned.name);

@@ -127,7 +127,10 @@ export const hasReplay = ({ manifest, points }: StageSource): boolean =>
       (points[name]?.position ?? position) !== position || points[name]?.later !== undefined,
   );
 
-/** Somebody may have dropped a constraint after the snapshot. Returns the statements that add them again. */
+/**
+ * Drops check and not-null constraints, because somebody may have dropped one after the snapshot. Returns the
+ * statements that add them again.
+ */
 async function dropChecks(client: pg.Client, table: string): Promise<string[]> {
   const { rows } = await client.query<{ drop: string; add: string }>(
     `select format('drop constraint %I', c.conname) as drop,
@@ -187,7 +190,7 @@ async function loadDump(client: pg.Client, source: StageSource, wanted: Wanted, 
     const copied = dump[part as DumpPart];
     if (copied.rows === 0) continue;
     const chunks = readCopied(target, manifest, copied, { signal });
-    // The table is new in this transaction. `freeze` saves its first readers and vacuum from writing it again.
+    // The table is new in this transaction. `freeze` means that neither readers nor vacuum rewrite its pages.
     const freeze = await mayFreeze(client, name);
     const text = `copy ${name} (${copied.columns.map(quoteName).join(', ')}) from stdin (freeze ${freeze})`;
     await copyIn(client, text, part in sharedTables ? chunks : counted(chunks, onLoaded));
@@ -197,7 +200,7 @@ async function loadDump(client: pg.Client, source: StageSource, wanted: Wanted, 
     `alter table ${stage.versions} add primary key (${keyColumnsSql(inVersions(table))})`,
   ];
   await runAll(client, [...(into?.keys ?? keys), `alter table ${stage.conflicts} add primary key (id)`]);
-  // Nothing else gives a temporary table statistics.
+  // Autovacuum does not analyze temporary tables.
   if (into === undefined)
     await client.query(`analyze ${stage.rows} (${keyColumnsSql(table)}), ${stage.versions}`);
   return stage;
@@ -255,8 +258,8 @@ async function dropOthers(
 }
 
 /**
- * A node may have states of shards that it does not hold. A new one is a write that it has not handed over yet, and
- * counts. One under the purge horizon does not: the replicas have merged it, and may have purged its tombstone.
+ * A node may have states of shards that it does not hold. A new state is a write that it has not handed over yet, and
+ * is kept. A state below the purge horizon is dropped: the replicas have merged it, and may have purged its tombstone.
  */
 async function dropStale(
   client: pg.Client,

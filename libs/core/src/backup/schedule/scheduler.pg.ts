@@ -100,7 +100,7 @@ class Scheduler {
   readonly #sessions: Sessions<ClusterNode>;
   readonly #archives: ArchiveWatch;
   #topology = noTopology;
-  /** Retention runs at this time, or as soon as the schedule is another one. */
+  /** Retention runs at this time, or as soon as the schedule changes. */
   #retention = { atMs: 0, since: '' };
 
   constructor(options: SchedulerOptions, lease: WriterLease, signal: AbortSignal) {
@@ -184,7 +184,7 @@ class Scheduler {
         detail: `its job ran on ${run.node}, which is down`,
       });
     }
-    // The job goes on trying for an hour, and operators must not learn of that only afterwards.
+    // The job keeps retrying for an hour. Report the failure now, so that operators learn of it early.
     if (job?.error != null && job.failures > 0 && job.error.code !== failure?.code)
       await this.#fail(run, job.error, { goesOn: true });
   }
@@ -269,7 +269,7 @@ class Scheduler {
     const { logger, nodes, onHappened } = this.#options;
     onHappened(happened);
     logger[happened === 'failed' ? 'warn' : 'info'](about, logLines[happened]);
-    // A stream has the events of one node.
+    // Emit on every node, because an event stream has only the events of its own node.
     await Promise.all(
       nodes.map(({ name }) =>
         tryOnNode(this.#sessions, name, (client) => emitEvent(client, 'backup', { happened, ...about })),

@@ -63,8 +63,8 @@ export const backupWork =
       await writeManifest(target, finished);
       return resultOf(finished);
     }
-    // The id ends with a part of the job's id. A checkpoint for each attempt would count as progress, and a job that
-    // fails again and again would never end.
+    // Earlier attempts are found by their backup ids, which end like the job's id. They are not in a checkpoint,
+    // because that would count as progress, and a job that fails again and again would never end.
     const ending = job.id.slice(-6);
     for (const id of await backupFolders(target))
       if (id.endsWith(ending) && (await findManifest(target, id)) === null) await removeBackup(target, id);
@@ -184,7 +184,7 @@ async function openSnapshots(
   return { snapshots, split };
 }
 
-/** Those of which a dump has a part come first. */
+/** Transactions of which a dump has a part are listed first. */
 function splitWarnings(split: readonly SplitTransaction[]): string[] {
   if (split.length === 0) return [];
   const ids = split.toSorted((a, b) => b.dumped.length - a.dumped.length).map(({ id }) => id);

@@ -38,7 +38,7 @@ interface Holding {
 export interface PlannedCollection {
   readonly collection: CollectionRow;
   readonly holdings: readonly Holding[];
-  /** By the versions, with each shard counted once. */
+  /** Counted in the version tables, with each shard counted once. */
   readonly rows: number;
 }
 
@@ -198,7 +198,7 @@ export class DumpWriter {
     const tally = new Tally();
     if (part === 'rows') this.#tallies.push(tally);
     const rows = readPart(client, { table, part, shape, tally });
-    // The last stream throws the errors of all.
+    // An error of any stream is thrown by the last one.
     const compressed = pipeline(rows, withEnd, createGzip(compression), () => undefined);
     try {
       await this.#store(file, compressed);

@@ -28,7 +28,7 @@ export interface SnapshotsAtOnce extends AsyncDisposable {
   readonly split: SplitTransaction[];
 }
 
-/** Transactions wait at the gate for the same time, so it is short. */
+/** How long the gates may stay closed. It is short, because committing transactions wait meanwhile. */
 const closedWithinMs = 500;
 const gateTries = 5;
 

@@ -16,7 +16,7 @@ import type { ListedFile, Storage } from './port.ts';
 const mebibyte = 1024 * 1024;
 /** An upload has at most 10,000 parts. They grow, so a file may have 820 GiB, and most need little memory. */
 const partBytes = (number: number): number => 8 * mebibyte * Math.ceil(number / 500);
-/** A read fails if so many of its connections in a row break before they deliver a byte. */
+/** A read fails if this many of its connections in a row break before they deliver a byte. */
 const fruitlessReadsMax = 3;
 const removalsAtOnce = 16;
 const abortWithinMs = 5000;
@@ -101,7 +101,7 @@ export class BucketStorage implements Storage {
       await this.#doing('write', name, this.#client.send(complete, options));
     } catch (cause) {
       failed.abort();
-      // The first error says more, and `removeUnfinished` finds an upload that stays.
+      // The first error is the one to report. If the abort fails, `removeUnfinished` removes the upload later.
       await this.#abort(name, UploadId, timeoutSignal(abortWithinMs)).catch(() => undefined);
       throw cause;
     }

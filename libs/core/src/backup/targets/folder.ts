@@ -42,7 +42,7 @@ export class FolderStorage implements Storage {
         signal?.throwIfAborted();
         await rename(temporary, path);
       } catch (cause) {
-        // The first error says more, and `removeUnfinished` finds a file that stays.
+        // The first error is the one to report. If the file stays, `removeUnfinished` removes it later.
         await rm(temporary, { force: true }).catch(() => undefined);
         throw cause;
       }

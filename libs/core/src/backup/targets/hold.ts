@@ -1,9 +1,9 @@
 /**
  * A hold keeps retention from removing a backup that somebody reads or writes. It is a small file in the folder of the
  * backup, because the reader may be another cluster. Its holder rewrites it all the time, so the hold of a process that
- * has died runs out.
+ * has died expires.
  *
- * A reader takes the hold first, and then reads the manifest. Retention removes the manifest first, and then looks for
+ * A reader takes the hold first, and then reads the manifest. Retention removes the manifest first, and then checks for
  * holds again. So a reader that has got the manifest keeps all files.
  */
 import { hasCode } from '../../platform/errors/error.ts';
@@ -47,7 +47,7 @@ export async function holdBackup(target: BackupTarget, id: string, holder: strin
   return {
     async release() {
       await stop();
-      // A hold that stays runs out by itself.
+      // If the removal fails, the hold expires by itself.
       await target.remove(name).catch(() => undefined);
     },
     [Symbol.asyncDispose]: stop,

@@ -13,7 +13,7 @@ import { Encryption } from './encryption.ts';
 import { FolderStorage } from './folder.ts';
 import { BackupTarget } from './target.ts';
 
-/** `Settings` fits. A test needs only `{ backupTarget }`. */
+/** A full `Settings` object fits this type. A test needs only `{ backupTarget }`. */
 export type TargetSettings = Partial<
   Pick<
     Settings,
@@ -53,7 +53,7 @@ function allowedPlace(settings: TargetSettings, text: string | undefined): { pla
         'replicators',
     );
   const place = parsePlace(text);
-  // The text is not repeated, because an address of another form may contain a password.
+  // The error does not quote the text, because an address of another form may contain a password.
   if (place === null) throw refuse(`a backup target must be ${placeForm}`);
   const [allowed] = [settings.backupTarget ?? [], settings.backupAllowedTargets ?? []]
     .flat()

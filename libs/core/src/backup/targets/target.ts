@@ -28,7 +28,7 @@ export interface WriteOptions extends Cancellable {
 }
 
 export interface ReadOptions extends Cancellable {
-  /** The answer of `write`. If the file differs, the read ends with `backup_damaged`, after its last byte. */
+  /** The result of `write`. If the file differs, the read ends with `backup_damaged`, after its last byte. */
   readonly expected?: Checksum;
 }
 

@@ -45,7 +45,7 @@ export async function restoreOnTrial(
   trial: Trial,
 ): Promise<Pick<BackupVerified, 'restored' | 'completedTransactions' | 'warnings'>> {
   const { target, logger, signal } = trial;
-  // Without the private key, this fails before a server is started in vain.
+  // Without the private key, fail here, before a server is started.
   const [first] = manifest.collections;
   if (first !== undefined) await readDumpToc(target, manifest, first.dumps[0]!);
   await using node = await trial.startNode(signal);

@@ -1,10 +1,10 @@
 /**
- * A fast reader for the most common changes, as change-writer.ts writes them. It avoids the message of plain objects
+ * A fast reader for the most common changes, as change-writer.ts writes them. It avoids the intermediate plain objects
  * that protobufjs would create. No I/O; it only keeps its own state.
  *
- * Invariant: it returns either null or exactly what the reader of the schema returns (change-reader.test.ts). It
+ * Invariant: it returns either null or exactly what the generic protobufjs reader returns (change-reader.test.ts). It
  * accepts only known fields, in ascending order, each at most once. Everything else may be damaged or come from a newer
- * writer. It is left to the reader of the schema, which reads all messages and reports errors.
+ * writer. It is left to the generic reader, which reads all messages and reports errors.
  */
 import type { Root, Type } from 'protobufjs';
 import type { Epoch, ShardNumber, Version } from '../../model/versioning/version.ts';
@@ -125,7 +125,7 @@ export class ChangeReader {
     return { origin, originName, commitTimeMs, commitLsn, change: write, ...placed };
   }
 
-  /** Reads the place that the cursor has entered, and leaves it. */
+  /** Reads the transaction place message that the cursor has entered, and leaves it. */
   #place(from: ProtoCursor): { readonly place: TransactionPlace } | null {
     const index = from.uint32(place.index);
     const last = from.uint32(place.last);
@@ -159,7 +159,7 @@ export class ChangeReader {
     try {
       return toBinary(type, this.#valueType.decode(rest) as ValueForm);
     } catch {
-      return undefined; // the reader of the schema reports the error
+      return undefined; // the generic reader reports the error
     }
   }
 }

@@ -1,8 +1,8 @@
 /**
  * A fast writer for the most common changes: writes of one key, as they come from the WAL. It writes them directly from
- * their parts, because the message of plain objects that the writer of the schema needs costs more than writing all the
- * bytes. The result is the same, byte for byte (change-writer.test.ts). The writer of the schema writes all other
- * changes. No I/O; it only keeps its own state.
+ * their parts, because building the plain objects that the generic writer needs costs more than writing all the bytes.
+ * The result is the same, byte for byte (change-writer.test.ts). The generic writer encodes all other changes. No I/O;
+ * it only keeps its own state.
  *
  * Parts that all changes of a commit or all rows of a table share are encoded once and copied.
  */

@@ -236,7 +236,7 @@ function clockHash(clock: Clock): string {
 /** The Kafka key. Heartbeats have the empty key of the empty collection, because a topic may require a key. */
 export function messageKey(change: Change): string {
   if (change.kind === 'heartbeat') return '\0';
-  // Each has a key of its own, so that compaction removes none.
+  // Each schema change and each request has its own key, so that compaction removes none of them.
   if (change.kind === 'schema') return `\0${change.number}`;
   if (change.kind === 'request') return `\0${change.record.request}`;
   return `${change.collection}\0${change.kind === 'gap' ? '' : keyText(change.key)}`;

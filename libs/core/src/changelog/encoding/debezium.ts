@@ -94,7 +94,7 @@ export class DebeziumEncoder implements ChangeEncoder {
     if (!this.#options.withSchema) return payload;
     let schemas = this.#schemas.get(image);
     if (schemas === undefined) {
-      // Without the node: the key of a row is the same in all topics, also with its schema.
+      // The schema name leaves out the node, so that the key of a row, with its schema, is the same in all topics.
       const name = `pgquorum.${this.#options.cluster}.${image.collection}`;
       schemas = {
         key: JSON.stringify(keySchema(image, name)),
@@ -194,7 +194,7 @@ function keyJson(type: string, text: string): string {
   return JSON.stringify(text);
 }
 
-/** Infinity, and years before 1 or after 9999, stay texts. */
+/** Infinity, and years before 1 or after 9999, are sent as text. */
 function microsOf(timestamp: string): string {
   const [, day, time, fraction = ''] = /^(\d{4}-\d\d-\d\d) ([\d:]+)(?:\.(\d+))?$/.exec(timestamp) ?? [];
   if (day === undefined) return JSON.stringify(timestamp);

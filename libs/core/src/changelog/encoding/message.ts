@@ -195,7 +195,7 @@ export class ChangeMessages {
     return reason === undefined ? 0 : this.#reasons.number(reason);
   }
 
-  /** A reason that a later version has added is read as `fetched`, which needs no special treatment. */
+  /** An unknown reason, from a newer version of pgquorum, is read as `fetched`, which needs no special treatment. */
   placeOf({ index, last, rowByRow }: NonNullable<ChangeMessage['transaction']>): TransactionPlace {
     return rowByRow === 0
       ? { index, last }
@@ -435,7 +435,7 @@ function clockOf({ counters }: ClockMessage): Clock {
   return clock;
 }
 
-/** A node may have merged a delta with another one since it was shown. Its own values count, and its own table. */
+/** A delta may have been merged with another since `shown` was read. So its values and its table override `shown`. */
 function rowMessages(change: WriteChange): Partial<ChangeMessage> {
   const { row, delta, shown } = change;
   if (row !== null) return { row: { columns: columnMessages(row) } };
@@ -447,7 +447,7 @@ function rowMessages(change: WriteChange): Partial<ChangeMessage> {
   return { row: { columns: columnMessages({ table: shown!.table, values }) }, laterColumns: later };
 }
 
-/** A row with values of a later state becomes the delta or the operation that it was in the WAL. */
+/** If a row has values of a later state (`laterColumns`), restores the delta or the operation that the WAL had. */
 function rowsOf(
   row: RowImage | null,
   { laterColumns: later, base }: ChangeMessage,

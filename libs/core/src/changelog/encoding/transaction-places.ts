@@ -3,7 +3,7 @@
  * it only keeps its own state.
  *
  * The last batch of a transaction may have no change for the reader: capture had nothing left, or a filter removed it.
- * So the last change of every other batch is held back until it is known whether another one follows.
+ * So the last change of each earlier batch is held back until it is known whether another one follows.
  *
  * Invariant: the changes of a transaction are numbered from 0 without a gap, and exactly the final one is `last`.
  */
@@ -28,7 +28,7 @@ export class TransactionPlaces<C extends Change = Change> {
   place(batch: Omit<LogBatch, 'changes'>, changes: readonly C[]): PlacedChange<C>[] {
     const ends = batch.position !== null;
     const all = this.#held === null ? changes : [this.#held, ...changes];
-    // A size tells readers not to hold the transaction, so no other reason replaces it.
+    // The reason `size` means that readers must not buffer the transaction, so no other reason replaces it.
     const rowByRow = this.#rowByRow === 'size' ? 'size' : (batch.rowByRow ?? this.#rowByRow);
     const isAlone = rowByRow === 'partitions';
     const ready = ends || isAlone ? all : all.slice(0, -1);

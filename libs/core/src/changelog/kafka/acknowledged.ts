@@ -51,8 +51,8 @@ export class AcknowledgedOffsets {
   }
 
   /**
-   * Await this before anything is sent on a new connection. If messages are missing, nothing may be added to the topic
-   * behind the gap before the gap is known.
+   * Await this before anything is sent on a new connection. If messages are missing, the gap must be detected before
+   * anything is appended after it.
    */
   async check(asked: () => Promise<TopicExtent>): Promise<void> {
     // Copy the offsets, because other callers keep sending during this request.

@@ -137,7 +137,7 @@ export interface KafkaObserver {
     readonly from: bigint;
     readonly to: bigint;
   }): void;
-  /** The topic has the beginning of a transaction, and then others. The beginning is ignored. */
+  /** The topic has the beginning of a transaction, followed by other transactions. That beginning is ignored. */
   brokenOff?(found: { readonly topic: string; readonly commitLsn: bigint; readonly changes: number }): void;
   /**
    * Someone has set options of a topic with which changes can be lost. `reason` says why pgquorum could not correct

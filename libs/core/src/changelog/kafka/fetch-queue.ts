@@ -1,6 +1,6 @@
 /**
- * A queue of fetched values with a limit in bytes. One side waits for room and adds values, the other waits for values
- * and takes them. No I/O.
+ * A queue of fetched values with a limit in bytes. One side waits for capacity and adds values, the other waits for
+ * values and takes them. No I/O.
  */
 export class FetchQueue<T> {
   readonly #bytesMax: number;
@@ -34,8 +34,8 @@ export class FetchQueue<T> {
   }
 
   /**
-   * Returns the next value, with a function that frees its room. Returns null if the queue has ended. After `fail` it
-   * throws, but only when all earlier values were taken.
+   * Returns the next value, with a function that frees its bytes in the queue. Returns null if the queue has ended.
+   * After `fail` it throws, but only when all earlier values were taken.
    */
   async take(): Promise<{ readonly value: T; release(): void } | null> {
     while (!this.#ended) {

@@ -233,7 +233,7 @@ export class KafkaLogReader implements ChangeLogReader {
   }
 
   /**
-   * If a partition no longer has the message before the next one, it has lost its end, and is read again from its new
+   * If a partition no longer has the last message that was read, it has lost its end, and is read again from its new
    * end. This is possible only if the topic is known to be the same.
    */
   async #goBack(connection: TopicConnection, next: Map<number, Place>, isSame: boolean): Promise<void> {

@@ -1,7 +1,7 @@
 /**
  * The topic options with which no change is lost unnoticed. A topic that the broker or someone else created may have
- * other options. Options that nobody chose for the topic are set. Options that somebody chose are only reported if
- * changes can be lost with them. Pure.
+ * other options. pgquorum sets those that were not set explicitly for the topic. It never changes explicit options, but
+ * reports them if they can lose changes. Pure.
  */
 
 export interface TopicSettings {

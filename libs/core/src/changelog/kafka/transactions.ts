@@ -60,7 +60,7 @@ class Open {
   /** The size of all changes so far, counted as an edge counts it. */
   bytes = 0;
   #next = 0;
-  /** The ids of the changes in `parts`. Null until a message comes out of turn. */
+  /** The ids of the changes in `parts`. Null until a message comes out of order. */
   #ids: Set<string> | null = null;
 
   constructor({ origin, commitLsn, commitTimeMs }: Commit) {
@@ -71,7 +71,7 @@ class Open {
     this.position = position;
     this.afterGap = afterGap;
     this.hasStart ||= (place?.index ?? 0) === 0;
-    // A size ends the waiting, whatever other reason there was before.
+    // The reason `size` overrides any earlier reason: readers then stop waiting for the end of the transaction.
     const reason = place === undefined ? 'partitions' : place.rowByRow;
     this.rowByRow = reason === 'size' ? reason : (this.rowByRow ?? reason);
     if (this.#isRepeated(change, place?.index ?? 0)) return;
@@ -82,7 +82,7 @@ class Open {
     this.bytes += isDataChange(change) ? changeBytes(change) : bytes;
   }
 
-  /** Compares ids and not indexes, because a feed that reads rows again may send other changes than the one before. */
+  /** Compares ids, not indexes: a feed that re-reads rows may send different changes than the previous feed did. */
   #isRepeated(change: Change, index: number): boolean {
     if (this.rowByRow === 'size' || this.rowByRow === 'partitions') return false;
     if (index !== this.#next)
@@ -102,7 +102,7 @@ const isFull = ({ changes, bytes }: Part): boolean =>
 const isSame = (one: Commit, other: Commit): boolean =>
   one.commitLsn === other.commitLsn && one.origin === other.origin;
 
-/** The time tells a repetition from a new transaction of a database whose WAL has gone back. */
+/** The commit time distinguishes a repeated transaction from a new one of a database whose WAL has gone back. */
 const isEarlier = (one: Commit, other: Commit): boolean =>
   one.origin === other.origin &&
   one.commitLsn < other.commitLsn &&
@@ -131,13 +131,13 @@ export class PartitionTransactions {
       else if (open.rowByRow === 'size' && open.parts.length > 1)
         yield* this.#batches(open, open.parts.length - 1);
     }
-    // Messages that stand alone share a batch only to save work. They wait for nothing.
+    // Messages that stand alone are batched only to save work, so they are returned without waiting for more.
     if (this.#open?.rowByRow === 'partitions') yield* this.#end(this.#open);
   }
 
   /** Another transaction begins before this one has ended. */
   *#leave(open: Open): Generator<LogBatch, void, void> {
-    // Parts of it may have been returned, and must not be taken for parts of the next transaction.
+    // Parts of the open transaction may have been returned. They must not be mistaken for parts of the next one.
     if (open.rowByRow === 'partitions' || open.rowByRow === 'size') return yield* this.#end(open);
     this.#open = null;
     const changes = open.parts.reduce((sum, part) => sum + part.changes.length, 0);

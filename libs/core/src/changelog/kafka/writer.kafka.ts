@@ -311,8 +311,8 @@ class Lane {
   /** Replaces a change that is too large for the topic. Readers of the gap copy the collection. */
   #gapOf(item: Item): Item {
     const { change } = item;
-    // The gateway has sent the whole record to as many nodes as its level needs. The short one has another name, so
-    // that it does not keep the whole one from a node.
+    // The gateway has sent the whole record to as many nodes as its level needs. The truncated record gets another
+    // name, so that a node that has it can still store the whole record.
     if (change.kind === 'request' && change.record.content !== null) {
       const record = { ...change.record, name: `${change.record.name} cut`, content: null };
       return { ...item, change: { ...change, record } };

@@ -37,7 +37,7 @@ export interface OpenOptions {
   /** The text of a position, `now` or `earliest`. */
   readonly from: string;
   readonly signal: AbortSignal;
-  /** Callers share the readers for catching up. */
+  /** Identifies the caller, because all callers share the readers that catch up. */
   readonly caller?: Claimant | undefined;
   /**
    * Returns a position in the WAL of each origin. The stream ends when it has all commits before these barriers.
@@ -249,7 +249,7 @@ async function pump({ channel, position, queue, waiting, signal, caller }: Pump)
  */
 const goneCodes = ['position_lost', 'position_expired'] as const;
 
-/** The origin has no resources left, or an object is in use. A reader can wait until that has passed. */
+/** The origin has no resources left, or an object is in use. These errors are temporary. */
 const busy = ['any_insufficient_resources', 'any_object_not_in_prerequisite_state'] as const;
 
 function asExpired(origin: string, cause: unknown): Error {

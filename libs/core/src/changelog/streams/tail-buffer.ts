@@ -204,7 +204,7 @@ export class TailCursor {
 
   /**
    * A transaction is returned with all its batches or not at all. Until its end has arrived, nobody can say whether the
-   * follower has it already. So it may come again, but never with a position before that of the follower.
+   * follower has it already. So it may be delivered again, but never with a position before that of the follower.
    */
   #wanted(batch: LogBatch): LogBatch | null {
     const { stream, position } = batch;

@@ -90,7 +90,7 @@ const readTries = 3;
 
 type FormerTable = Pick<KnownCollection, 'collection' | 'keyColumns'> & { readonly relation: number };
 
-/** The ids of transactions have 32 bits in the WAL. No server uses half of them in this time. */
+/** Maximum age of a snapshot. Transaction ids have 32 bits in the WAL, and no server uses half of them this fast. */
 const snapshotMsMax = 600_000;
 
 /** Whether a transaction had ended when the snapshot was taken. `snapshot` is the text of a pg_snapshot. */
@@ -149,8 +149,9 @@ export class OriginCatalog {
   }
 
   /**
-   * Call this after each relation message: its table may be new or altered. It asks the origin only if the last answer
-   * is older than the transaction. So a migration of many tables, or a backlog of migrations, costs one round trip.
+   * Call this after each relation message: its table may be new or altered. It queries the origin only if the cached
+   * catalog is older than the transaction. So a migration of many tables, or a backlog of migrations, costs one round
+   * trip.
    */
   async reloadFor(xid: number): Promise<void> {
     if (!this.shows(xid)) await this.reload();
@@ -203,7 +204,7 @@ export class OriginCatalog {
 
   /**
    * A commit is in the WAL a moment before other sessions see it. Without this wait, the tables that its schema change
-   * has made would not be found, and their rows would be left out.
+   * has created would not be found, and their rows would be left out.
    */
   async waitFor(xid: number, signal: AbortSignal): Promise<void> {
     await until(() => this.reloadFor(xid).then(() => this.shows(xid)), { everyMs: 20, signal });
@@ -279,8 +280,8 @@ export class OriginCatalog {
 
   /**
    * Finds the collection and the key that a relation had when the WAL was written. A schema change may have dropped it
-   * since, or changed its key. Its rows still have to reach the other nodes, because the statements between may need
-   * them.
+   * since, or changed its key. Its rows still have to reach the other nodes, because the schema changes in between may
+   * need them.
    */
   private async ownerOf(
     relation: Relation,

@@ -1,10 +1,10 @@
 /**
  * Checks whether a node may be read from. After a server start, changes written since then may leave the node only
- * after the database was confirmed to be the one that its peers remember (identity.ts). Without problems this takes
- * moments after a start, so readers wait for it.
+ * after the database was confirmed to be the one that its peers remember (identity.ts). Usually this takes only
+ * moments, so readers wait for it.
  *
- * A confirmation holds only for the connection on which it was asked: the server may restart before the next
- * connection. So each reader asks on the connection that it reads from.
+ * A confirmation holds only for the connection on which it was checked: the server may restart before the next
+ * connection. So each reader checks on the connection that it reads from.
  */
 import type pg from 'pg';
 import { PgquorumError } from '../../platform/errors/error.ts';
@@ -19,7 +19,7 @@ const answerWithinMs = 10_000;
 
 type Named = Pick<ClusterNode, 'name' | 'number'>;
 
-/** Checks before work starts that would only be refused later. Throws like `requireConfirmedOn`. */
+/** An early check, to avoid starting work that would be refused later. Throws like `requireConfirmedOn`. */
 export async function requireConfirmed(node: ClusterNode, signal?: AbortSignal): Promise<void> {
   await withConnection(
     node.address,

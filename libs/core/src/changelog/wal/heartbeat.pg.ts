@@ -1,6 +1,6 @@
 /**
- * Writes the heartbeat row of this node, so that its peers can show the true lag while nobody writes. The heartbeat is
- * also the test whether the node can write: pgquorum.unwritable knows its session by the name of the application.
+ * Writes the heartbeat row of this node, so that its peers can show the true lag while nobody writes. The heartbeat
+ * also tests whether the node can write: pgquorum.unwritable finds its session by `application_name`.
  */
 import type pg from 'pg';
 import type { NodeAddress } from '../../platform/config/settings.ts';
@@ -13,9 +13,9 @@ const application = 'pgquorum heartbeat';
 export const testPages = { usual: 1, afterFull: 512, kept: 256 };
 
 /**
- * Updates the heartbeat and records the current WAL position and dot counter. Of the records of the last hour, keeps
- * all of the last minute, those at the beginning of each minute before, and the first one: every probe reads them.
- * Records that are more than one hour in the future exist if the clock was set back.
+ * Updates the heartbeat, and records the current WAL position and dot counter. Every probe reads these records, so few
+ * are kept, for one hour at most: all from the last minute, those from the start of each earlier minute, and the
+ * oldest. Records more than one hour in the future are deleted too; they exist if the clock was set back.
  */
 const beatSql = `with beat as (
     update pgquorum.heartbeat h set at = clock_timestamp(),
@@ -40,7 +40,8 @@ interface Beat {
 
 /**
  * Runs until the signal aborts or the connection to the node is lost. Each heartbeat is sent to all peers, and each
- * peer writes that it has arrived. So the pause is `idleMs` after a heartbeat before which nobody had written anything.
+ * peer writes that it has arrived. So if nothing was written since the previous heartbeat, the next one waits for
+ * `idleMs`.
  */
 export async function runHeartbeat(node: NodeAddress, idleMs: number, schedule: Schedule): Promise<void> {
   const answerWithinMs = Math.max(5000, 3 * schedule.everyMs);
@@ -88,7 +89,7 @@ class HeartbeatWriter {
     }
   }
 
-  /** If a dump has locked the table, a later heartbeat empties it. */
+  /** If a dump has locked the table, this is skipped, and a later heartbeat empties the table. */
   async #emptyTest(): Promise<void> {
     try {
       await this.#client.query('lock table pgquorum.disk_test nowait; truncate pgquorum.disk_test');

@@ -8,7 +8,7 @@
  * are never mixed. `bytesMax` limits the memory in use. Beyond it rows are dropped, and keys are returned for
  * re-reading in chunks while the transaction continues.
  *
- * A re-read row has the columns of the present, which do not fit between the schema changes of the past. So a node that
+ * A re-read row has the current columns, which may not match the schema at its place in the WAL. So a node that
  * replicates schema changes moves the rows of a large transaction to a file instead of dropping them.
  *
  * Version tables have replica identity full, so each update of a version comes with the version that it replaced.
@@ -59,7 +59,7 @@ export interface Reread {
   readonly version: Version;
   /** The key's `seen` must cover this clock. Null means the clock of its version. */
   readonly seen: Clock | null;
-  /** The delta or the operation that the WAL has, if only its whole row is wanted. */
+  /** The delta or the operation from the WAL. Set if the key is read again only to get the whole row for it. */
   readonly change?: WriteChange;
 }
 
@@ -78,7 +78,7 @@ export interface Joined {
   readonly rereadConflicts: ConflictRef[];
   readonly requests: readonly RequestRecord[];
   readonly heartbeat: boolean;
-  /** It follows all the other changes. */
+  /** The schema change comes after all the other changes. */
   readonly schema: SchemaChange | null;
   /** Collections with rows that were written without versions, because their triggers were disabled. */
   readonly unversioned: readonly string[];
@@ -107,7 +107,7 @@ interface VersionEntry {
    */
   readonly before:
     { readonly dot: Dot; readonly deleted: boolean; readonly seen: Clock | null } | null | undefined;
-  /** Whether the transaction left a version that has seen everything. At most operations followed it. */
+  /** Whether the transaction wrote a version that has seen everything of the key. Only operations may follow it. */
   readonly replacesAll: boolean;
   /** Whether the last operation on CRDT fields found no open conflict of the key. */
   readonly hasNoLosers: boolean;
@@ -121,7 +121,7 @@ export interface JoinOptions {
   readonly chunkKeys: number;
   /** Without `deltas`, a change that lacks its row is returned for re-reading. */
   readonly deltas: boolean;
-  /** Returns an empty place for rows beyond `bytesMax`, or null if they are to be dropped. */
+  /** Returns empty storage for rows beyond `bytesMax`, or null if they are to be dropped. */
   readonly spill?: () => SpilledRows | null;
 }
 
@@ -380,7 +380,7 @@ const isOperation = ({ before, version, seen }: VersionEntry): boolean =>
   sameDot(before.dot, version.dot) &&
   !includes(before.seen ?? version.clock, seen!);
 
-/** Without losers, a target needs only the winner. It need not have the earlier operations, which are in the state. */
+/** If the key has no losers, a target needs only the winner as the base: the state contains the earlier operations. */
 const baseOfOperation = ({ before, version, hasNoLosers }: VersionEntry): Base => ({
   dot: version.dot,
   seen: (hasNoLosers ? null : before!.seen) ?? version.clock,

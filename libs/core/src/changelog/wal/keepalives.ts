@@ -12,11 +12,11 @@ export interface KeepaliveControl {
   unmute(): void;
 }
 
-/** So many keepalives within this time, without a change between them, are muted. */
+/** Muting starts after this many keepalives within this time, with no change between them. */
 const burst = { keepalives: 12, withinMs: 250 };
 /** Readers that wait for a position, such as reads with a token, learn it this much later at most. */
 export const askEveryMs = 50;
-/** After so many requests without new WAL, keepalives are cheaper again. */
+/** After this many requests without new WAL, muting ends, because keepalives are then cheaper than polling. */
 const idleAsksMax = 4;
 const mutedBytes = 64n * 1024n * 1024n;
 

@@ -68,7 +68,7 @@ interface OpenTransaction {
   readonly xid: number;
   readonly commitLsn: bigint;
   readonly commitTimeMs: number;
-  /** Whether a part of it was returned. Such a part waits for a position, even if the rest is empty. */
+  /** Whether a part of the transaction was returned. Then a position must follow, even if the rest is empty. */
   hasParts: boolean;
 }
 

@@ -1,9 +1,9 @@
 /**
- * The session on which a reader of the WAL asks its origin, beside the stream. An idle reader of a far origin closes
- * it, and sends its short statements on the status session of the process. With the next change it opens it again.
+ * The session on which a WAL reader queries its origin, beside the stream. An idle reader of a distant origin closes
+ * this session, and sends its short statements on the status session of the process. The next change reopens it.
  *
- * Invariant: every statement reaches the server that began the stream, in the same run. After a restart it may have
- * another database, which must not be mixed with the changes that are still queued here.
+ * Invariant: every statement reaches the server that began the stream, with no restart in between. After a restart the
+ * server may have another database, which must not be mixed with the changes that are still queued here.
  */
 import type pg from 'pg';
 import type { NodeAddress } from '../../platform/config/settings.ts';
@@ -16,7 +16,7 @@ import type { StatusSession } from '../../postgres/status-session.ts';
 export interface OriginSessionOptions {
   readonly node: NodeAddress;
   readonly slot: string;
-  /** Without it, the session stays open. */
+  /** Returns the status session of the process. If omitted, this session stays open. */
   readonly status?: (() => StatusSession | undefined) | undefined;
 }
 
@@ -40,23 +40,23 @@ export class OriginSession implements AsyncDisposable {
     this.#options = options;
   }
 
-  /** The origin is far, and has sent no change for a while. */
+  /** Whether the origin is distant, and has sent no change for a while. */
   get isIdle(): boolean {
     return monotonicMs() - this.#neededAtMs > idleMs && this.#options.status?.()?.isIdle === true;
   }
 
-  /** It is idle, and no probe has found a change since this time. */
+  /** Whether the origin is idle, and no probe has found a change since this time. */
   isIdleSince(atMs: number): boolean {
     return this.isIdle && (this.#options.status?.()?.changedAtMs ?? Infinity) < atMs;
   }
 
-  /** Returns the session itself. Throws `node_unreachable`. */
+  /** Returns the reader's own session, never the status session. Throws `node_unreachable`. */
   own(): Promise<pg.Client> {
     if (this.#isEnded) return Promise.reject(new PgquorumError('node_unreachable', 'the stream has ended'));
     return (this.#opening ??= this.#open());
   }
 
-  /** Call this for each change, so that the session is there when a later one has to be read again. */
+  /** Call this for each change, so that the session is already open when a later change has to be read again. */
   expectUse(): void {
     this.#neededAtMs = monotonicMs();
     // The next caller of `own` tries again, and gets the error.
@@ -71,7 +71,7 @@ export class OriginSession implements AsyncDisposable {
       if (status === undefined) return await work(await this.own());
       return await status
         .useStatus(async (client) => work(await this.#checkedRun(client)))
-        .catch(async () => work(await this.own())); // the session itself has more patience
+        .catch(async () => work(await this.own())); // retry on the reader's own session
     } finally {
       this.#running -= 1;
     }

@@ -93,7 +93,7 @@ const publishedSql = `select n.name, ${publicationsIdSql} as id, p.pubinsert and
   where t.relnamespace = 'pgquorum'::regnamespace and t.relname = any ('{${ownPublishedTables.join()}}')
   order by p.oid is not null, n.name, t.relname`;
 
-/** SQL: changes whenever `PublicationCheck` would read something else. Probes ask for it. */
+/** SQL: changes whenever `PublicationCheck` would read something else. Probes query it. */
 export const publishedFingerprintSql = `(select sum(hashtextextended(p::text, 0)) from (${publishedSql}) p)`;
 
 /**
@@ -149,9 +149,9 @@ export class PublicationCheck {
   /**
    * Throws `position_lost` if changes may have been skipped.
    *
-   * That includes writes under a replication origin that someone has just created. But a subscription that cannot write
-   * to a collection must not cause a copy of all of them. Then this throws only `not_ready`. In both cases the reader
-   * starts again, and also gets the changes that origins tag.
+   * That includes writes under a replication origin that someone has just created. If that origin belongs to a
+   * subscription that cannot write to a collection, no copy is needed, so this throws only `not_ready`. In both cases
+   * the reader starts again, and then also gets the changes that are tagged with an origin.
    */
   async run(nowMs: number): Promise<void> {
     const lost = (why: string) =>

@@ -112,7 +112,7 @@ interface ReplicaAnswer {
   readonly known: ReadonlySet<Reread>;
 }
 
-/** Returns null if the node cannot answer, for whatever reason. Another replica may. */
+/** Returns null if the node cannot answer, for whatever reason. Another replica may be able to. */
 async function readAt(
   node: NodeAddress,
   collection: string,

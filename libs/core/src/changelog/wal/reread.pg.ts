@@ -196,8 +196,8 @@ async function withoutPurged(
  * Finds out when all commits that the WAL may have contained at the first call are visible to new statements. From then
  * on, a key that is absent is really absent, and not just part of a commit that is not visible yet.
  *
- * `isReached` returns true only from the call after the one that found this out, because states that were read between
- * the two may have been read too early.
+ * `isReached` returns true only one call after it has found this out, because the states that the caller read before
+ * may have been read too early.
  */
 class EarlierCommits {
   private readonly client: pg.Client;
@@ -259,7 +259,7 @@ export function withRequest(state: WriteChange, { version }: Reread): WriteChang
 type StateRow = unknown[];
 
 export const latestRequestsMax = 16;
-/** No index has the requests of a key in the order of time. So the latest are chosen among this many. */
+/** No index sorts the requests of a key by time. So the latest are chosen among at most this many. */
 const searchedRequestsMax = 200;
 
 /** Remembered requests of a key, except that of its version. `own` is the SQL for `ReadOptions.request`. */
@@ -280,7 +280,7 @@ type RequestJson = [request: string, origin: number, counter: string, hlc: strin
 
 interface ReadOptions {
   /**
-   * Which requests of overwritten writes a state has. A key may have as many as a day has writes.
+   * Which requests of overwritten writes a state includes. A key may have one for each write of a whole day.
    * - `all`: for copies, which do not start from a write.
    * - `none`: for re-reads. The log contains each of them anyway.
    * - `latest`: for states that overtake the log. The latest with an idempotency key, and always `request`.
@@ -319,7 +319,7 @@ export async function readStates(
 
 /**
  * Reads the states of the first keys that fit into `bytesMax`, but at least one, and returns the keys that are left. It
- * sends its only statement before it returns.
+ * sends its single statement at once, so calls can be pipelined.
  */
 export async function readFitting(
   client: Queryable,
@@ -402,7 +402,7 @@ async function readWanted(
 
 /**
  * Like `readStates` with all requests, for many keys. The values travel as bytes, which base64 would make a third
- * longer. It sends its only statement before it returns.
+ * longer. It sends its single statement at once, so calls can be pipelined.
  */
 export async function copyOutStates(
   client: Queryable,
@@ -520,8 +520,8 @@ const rememberedOf = ([request, origin, counter, hlc, clock]: RequestJson): Reme
  *
  * The write may have been overwritten since, and its request with it. Then the state does not show that a write of
  * another node with the same request is the same write. On nodes that received only the state, that write would stay an
- * open conflict. The request of the write in hand is enough: requests of other writes are sent with those writes, at
- * their own positions in the log.
+ * open conflict. The request of this write is enough: requests of other writes are sent with those writes, at their own
+ * positions in the log.
  */
 export function overwrittenRequest(
   written: Version,

@@ -3,8 +3,8 @@
  * consecutive transactions, so a reader that is far from its origin does not pay round trips for each of them.
  *
  * Readers outside the cluster need whole rows, but the nodes that read the same topic need exactly what a transaction
- * wrote. So a delta stays what it is and only gets a row to show. If the row is gone, consumers get its delete, and
- * the delta travels inside that.
+ * wrote. So a delta stays a delta, and the whole row is attached to it as `shown`. If the row is gone, consumers get
+ * its delete, which carries the delta as `original`.
  *
  * Invariant: transactions leave in the order in which they came, and about `bytesMax` of states are in memory at most.
  */
@@ -45,7 +45,7 @@ export interface RereaderOptions {
   readonly fallback: ReplicaFallback | null;
   readonly signal: AbortSignal;
   readonly bytesMax: number;
-  /** A transaction goes row by row if its states are larger than this together. */
+  /** A transaction goes row by row if the total size of its states exceeds this. */
   readonly transactionBytesMax: number;
   /** How many keys are read in one statement. */
   readonly keysMax: number;
@@ -209,7 +209,7 @@ export class Rereader {
   }
 }
 
-/** Hands out the states of one collection to one transaction after the other. A failure concerns all that follow. */
+/** Hands out the states of one collection to consecutive transactions. After a failure, all later calls fail too. */
 class StateQueue {
   readonly #parts: AsyncGenerator<Found[]>;
   #left: Found[] = [];
@@ -237,7 +237,7 @@ class StateQueue {
   }
 }
 
-/** Returns what is sent for the states that were read. `isFetched` says whether a later state is among it. */
+/** Returns the changes to send for the states that were read. `isFetched`: one is newer than its transaction. */
 function changesOf(
   found: readonly Found[],
   wanted: readonly Reread[],

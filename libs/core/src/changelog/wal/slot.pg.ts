@@ -214,7 +214,7 @@ export class SlotStream {
         keepalive: (lsn, wantsReply) => {
           this.enqueue({ kind: 'keepalive', lsn }, 0);
           if (!wantsReply) return this.ended ? undefined : this.keepalives.onKeepalive(lsn);
-          // A server that shuts down waits for the true position.
+          // A server that shuts down waits for the true position, so stop muting keepalives.
           this.awakeUntilMs = monotonicMs() + awakeMs;
           this.keepalives.stop();
           this.sendStatus();
@@ -397,7 +397,7 @@ export class SlotStream {
     if (!this.ended) this.keepalives.setIdle(mayIdle && monotonicMs() >= this.awakeUntilMs);
   }
 
-  /** Somebody waits for a position. */
+  /** Call this when somebody waits for a position. It keeps the stream from being idle for a while. */
   expedite(): void {
     this.awakeUntilMs = monotonicMs() + awakeMs;
     this.setIdle(false);
@@ -432,9 +432,9 @@ export class SlotStream {
   }
 
   /**
-   * Whether the walsender is working. A server sends nothing while it decodes one change, which takes minutes if the
+   * Whether the walsender is busy. A server sends nothing while it decodes one change, which takes minutes if the
    * change is huge. If the reader left then, decoding would start again from the beginning. A walsender that lost its
-   * reader without notice does not work: it waits for the reader.
+   * reader without notice is not busy: it waits for the reader.
    */
   private async serverWorks(): Promise<boolean> {
     const options = { application: 'pgquorum sign of life', answerWithinMs: 5000 };

@@ -18,7 +18,7 @@ const options = {
   byKey: true,
 } as const;
 
-/** After an election, a follower needs only its connection to the leader. */
+/** An unused connection is closed after this time. After an election, a follower needs only the one to the leader. */
 const unusedMs = 20_000;
 
 interface Ready {
@@ -91,7 +91,9 @@ export class ControlConnections implements AsyncDisposable {
     await Promise.all([...this.#opened.keys()].filter(isUnused).map((name) => this.close(name)));
   }
 
-  /** Leaves the open connections to their keeper, if there is one. No Raft member may have run on them. */
+  /**
+   * Returns the open connections to `KeptConnections`, if they came from there. Never call it after Raft has used them.
+   */
   giveBack(): void {
     for (const [name, opening] of this.#opened) {
       const giveBack = this.#ready.get(opening)?.giveBack;

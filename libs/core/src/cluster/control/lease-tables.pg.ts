@@ -15,8 +15,8 @@ export const sessionJsonSql = `jsonb_build_object('id', s.id::text, 'opened', s.
 
 /**
  * $1 the new index, $2 the index that the node must have, $3 the leases to write, $4 the sessions to write, $7 the
- * number of writer generations. The lock is taken before anything is changed. Nobody reads or deletes the events of a
- * witness, so it has none.
+ * number of writer generations. The lock is taken before anything is changed. A witness stores no events, because
+ * nobody would read or delete them.
  */
 const storeSql = (gone: { readonly leases: string; readonly sessions: string }): string => `with given as (
     select g.lease ->> 'resource' as resource, g.lease ->> 'holder' as holder, (g.lease ->> 'epoch')::bigint as epoch,

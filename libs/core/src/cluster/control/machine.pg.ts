@@ -1,7 +1,7 @@
 /**
  * The state machine of a node's Raft member: the topology, the leases and the decisions about transactions. It keeps
- * them in memory, and writes each change to the node's tables. They are apart because the last two change far more
- * often: those who follow the topology do not wake for them, and they do not push decisions out of the history.
+ * them in memory, and writes each change to the node's tables. Leases and transactions change far more often, so they
+ * are separate: they neither wake the readers of the topology, nor push its decisions out of the history.
  */
 import type pg from 'pg';
 import type { StateMachine } from '../../raft/ports.ts';
@@ -84,7 +84,7 @@ export class ControlMachine implements StateMachine {
     await this.#storeAll();
   }
 
-  /** The index of the leases shows how far the node has applied the log, so they come last. */
+  /** The leases are stored last, because their index shows how far the node has applied the log. */
   async #storeAll(): Promise<void> {
     if (this.transactions.index > this.#atStart.transactions)
       await storeDecisions(this.#client, this.transactions.stored);

@@ -81,7 +81,7 @@ export interface MemberOptions {
   readonly memory?: RaftMemory;
   /** Without it, the member does not watch the liveness of others. A stand-in does not run long enough for that. */
   readonly watch?: WatchOptions;
-  /** The member stops when its node cannot write, except for this reason. */
+  /** The member stops when its node cannot write, unless this is the reason. */
   readonly endures?: Unwritable;
   readonly logger?: Logger;
 }
@@ -92,8 +92,9 @@ const takeProposalsSql = `with taken as (delete from pgquorum.proposal returning
   from pgquorum.topology t, pgquorum.raft r`;
 
 /**
- * Writes an event if the member has learned of a new leader. A member that applies its log again after a start knows
- * older voters than those that it has reported before. Nobody reads or deletes the events of a witness, so it has none.
+ * Writes an event if the member has learned of a new leader. A member that replays its log after a start sees old
+ * voters again, which must not replace newer ones. A witness stores no events, because nobody would read or delete
+ * them.
  */
 const reportSql = `with reported as (
     update pgquorum.topology t set term = greatest(t.term, $1), leader = case when t.term <= $1 then $3::integer end,
@@ -107,8 +108,8 @@ const reportSql = `with reported as (
     and exists (select from pgquorum.node)`;
 
 /**
- * $1: another member knows of a loss. This is stored, because that member may forget it. A node that has taken another
- * number has found a loss by itself (identity/identity.ts).
+ * $1: another member knows that this one has lost writes. This is stored, because that member may forget it. A changed
+ * node number also means lost writes: the node has detected the loss by itself (identity/identity.ts).
  */
 const waitingSql = `update pgquorum.raft r set lineage = case when not $1 then r.lineage end
   returning r.resume_asked is not distinct from pg_postmaster_start_time() as "isAsked",
@@ -319,11 +320,13 @@ export class ControlMember {
     void this.#lead().finally(() => (this.#isStepping = false));
   }
 
-  /** Stores for health what the member waits for. The wait is timed from when a majority has answered. */
+  /**
+   * Records what the member waits for, and resumes when the wait is over. The wait begins when a majority has answered.
+   */
   async #resumeIfDue({ isContradicted, majority }: Waiting): Promise<void> {
     const { settings, logger } = this.#options;
     const { resumeAfterMs = 0 } = settings;
-    // Decisions also reach the tables from other nodes. If no log has one of them, it was lost.
+    // The tables also get decisions from other nodes. If no Raft log has such a decision, the logs have lost it.
     const lacksDecision = majority !== null && this.#topology.index > majority.index;
     const { rows } = await this.#client.query<{ isAsked: boolean; hasLost: boolean }>(waitingSql, [
       isContradicted,
@@ -420,7 +423,7 @@ export class ControlMember {
     }
   }
 
-  /** Health names a new generation until all voters have it. */
+  /** Records that all voters have reached the new generation. Until then, health reports it. */
   async #noteGeneration(): Promise<void> {
     const { raft } = this;
     const setting = raft.stateMachine.topology.settings.get(generationSetting);

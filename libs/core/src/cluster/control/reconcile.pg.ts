@@ -59,7 +59,7 @@ function memberRows({ name, zone, number, spare, former, change, removed }: Topo
   ];
 }
 
-/** A number never becomes spare or unretired again. The node may know of its use before the topology does. */
+/** A used number never becomes spare again, and a retired one stays retired. The topology may lag behind the node. */
 const putMembersSql = `insert into pgquorum.member as m (number, name, zone, spare, retired, change)
   select * from jsonb_to_recordset($1::jsonb)
     as g(number smallint, name text, zone text, spare boolean, retired boolean, change text)

@@ -77,7 +77,7 @@ export async function copyAnew(client: pg.Client, lost: string): Promise<void> {
     });
 }
 
-/** The lock of an edge shares its session with other locks. Without its key, no further session can belong to it. */
+/** The lock of an edge shares its session with other locks. Deleting its key keeps further sessions from joining it. */
 const forgetKeysSql = `delete from pgquorum.lock l using pgquorum.member m, unnest(array['wal', 'kafka']) log
   where m.name = $1 and l.resource = 'edge ' || log || ' ' || m.number`;
 

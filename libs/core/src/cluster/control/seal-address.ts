@@ -14,7 +14,7 @@ import {
   type Place,
 } from '../topology/sealed-address.ts';
 
-/** One for all seals of this process, because each further salt costs a slow derivation for each password. */
+/** All seals of this process share one salt, because each salt costs a slow key derivation for each password. */
 const salt = randomBytes(16);
 
 /** Returns the address as it may be stored. `nodes` are all nodes, with the addresses that this process uses. */

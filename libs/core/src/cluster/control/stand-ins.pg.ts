@@ -71,7 +71,7 @@ export class StandIns {
     if (monotonicMs() < this.#campaignAtMs) return;
     members[this.#campaigns % members.length]!.raft.campaign();
     this.#campaigns += 1;
-    // A campaign that begins before the last one has its answers would undo it.
+    // A new campaign would discard the votes that are still on their way to the previous one.
     const electionMs = spreadTimeoutMs(this.#nodes, 'election', firstElectionMs);
     this.#campaignAtMs = monotonicMs() + electionMs * this.#campaigns;
   }

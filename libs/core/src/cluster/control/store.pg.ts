@@ -272,7 +272,7 @@ export class TopologyStore implements AsyncDisposable {
    */
   async decideWithoutMajority(command: Command, by = itself): Promise<void> {
     await this.#standIns.stop();
-    // Opening the storage locks out the old members, so they decide nothing behind the new group.
+    // Opening the storage locks out the old members, so they cannot decide anything beside the new group.
     for (const { client, member } of await this.#reachWritable())
       await new PostgresRaftStorage({ client }, member).open();
     const reached = await this.#reachWritable();
@@ -315,7 +315,9 @@ export class TopologyStore implements AsyncDisposable {
     await this.reconcileNodes();
   }
 
-  /** Throws `replicas_unavailable` if too few voters can be reached. For callers that have much to do first. */
+  /**
+   * Throws `replicas_unavailable` if too few voters can be reached. Call it before long work that ends in a proposal.
+   */
   async requireMajority(): Promise<void> {
     await this.#voting();
   }

@@ -1,6 +1,6 @@
 /**
- * While a member leads, this proposes what liveness.ts finds. It sends no statement of its own: it has the answers to
- * Raft's heartbeats, and what the probes of its process know anyway.
+ * While a member leads, this proposes the changes that liveness.ts detects. It sends no statement of its own: it uses
+ * the answers to Raft's heartbeats, and the probes that its process sends anyway.
  */
 import type { Logger } from '../../platform/observability/logger.ts';
 import { pauseTogether } from '../../platform/loops.ts';

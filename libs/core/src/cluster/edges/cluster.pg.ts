@@ -1,4 +1,4 @@
-/** The port of port.ts with Postgres. It holds no connection between its calls, unless it is given a keeper. */
+/** Implements port.ts with Postgres. It holds no connection between calls, unless it is given `KeptConnections`. */
 import { peerConnection } from '../../collections/shard-map.pg.ts';
 import type { EdgeKind } from '../../model/names.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';

@@ -3,11 +3,11 @@
  *
  *     catch up -> fence -> drain -> compare -> commit -> release
  *
- * Moving a shard, handing over its writer, removing a node, a migration, a detach and pg_upgrade all go this way. They
- * differ in their fences: in whom a fence stops, and in what is left of it if the process dies.
+ * Moving a shard, handing over its writer, removing a node, a migration, a detach and pg_upgrade all use these steps.
+ * They differ in which writers the fence stops, and in whether the fence stays if the process dies.
  *
  * Invariant: `commit` runs only inside the fence, and only if the targets have applied all that the origins had
- * committed when the fence stood.
+ * committed when the fence was in place.
  */
 import { PgquorumError } from '../../platform/errors/error.ts';
 import {
@@ -24,14 +24,16 @@ export interface Cutover<T, Fenced> extends Partial<Unapplied> {
   /** A function is called before each drain. */
   readonly origins: readonly LogReplica[] | (() => Promise<readonly LogReplica[]>);
   readonly targets: readonly LogReplica[];
-  /** The limit for catching up while writes go on, which keeps the fenced time short. Without it, that is left out. */
+  /**
+   * The time limit for catching up before the fence, which keeps the fenced time short. If unset, this step is skipped.
+   */
   readonly catchUpMs?: number;
   /** The limit for the drain, during which writers wait. */
   readonly drainMs: number;
   /** How often to drain inside the fence, if not once. See `drainsOfMerges`. */
   readonly drains?: number;
   readonly signal?: AbortSignal | undefined;
-  /** Stops the writers, runs `inside`, and releases what need not stay. It may run `inside` again. */
+  /** Stops the writers, runs `inside`, and releases the temporary parts of the fence. It may run `inside` again. */
   readonly fence: (inside: (fenced: Fenced) => Promise<T>) => Promise<T>;
   /** Throws if the nodes differ although the logs are applied. */
   readonly compare?: () => Promise<void>;

@@ -6,8 +6,8 @@
  * ticket up to that one. A peer counts if it has applied the log up to that position, has set no change of this node
  * aside, and has flushed its WAL afterwards.
  *
- * The question to a peer leaves together with the commit, and waits there. So a call takes one round trip. A session
- * asks again four times a second, so nothing here is repeated, and nothing has to survive a restart.
+ * The query to a peer is sent together with the commit, and waits on the peer. So a call takes one round trip. A
+ * session asks again four times a second, so nothing here is retried, and nothing has to survive a restart.
  */
 import type pg from 'pg';
 import { confirmedSql, mayHaveSkippedSql, publicationsIdSql } from '../../changelog/door.pg.ts';
@@ -36,7 +36,7 @@ export interface SqlWaitsOptions {
 const channel = 'pgquorum_wait';
 /** The next round begins when a majority has answered, or after this time. So rounds overlap if the peers are far. */
 const overlapMs = 20;
-/** A peer answers its questions in order, and waits this long for each. Together they stay below its timeout. */
+/** A peer runs its queries in order, and each waits up to `waitMs`. `max` such waits stay below the timeout. */
 const questions = { max: 16, waitMs: 200 };
 /** A peer with a problem is left alone for this time. */
 const retryPauseMs = 200;
@@ -117,7 +117,7 @@ class SqlWaits implements AsyncDisposable {
   readonly #connections = new ControlConnections([], { application: 'pgquorum sql waits' });
   readonly #tickets: Tickets;
   readonly #peers: readonly Peer[];
-  /** The questions that have no answer yet. They never reject. */
+  /** The queries to peers that have no answer yet. They never reject. */
   readonly #asking = new Set<Promise<void>>();
   #lastTicket = 0;
   #mayHaveTickets = false;

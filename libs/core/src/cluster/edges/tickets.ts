@@ -1,6 +1,6 @@
 /**
- * Decides which tickets of SQL sessions are answered (sql-waits.pg.ts). A round gives the tickets up to its own a
- * position in the WAL. It has a level when enough replicas have that position on disk. Pure.
+ * Decides which tickets of SQL sessions are answered (sql-waits.pg.ts). A round assigns one WAL position to all tickets
+ * up to its own. The round reaches a consistency level when enough replicas have that position on disk. Pure.
  */
 import { everyReplica, isMet, type ReplicaLists } from '../../model/consistency.ts';
 
@@ -13,7 +13,9 @@ export interface Round {
   readonly beganMs: number;
 }
 
-/** While a replica is down, no round gets the level `all`. A later round also answers for a forgotten one. */
+/**
+ * While a replica is down, no round reaches the level `all`. Rounds can be dropped, because a later one covers them.
+ */
 const roundsMax = 4096;
 
 export class Tickets {
@@ -58,7 +60,7 @@ export class Tickets {
     return this.#answered[level] >= ticket;
   }
 
-  /** Returns the newest round that has got the level since the last call. */
+  /** Returns the newest round that has reached the level since the last call. */
   advance(level: WaitLevel): Round | undefined {
     const sets = this.#known?.sets;
     let newest: Round | undefined;

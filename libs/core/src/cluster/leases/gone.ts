@@ -3,7 +3,7 @@
  *
  * A session is gone when its lock is free on a majority of the nodes at one moment. The answers of the nodes come at
  * different moments, and a living session takes its lock again on a node that has restarted. So the caller takes each
- * free lock, and lets go only when it has all answers. A node counts if its link was still open then.
+ * free lock, and releases it only when it has all answers. A node counts if its link was still open then.
  */
 import type { Links } from './links.ts';
 import type { SessionState } from '../topology/lease-state.ts';

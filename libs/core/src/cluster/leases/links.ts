@@ -1,9 +1,9 @@
 /**
- * One link to each node and witness, and the majorities among those that vote. It learns from their reports who the
- * nodes are. Pure.
+ * Keeps one link (a database session) to each node and witness, and counts majorities among the voters. It learns the
+ * list of nodes from their reports. Pure.
  *
- * Majorities of two processes overlap even if one of them has missed a change of the nodes: the voters change by one
- * node at a time, and only when a majority of them knows the change before it (control/member.pg.ts).
+ * Majorities of two processes overlap even if one process has missed a change of the nodes: the voters change by one
+ * node at a time, and only when a majority of them knows the previous change (control/member.pg.ts).
  */
 import { hasCode, isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import {
@@ -49,7 +49,7 @@ export class Links {
   readonly #failures = new Map<string, { readonly cause: unknown; readonly atMs: number }>();
   readonly #closing = new Set<Promise<void>>();
   #topology: NonNullable<Report['topology']> = { index: 0, nodes: [], changed: 0 };
-  /** None of the known nodes has answered the last question. They may all have been replaced meanwhile. */
+  /** None of the known nodes has answered the last read. They may all have been replaced meanwhile. */
   #isAstray = false;
   #isClosed = false;
 

@@ -58,7 +58,7 @@ export class PostgresLeaseNetwork implements LeaseNetwork {
   readonly #opened = new Map<string, Server>();
 
   /**
-   * Any node of the cluster is enough. A process that follows the nodes gives a function, because all may be replaced.
+   * Any node of the cluster is enough. A process that tracks the nodes passes a function, because all may be replaced.
    */
   constructor(cluster: string, nodes: readonly Address[] | (() => readonly Address[])) {
     this.#cluster = cluster;
@@ -137,7 +137,7 @@ async function refusePooler(server: Pick<NodeAddress, 'name' | 'url'>): Promise<
     );
 }
 
-/** `tcp_user_timeout` ends a session that is not idle because its frozen client takes no more of an answer. */
+/** `tcp_user_timeout` ends a session that is stuck sending an answer to a frozen client, and so never becomes idle. */
 const holdSql = `select pg_try_advisory_lock($1) as held,
   set_config('idle_session_timeout', $2, false), set_config('tcp_user_timeout', $2, false)`;
 

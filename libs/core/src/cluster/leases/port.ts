@@ -1,6 +1,6 @@
 /**
  * Leases need three things from the outside: connections to the nodes, timers, and random numbers. network.pg.ts
- * implements it with Postgres, and the simulation in memory. Pure.
+ * implements them with Postgres, and the simulation in memory. Pure.
  *
  * Contract of a link:
  * - It is one session on the database of a node or witness. Calls are answered in their order.
@@ -24,7 +24,7 @@ export interface Question {
   readonly session?: string | undefined;
 }
 
-/** A node answers a question with this, from one snapshot. */
+/** The answer of a node to `read`, from one snapshot. */
 export interface Report {
   readonly member: number;
   /** The index of its leases. */
@@ -33,7 +33,7 @@ export interface Report {
   readonly isCurrent: boolean;
   /** The leader, as far as this node knows. */
   readonly leader: number | null;
-  /** Only those that the question named. */
+  /** Only the leases that the caller asked for. */
   readonly leases: readonly Lease[];
   readonly session: SessionState | null;
   /** Null if its topology is not newer than the caller's. */

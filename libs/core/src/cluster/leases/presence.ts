@@ -2,9 +2,9 @@
  * Shows the nodes that a process is alive: it holds one advisory lock on each of them. Pure.
  *
  * A database frees the lock when the link ends, and ends a link that was not used for the TTL. So the lock is safe
- * until one TTL after the last question that the node has answered. The process measures that time on its own clock,
- * and gives up a little earlier. When most of its locks may be free, others may declare it gone (gone.ts). Then it is
- * over for good.
+ * until one TTL after the last query that the node has answered. The process measures that time on its own clock, and
+ * gives up a little earlier. When most of its locks may be free, others may declare it gone (gone.ts). The session has
+ * then ended permanently.
  */
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { Links } from './links.ts';
@@ -16,7 +16,7 @@ const trustedShare = 0.9;
 /** The links are used four times in each TTL, and an answer may take twice as long as usual. */
 const roundTripsPerTtl = 8;
 const measurements = 3;
-/** A node that takes longer is slow, not far. */
+/** A longer round trip means that the node is slow, not that it is far. */
 const distanceMsMax = 1000;
 
 /** The last report of a node. */
@@ -31,7 +31,7 @@ export class Presence {
   readonly id: string;
   readonly ttlMs: number;
   readonly links: Links;
-  /** Only of nodes whose link is open. */
+  /** Has only the nodes whose link is open. */
   readonly heard = new Map<string, Heard>();
   readonly #timers: LeaseTimers;
   readonly #over = new AbortController();
@@ -76,7 +76,7 @@ export class Presence {
     return presence;
   }
 
-  /** Its reason is an error that says why. */
+  /** Aborts when the session ends. Its reason is an error that says why. */
   get over(): AbortSignal {
     return this.#over.signal;
   }

@@ -1,9 +1,9 @@
 /**
  * Reads leases from a majority of the nodes that vote. Pure.
  *
- * A holder learns of its lease only when a majority of the nodes has it (session.ts). So a read that begins later meets
- * one of them, and never returns an earlier holder. This is what fencing rests on. A node counts only if it is current:
- * one that was restored may have forgotten a lease for which it was counted.
+ * A holder learns of its lease only when a majority of the nodes has it (session.ts). So a later read reaches at least
+ * one of these nodes, and never returns an earlier holder. Fencing depends on this. A node counts only if it is
+ * current: a restored node may have forgotten a lease for which it was counted.
  *
  * After removals, a majority may have none of the nodes that were counted. So one answer must also come from a node
  * that has applied the last change of the nodes, and with it all leases from before.
@@ -73,8 +73,8 @@ export class LeaseReader {
   }
 
   /**
-   * A guess from the node that answers first. It costs no round trip beside a node, and is false if no node is near.
-   * Only the log decides whether a claim is granted.
+   * A guess from the node that answers first, so it waits for no far node. Returns false if no node is near. Only the
+   * log decides whether a claim is granted.
    */
   async seemsFree(resource: string): Promise<boolean> {
     const reports = await this.#links.read(

@@ -2,9 +2,9 @@
  * Holds leases for clients that have no session of their own, as long as they renew them. Gateways use it. Pure.
  *
  * A client may renew at any gateway. A gateway that does not hold the lease yet adopts it, and the earlier one forgets
- * it. The sessions of a gateway have their own TTL, which is never longer than that of a lease in them: so a lease also
- * ends in time if the gateway is frozen. There is one session for each of a few TTLs, so that a client with a short TTL
- * does not make the leases of all others fragile.
+ * it. The TTL of a gateway's session is never longer than the TTL of a lease in it, so a lease also ends in time if the
+ * gateway is frozen. There is one session for each of a few TTLs, so that a client with a short TTL does not make the
+ * leases of all others fragile.
  */
 import { hasCode, PgquorumError } from '../../platform/errors/error.ts';
 import { Shares, type Claimant } from '../../platform/requests/shares.ts';
@@ -75,7 +75,7 @@ export class RenewedLeases {
       return { kind: 'granted', lease: { resource, holder, epoch, since, ttlMs, waiting: [] } };
     };
     if (request === undefined) return acquire(options.waitMs);
-    // If the lease is free, this is no repeat of a request that has it. That saves the read of a majority.
+    // If the lease is free, no earlier try of this request holds it. That saves the read of a majority.
     const first = await this.#storeFor(ttlMs)
       .seemsFree(resource)
       .then((isFree) => (isFree ? acquire(0) : null))

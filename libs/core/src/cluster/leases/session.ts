@@ -3,7 +3,7 @@
  *
  * One loop does everything. Each round asks all nodes, which also keeps the locks (presence.ts). Steps that come while
  * a command is on its way go together in the next one. While nothing happens, a round reads one row, however many
- * leases the session holds or waits for: that row tells whether another session has changed one of them.
+ * leases the session holds or waits for: that row shows whether another session has changed one of them.
  *
  * A round waits for a majority. If the nodes are far away, that would show a decision up to a round trip late. So while
  * a command is on its way, each node is also asked between the rounds.
@@ -25,7 +25,7 @@ type WithoutTicket<S> = S extends unknown ? Omit<S, 'ticket'> : never;
 export class OwnClaim {
   readonly resource: string;
   readonly ticket: number;
-  /** The log has the claim. */
+  /** Resolves when the log has the claim. */
   readonly placed = Promise.withResolvers<void>();
   /** Null if the claim has ended before it was granted. */
   readonly granted = Promise.withResolvers<Lease | null>();
@@ -50,7 +50,7 @@ interface Queued {
 interface Storing {
   readonly index: number;
   readonly done: () => void;
-  /** For a new holder: until when it waits for the nodes beyond the majority. */
+  /** A new holder waits until this time for all nodes. Afterwards a majority is enough. */
   readonly allUntilMs: number;
 }
 
@@ -60,7 +60,7 @@ const claimsMax = 20_000;
 /** If a command is not decided in this time and its round trips, the next node is asked. */
 const askNextMs = 400;
 const roundTripsToDecide = 3;
-/** The questions between the rounds: how many in a round trip, how many at most, and not more often than this. */
+/** The reads between the rounds: how many in a round trip, how many at most, and the shortest interval. */
 const between = { perRoundTrip: 10, max: 50, everyMsMin: 8 };
 /** With a shorter round trip, the rounds alone are frequent enough. */
 const farMs = 30;
@@ -87,7 +87,7 @@ export class LeaseSession {
     readonly batch: readonly Queued[];
     asked: number;
     askAtMs: number;
-    /** Whether rounds read the leases of its steps. Those of a large command are read only when it is decided. */
+    /** Whether rounds read the leases of this command. For a large command they are read only after it is decided. */
     isRead: boolean;
   } | null = null;
   #storing: Storing[] = [];
@@ -104,7 +104,7 @@ export class LeaseSession {
   #judging: Promise<readonly string[]> | null = null;
   #judgedAtMs = -Infinity;
   #endings = 0;
-  /** Node -> how many questions from between the rounds wait for its answer. */
+  /** Node -> how many reads from between the rounds wait for its answer. */
   readonly #unanswered = new Map<string, number>();
 
   constructor(presence: Presence, timers: LeaseTimers) {
@@ -296,7 +296,7 @@ export class LeaseSession {
     if (this.#isTouched) this.#hurry();
     this.#state = session;
     if (this.#sent !== null && session.last === this.#commands) {
-      // The question may be older than the command.
+      // The read may have been sent before the command.
       if (this.#sent.batch.every(({ step }) => resources.has(step.resource)))
         this.#noteDecided(this.#sent.batch);
       else {

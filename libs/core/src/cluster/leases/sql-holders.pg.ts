@@ -86,7 +86,7 @@ class SqlHolders {
     for (const request of rows) {
       const { id, state, isWanted } = request;
       const served = this.#served.get(id);
-      // A request that an earlier process has taken begins again. A lease that it has granted has ended with it.
+      // A request that an earlier process has taken begins again. A lease from that process has ended with the process.
       if (isWanted && served === undefined && (state === 'new' || state === 'taken')) {
         const giveUp = new AbortController();
         this.#served.set(id, { giveUp, lease: this.#watched(this.#serve(request, giveUp.signal)) });

@@ -137,7 +137,7 @@ export class LeaseStore implements AsyncDisposable {
     return now;
   }
 
-  /** A guess that costs no round trip beside a node. It opens the session, which an acquisition needs next. */
+  /** A guess that waits for no far node. It also opens the session, which an acquisition needs next. */
   seemsFree(resource: string): Promise<boolean> {
     return this.#using(({ reader }) => reader.seemsFree(resource));
   }
@@ -168,7 +168,7 @@ export class LeaseStore implements AsyncDisposable {
     });
   }
 
-  /** Hands a lease to a holder that waits for it, ahead of the others. Throws `lease_holder_unknown` if it does not. */
+  /** Hands a lease to `to`, ahead of the other waiters. Throws `lease_holder_unknown` if `to` does not wait for it. */
   async transfer(resource: string, epoch: string, to: string): Promise<Held | Lost> {
     checkHolder(to, 'to');
     return this.#changing(resource, epoch, async ({ session, reader }, lease) => {
@@ -222,7 +222,7 @@ export class LeaseStore implements AsyncDisposable {
     const { resource, holder, untilMs, signal, onBehalf } = acquiring;
     if (session.presence.links.nodes.length === 2 && this.#options.isOwn !== true) throw twoNodes();
     const waits = timers.now() < untilMs;
-    // A caller that does not want to wait adds nothing to the log if the lease is held. A wrong guess is not repeated.
+    // Without a wait, a held lease adds nothing to the log. Only the first attempt guesses; later ones read a majority.
     const claimsAtOnce = waits || (acquiring.attempts++ === 0 && (await open.reader.seemsFree(resource)));
     const before = claimsAtOnce ? null : await open.reader.get(resource);
     if (before !== null) {
@@ -345,7 +345,7 @@ interface Acquiring extends AcquireOptions {
   readonly holder: string;
   readonly untilMs: number;
   wasInLine: boolean;
-  /** Those that did not wait. */
+  /** The number of attempts that did not wait. */
   attempts: number;
 }
 

@@ -1,6 +1,6 @@
 /**
  * A replicator has a connection to each peer for Raft, which only carries heartbeats while nothing is decided. The
- * statements for the status of an idle node borrow it, so that the node needs no second connection (node.pg.ts).
+ * status queries to an idle node borrow it, so that the node needs no second connection (node.pg.ts).
  *
  * Invariant: a borrowed statement delays Raft by at most `limitMs`. The server cancels it then, and its commit waits
  * for neither the disk nor a standby. After a failure the connection is left alone for a while.

@@ -89,14 +89,14 @@ export class CatchingUp {
     }
   }
 
-  /** The node has answered all the time, but it may have applied nothing: no replicator served it. */
+  /** For a node that kept answering probes, but may have applied nothing, because no replicator served it. */
   cameBack(name: string): void {
     const known = this.#nodes.get(name);
     if (known !== undefined) this.answered(name, known.last, true);
   }
 
   /**
-   * `isUp` tells which nodes answer. If no other node sends its changes, a node that was away is as good as the others.
+   * `isUp` says which nodes answer. If no other node sends its changes, a node that was away does not count as behind.
    */
   isBehind(name: string, isUp: (name: string) => boolean): boolean {
     const sends = (other: string): boolean => isUp(other) && this.#nodes.get(other)?.last.beats === true;

@@ -5,9 +5,9 @@
  *
  * Bytes to a far node cost money, and a new connection to it takes six round trips. So a far node is idle while nothing
  * happens in the process and the cluster (nodes.pg.ts): it is probed less often. And while no request uses its pool,
- * the probes go through that pool. This keeps one connection ready for the next request, and needs no second one.
- * A replicator has no requests, so its near nodes are idle too. It asks an idle far node on the connection of Raft
- * (borrowed-session.pg.ts), and does not ask an idle node that is no peer.
+ * the probes go through that pool. This keeps one connection ready for the next request, and needs no second one. A
+ * replicator has no requests, so its near nodes are idle too. It probes an idle far node on the connection of Raft
+ * (borrowed-session.pg.ts), and does not probe an idle node that is not a peer.
  */
 import type pg from 'pg';
 import type { ChangedTable } from '../../collections/changed-table.ts';
@@ -60,11 +60,14 @@ const probeDownMs = 200;
 const probeIdleMs = 4000;
 /** A node is idle after this time without a request, a failed probe, or a change that a probe shows. */
 export const idleAfterMs = { far: 5000, near: 15_000 };
-/** A node is far if each of so many probes or more has taken this long. A busy machine has some quick ones. */
+/**
+ * A node is far if at least `probes` probes were answered, and even the quickest took `ms`. A busy near node has some
+ * quick answers.
+ */
 const far = { ms: 20, probes: 5 };
 /** A pool counts as unused after this time without a request. */
 const unusedMs = 5000;
-/** How long a statement for status waits for the one before it, besides the round trips. Then it takes a connection. */
+/** How long a status query waits for the previous one, plus the round trips. Then it takes another connection. */
 const turnMs = 250;
 const probeTimeoutMs = 2000;
 /**
@@ -220,7 +223,7 @@ export class Node implements RoutedNode, StatusSession {
     return this.#clock;
   }
 
-  /** The time that the clock of the node shows now, as far as `clock` tells. */
+  /** The time that the clock of the node shows now, estimated from `clock`. */
   get nowMs(): number | null {
     return this.#clock === null ? null : toWallClockMs(monotonicMs()) + this.#clock.offsetMs;
   }
@@ -269,14 +272,16 @@ export class Node implements RoutedNode, StatusSession {
     this.#schedule(0);
   }
 
-  /** The callers take turns, because their rounds begin at the same moments and would each need a connection. */
+  /**
+   * Runs the callers one after the other. They poll at the same moments, and would otherwise each need a connection.
+   */
   useStatus<T>(work: (client: Querying) => Promise<T>): Promise<T> {
     const using = endsWithin(this.#turn, turnMs + 2 * this.#roundTripMs).then(() => this.#borrowed.use(work));
     this.#turn = using.catch(() => undefined); // the caller gets the error
     return using;
   }
 
-  /** When the rest ends, the status needs its own connection again. Nobody waits until that is open. */
+  /** When the node stops being idle, the status needs its own connection again. It borrows until that one is open. */
   #toBorrow(): LentConnection | undefined {
     const lent = this.isUp && this.isFar && !this.#closed ? this.#options.lend?.(this.address) : undefined;
     if (lent === undefined || (lent.isIdle && this.isIdle)) return lent;
@@ -303,8 +308,8 @@ export class Node implements RoutedNode, StatusSession {
   }
 
   /**
-   * True while the node counts as down only since a moment ago, or may be up again. A connection that was lost or fell
-   * silent, also that of a probe, says little about the node.
+   * True if the node was marked as down only a moment ago, or may be up again. One lost or silent connection, even that
+   * of a probe, says little about the node.
    */
   get isInDoubt(): boolean {
     const { state } = this.#breaker;
@@ -422,7 +427,7 @@ export class Node implements RoutedNode, StatusSession {
    * It is cut when the node is found to be down. There is one loan at a time, because such work may wait for locks.
    */
   async lend(): Promise<Loan | null> {
-    // Without a connection this is no request. It would keep the probe from opening one.
+    // With an empty pool, this call must not count as a request. That would keep the probe from opening a connection.
     if (!this.isFar || this.pool.totalCount === 0) return null;
     this.#requestedAtMs = monotonicMs();
     if (this.#isLent) await this.isProbed(2 * this.#roundTripMs);
@@ -478,8 +483,8 @@ export class Node implements RoutedNode, StatusSession {
   }
 
   /**
-   * The error for a request that waits in vain for a connection. If the node is silent, there is not too much work:
-   * then another node can do it.
+   * The error for a request that has got no connection in time. A silent node is reported as unreachable, not as
+   * overloaded, so that the request goes to another node.
    */
   allBusy(): PgquorumError {
     return this.#isSilent
@@ -516,11 +521,13 @@ export class Node implements RoutedNode, StatusSession {
     return () => this.#inflight.delete(cut);
   }
 
-  /** A failure may be that of the update. So it does not count against the node. The next probe comes as planned. */
+  /**
+   * A failure does not count against the node, because the update may have caused it. The next probe comes as planned.
+   */
   async probeWith(update: Prepared): Promise<boolean> {
     const probed = await this.useStatus((client) => this.#probes.ask(client, this.isIdle, update));
     this.#accept(probed);
-    // A common moment could be just before the next update.
+    // Wait a whole pause. A probe at the next common moment could come just before the next update, and be wasted.
     this.#askIn(this.#pauseMs);
     return probed.hasUpdated;
   }
@@ -582,7 +589,7 @@ export class Node implements RoutedNode, StatusSession {
     return this.#options.staysReady === true && this.isUp && this.isFar && isUnused;
   }
 
-  /** Connections for requests have no time limit of their own. */
+  /** Runs a probe on a connection for requests. These have no time limit of their own, so this sets one. */
   async #lend<T>(work: (client: Querying) => Promise<T>): Promise<T> {
     let timer: Timer | undefined;
     this.#isLent = true;
@@ -677,8 +684,8 @@ const callersOf = (node: { readonly pool: pg.Pool; readonly connectionWaitMs: nu
 type Use = StatusSession['useStatus'];
 
 /**
- * After an error the connection is closed, except after a timeout if the server still answers on it. A new one needs
- * far more time for its first statement, so a busy server would get one after the other, and stay busy because of them.
+ * After an error the connection is closed, except after a timeout if the server still answers on it. The first
+ * statement on a new connection is far slower, so reconnecting after each timeout would keep a busy server busy.
  */
 async function borrow<T>(pool: pg.Pool, work: (client: pg.PoolClient) => Promise<T>): Promise<T> {
   const client = await pool.connect();

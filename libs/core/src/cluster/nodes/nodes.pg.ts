@@ -50,7 +50,7 @@ export interface NodesOptions {
   readonly watches?: (name: string, topology: NodeTopology) => boolean;
   /** Listed nodes that could not join yet. */
   readonly waiting?: readonly WaitingNode[];
-  /** The topology from which the caller has the nodes. */
+  /** The topology from which the caller has taken the nodes. */
   readonly topology?: NodeTopology;
   /** Called if the cluster has a version that this program does not know. All nodes then count as down. */
   readonly onTooOld?: (cause: PgquorumError) => void;
@@ -109,7 +109,7 @@ export class Nodes implements RoutedNodes<Node> {
           );
         this.#noteVersion(answer.clusterVersion);
         if (hasPositions || wasAway) this.#catchingUp.answered(from.name, answer, wasAway);
-        // Idle nodes send no positions. Those of all nodes are needed to see that one has caught up.
+        // Idle nodes send no positions. But the positions of all nodes are needed to see that a node has caught up.
         else if (this.#all.some((one) => one.isUp && this.isBehind(one))) this.#noteActivity();
         this.#revisions.answered(from.name, answer.revisions, {
           askedAtMs,
@@ -130,7 +130,7 @@ export class Nodes implements RoutedNodes<Node> {
     throw cause;
   }
 
-  /** The highest one that a probe has read. 0 before the first answer. */
+  /** The highest version that a probe has read. 0 before the first answer. */
   get clusterVersion(): number {
     return this.#clusterVersion;
   }
@@ -227,8 +227,8 @@ export class Nodes implements RoutedNodes<Node> {
   }
 
   /**
-   * Probes all nodes now. Used if another process has learned of a change earlier than this one. Does
-   * not wait for nodes that count as down.
+   * Probes all nodes now. Used if another process has learned of a change earlier than this one. Does not wait for
+   * nodes that count as down.
    */
   async probeNow(deadline: Deadline, unawaited: readonly Node[] = []): Promise<void> {
     const asked = this.#all.map((node) => ({
@@ -289,8 +289,8 @@ export class Nodes implements RoutedNodes<Node> {
   }
 
   /**
-   * Whether a node that has returned has the changes and the topology that the others had at the first of these calls.
-   * `since` identifies the return.
+   * Whether a node that has returned has caught up with the changes and the topology that the others had at the first
+   * call for this return. `since` identifies the return.
    */
   hasCaughtUp(name: string, since: string): boolean {
     const own = this.#answers.get(name)?.reconciled;
@@ -321,8 +321,8 @@ export class Nodes implements RoutedNodes<Node> {
   }
 
   /**
-   * A node of this zone that was passed over only because it was late a moment ago. If a read is late on a node of
-   * another zone, this one must be the second: all other zones may be cut off.
+   * Returns a node of this zone that was skipped only because it was late a moment ago. If a read is late on a node of
+   * another zone, the second read must go to this node, because all other zones may be cut off.
    */
   lateNear(first: Node, collection: string): Node | undefined {
     if (this.isNear(first)) return undefined;

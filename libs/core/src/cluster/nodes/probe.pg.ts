@@ -53,7 +53,7 @@ export interface ProbeAnswer extends NodeState, Followed {
   readonly clusterVersion: number;
 }
 
-/** Nobody reads `published` here. A change of it makes idle readers of the WAL check the publication. */
+/** `published` is here only for the hash: when it changes, idle readers of the WAL check the publication. */
 const steady = `${nodeStateSql},
   'published', ${publishedFingerprintSql}, 'clusterVersion', ${clusterVersionSql},
   'isClosed', (select coalesce(bool_and(m.retired), false) from pgquorum.member m where m.name = n.name),
@@ -93,7 +93,7 @@ const steadyWithTables = `${steady}, 'changedTables', ${changedTablesSql}`;
 export interface Probed {
   readonly answer: ProbeAnswer;
   readonly askedAtMs: number;
-  /** Something else than times and positions differs from the last answer. */
+  /** Something other than times and positions differs from the last answer. */
   readonly hasChanged: boolean;
   /** False if the answer has the positions of an earlier one. */
   readonly hasPositions: boolean;

@@ -1,7 +1,7 @@
 /**
- * A question that a process asks a node again and again, mostly across regions. Its answer has two parts. The steady
- * part is large and rarely changes. The client names the hash of the one that it has, and the server sends it only if
- * it has another hash now. The moving part has positions and times, and is always sent, as an array without names.
+ * A query that a process sends to a node again and again, mostly across regions. Its answer has two parts. The steady
+ * part is large and rarely changes. The client sends the hash of its copy, and the server sends the part only if the
+ * hash differs. The moving part has positions and times, and is always sent, as an array without names.
  *
  * The server remembers nothing, so any connection will do, and an answer is never older than its statement.
  */
@@ -17,7 +17,7 @@ export interface Question {
 /** SQL for the moving part: whether the client has the steady part already. */
 export const isKnownSql = 'hashed.hash = $1';
 
-/** The steady part has the index of the topology, so these need not be read for its hash. */
+/** These parts are not hashed. The steady part has the index of the topology, which changes whenever they do. */
 const partsSql = `(select coalesce(json_agg(p), '[]') from pgquorum.topology_part p
   where p.kind in ('nodes', 'liveness', 'edges', 'sets', 'aliases'))`;
 
@@ -36,8 +36,8 @@ export class RepeatedQuestion<Steady extends { readonly topology: NodeTopology }
   #known: { readonly hash: Buffer; readonly steady: Steady } | undefined;
 
   /**
-   * Each question must have the same steady part. `more` has the parameters from $2 on. Throws if a new, empty database
-   * has replaced the one of the node.
+   * Each query must have the same steady part. `more` has the parameters from $2 on. Throws if a new, empty database
+   * has replaced the node's database.
    */
   async ask(
     client: Querying,

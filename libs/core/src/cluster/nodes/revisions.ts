@@ -4,7 +4,7 @@
  * collection. Pure: the caller reports what its probes found, and when.
  */
 
-/** The nodes commit a change one after the other. A probe that came in between says nothing about the later ones. */
+/** The nodes commit a change one after the other, within this time. Until then, a node without it has not missed it. */
 const commitsWithinMs = 250;
 
 interface Report {
@@ -22,7 +22,7 @@ export interface Committed {
 
 interface Newest {
   readonly revision: number;
-  /** From when on every node should have it. */
+  /** Every node should have the revision from this time on. */
   readonly dueMs: number;
   /** These nodes have it, whatever a probe from before `atMs` says. */
   readonly committed?: { readonly nodes: readonly string[]; readonly atMs: number };
@@ -67,7 +67,7 @@ export class Revisions {
     return report.askedAtMs >= newest.dueMs && (report.revisions.get(collection) ?? 0) < newest.revision;
   }
 
-  /** Saves the wait for the next probes of these nodes. */
+  /** Records that these nodes have the revision, so that nobody has to wait for their next probes. */
   committed(collection: string, { revision, nodes }: Committed, atMs: number): void {
     if (revision >= (this.#newest.get(collection)?.revision ?? 0))
       this.#newest.set(collection, { revision, dueMs: atMs, committed: { nodes, atMs } });

@@ -1,6 +1,6 @@
 /**
  * The state of the nodes that a process needs to route a request. `Node` and `Nodes` learn it from their probes, and
- * explain each field. The simulation of requests has its own.
+ * document each field. The simulation of requests has its own implementation.
  */
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { hasCode, PgquorumError } from '../../platform/errors/error.ts';
@@ -81,7 +81,7 @@ export function inOrderOf<N extends RoutedNode>(
 /** The last probe is the most recent measurement. */
 export const roundTripTo = (node: RoutedNode): number => node.clock?.roundTripMs ?? roundTripMs(node.address);
 
-/** The locks of a node are not polled more often (table-locks.pg.ts). */
+/** The same as the shortest interval between two polls of the locks of a node (table-locks.pg.ts). */
 const lockPauseMs = 100;
 
 /** Pauses before a request tries a locked table again. Returns false if it has no time for another try. */

@@ -59,7 +59,7 @@ export class StalledCommits {
     this.#isTesting = false;
   }
 
-  /** Times only the commits. The one that waited until the problem was over proves nothing; the next one does. */
+  /** Times only the commits. A commit that hung until the problem was over proves nothing, so the next one decides. */
   async #untilQuick(client: pg.Client): Promise<void> {
     const commitsQuickly = async (): Promise<boolean> => {
       let isQuick = true;

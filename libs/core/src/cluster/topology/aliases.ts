@@ -54,7 +54,7 @@ export function changedAliases(
   return aliases;
 }
 
-/** The errors name only what the request has named: the caller may have no right on the present collection. */
+/** The errors name only what the request has named: the caller may have no rights on the alias's current collection. */
 function checkChange(topology: Topology, { alias, collection, from, mayHide }: AliasChange): void {
   if (standsFor(topology, alias) !== from)
     throw new PgquorumError('alias_mismatch', `${alias} does not stand for ${from}`);

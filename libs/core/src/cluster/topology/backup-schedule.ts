@@ -6,9 +6,9 @@ export const backupScheduleSetting = 'backup-schedule';
 
 /** A backup is kept if either limit keeps it. */
 export interface BackupRetention {
-  /** So many of the newest backups. */
+  /** Keeps this many of the newest backups. */
   readonly count?: number | undefined;
-  /** All backups that are needed to restore to any moment that is at most so old. */
+  /** Keeps all backups that are needed to restore to any moment up to this age. */
   readonly ageMs?: number | undefined;
 }
 
@@ -38,7 +38,7 @@ export const backupRunsSetting = 'backup-runs';
 
 export const backupSteps = ['backup', 'verify'] as const;
 
-/** It is decided before its job is stored, so no job is started twice, and none is forgotten. */
+/** A run is decided before its job is stored, so no job is started twice, and none is forgotten. */
 export interface BackupRun {
   readonly step: (typeof backupSteps)[number];
   readonly job: string;
@@ -114,9 +114,9 @@ export function nextRunAtMs(schedule: BackupSchedule, runs: BackupRuns, isNeeded
 /**
  * Whether a new backup is to begin now. `isNeeded`: the archive cannot go on without one.
  *
- * That interrupts a verification, which may take hours in which no change would be archived. But once a good backup is
- * missing, the verification may finish. Otherwise steady migrations would keep every backup from counting, and so
- * retention from removing any.
+ * A needed backup interrupts a verification, which could keep changes from being archived for hours. But if a backup
+ * has failed or is overdue, the verification may finish. Otherwise, with frequent migrations, no backup would ever be
+ * verified, and retention could remove none.
  */
 export function beginsAt(
   nowMs: number,

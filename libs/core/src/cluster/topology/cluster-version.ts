@@ -27,7 +27,7 @@ export function withVersion(topology: Topology, version: number): Topology {
   return { ...topology, settings: withEntry(topology.settings, versionSetting, setting) };
 }
 
-/** Throws if this program must not work with the cluster. Any program may found one. */
+/** Throws if this program must not work with the cluster. Any program may initialize a new cluster. */
 export function requireUsable(topology: Topology): void {
   if (topology.index > 0) requireKnownVersion(clusterVersion(topology));
 }

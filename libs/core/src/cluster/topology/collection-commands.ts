@@ -146,7 +146,7 @@ function created(
       'not_ready',
       `node ${preparing.name} does not receive the changes of the others yet`,
     );
-  // It is being closed to writes, table by table.
+  // A leaving node is being closed to writes, table by table.
   const leaving = presentNodes(topology).find(
     ({ role, change }) => change === 'leaving' && role !== 'witness',
   );

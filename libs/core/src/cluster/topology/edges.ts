@@ -28,12 +28,12 @@ export interface PairEdge {
 
 export type EdgeCommand =
   | { readonly kind: 'open-edges'; readonly edges: readonly PairEdge[] }
-  /** Each is closed, or becomes thin, as far as it is not needed by then. */
+  /** Closes each edge, or makes it thin, unless it is needed again by then. */
   | { readonly kind: 'close-edges'; readonly edges: readonly PairEdge[] };
 
 /** An edge that was opened ahead of its need stays for this time. Proposers wait up to 30 s for it. */
 const reservedMs = 45_000;
-/** A cluster of this size is one replica set with the factor 3. Its first collection should not wait for slots. */
+/** With the factor 3, a cluster up to this size is one replica set. Its first collection should not wait for slots. */
 const smallCluster = 5;
 
 const pairText = (a: string, b: string): string => (a < b ? `${a} ${b}` : `${b} ${a}`);
@@ -50,7 +50,7 @@ export const edgeBetween = (
 export const peersOf = ({ edges }: Pick<Topology, 'edges'>, name: string): string[] =>
   Object.keys(edges.get(name)?.peers ?? {}).toSorted();
 
-/** Whether an edge of this kind brings all that one of the other kind does. */
+/** Whether an edge of `kind` carries all changes that an edge of the kind `other` carries. */
 export const covers = (kind: EdgeKind | undefined, other: EdgeKind | undefined): boolean =>
   kind === 'full' || kind === other || other === undefined;
 
@@ -167,7 +167,7 @@ export function describeEdgeCommand({ kind, edges }: EdgeCommand): string {
   return `${kind === 'open-edges' ? 'open' : 'close or thin'} the edges between ${pairs.join(', ')}${more}`;
 }
 
-/** A node needs so many others that remember it, to learn after a restart whether it was restored. */
+/** This many other nodes must remember a node, so that it can learn after a restart whether it was restored. */
 const guardiansMin = 2;
 
 /** The nodes that get the identity tokens of this one: its peers, and the next nodes by age if these are too few. */

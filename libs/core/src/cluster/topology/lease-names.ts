@@ -1,4 +1,4 @@
-/** Checks what users say about leases, and shows leases to them. Pure. */
+/** Validates the lease arguments of users, and formats leases for them. Pure. */
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { invalid } from '../../platform/requests/fields.ts';
 import { ownPrefix, type Lease } from './lease-state.ts';
@@ -30,7 +30,7 @@ export function checkTtl(ttlMs: number): void {
 
 export const epochPattern = /^[1-9]\d{0,14}$/;
 
-/** Epochs are texts outside, as all 64-bit numbers are. */
+/** In the API, epochs are strings, like all 64-bit numbers. */
 export function parseEpoch(epoch: unknown, field = 'epoch'): number {
   if ((typeof epoch !== 'string' && typeof epoch !== 'number') || !epochPattern.test(String(epoch)))
     throw invalid(`${field}: must be the epoch with which the lease was granted`);

@@ -2,7 +2,7 @@
  * Who holds which lease. This is a state machine of the Raft log, beside the topology. Pure.
  *
  * A session (session.ts) has one command on its way at a time, and numbers its commands. So a command counts once,
- * however often it is in the log. The state does not know whether a session is alive: advisory locks tell that
+ * however often it is in the log. The state does not know whether a session is alive: advisory locks show that
  * (gone.ts), and then a command ends the session.
  */
 import { shardLeasePrefix } from '../../collections/writers.ts';
@@ -21,7 +21,7 @@ export interface Claim {
   readonly request?: string | undefined;
 }
 
-/** The holders of a shard's lease that have handed it to each other, with all their writes (writers/handover.pg.ts). */
+/** A series of holders of a shard's lease, each of which handed all its writes to the next (writers/handover.pg.ts). */
 export interface WriterGeneration {
   /** The epoch of the first of them. */
   readonly epoch: number;
@@ -52,7 +52,7 @@ export interface SessionState {
 }
 
 export interface LeaseState {
-  /** The place of the last command in the log that has changed something, or a node (reader.ts). */
+  /** The log index of the last command that has changed a lease, a session or a node (reader.ts). */
   readonly index: number;
   /** The number of the last writer generation. */
   readonly generations: number;
@@ -64,7 +64,7 @@ export interface LeaseState {
 export const noLeases: LeaseState = { index: 0, generations: 0, leases: new Map(), sessions: new Map() };
 
 /**
- * More writer generations than a Raft group can have lost. Rows have the number of their writer generation, and no
+ * A Raft group cannot have lost this many writer generations. Rows have the number of their writer generation, and no
  * writer with a lower one may write them.
  */
 export const generationsLeap = 10_000;

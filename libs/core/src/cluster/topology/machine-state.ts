@@ -24,7 +24,7 @@ export function nextMachineState(
 ): MachineState {
   if (isLeaseCommand(proposal)) return { topology, leases: decideLeases(leases, proposal, index) };
   const next = decide(topology, proposal, index);
-  // A topology may reach a node ahead of its log. So only the leases can show that it has applied the change.
+  // A node may get a topology before its log does. So only the lease index can show that it has applied the change.
   return { topology: next, leases: lastNodeChange(next) === index ? { ...leases, index } : leases };
 }
 

@@ -119,7 +119,7 @@ export function changedNodes(topology: Topology, command: NodeCommand): Topology
 
 type Of<K extends NodeCommand['kind']> = Extract<NodeCommand, { kind: K }>;
 
-/** A node with its first number, as the initial nodes of a cluster and later nodes begin. */
+/** A node with its first number. Both the initial nodes of a cluster and later nodes begin like this. */
 export const newNode = (
   { name, zone, weight, url, role, withoutShards }: Omit<Of<'add-node'>, 'kind'>,
   { number, spare }: { readonly number: number; readonly spare: number | null },

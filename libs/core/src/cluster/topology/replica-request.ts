@@ -32,7 +32,7 @@ export interface AddSecret {
 export interface RemoveArguments {
   readonly node: string;
   readonly lost: boolean;
-  /** An answer at the address of a lost node that does not count as a sign of life. */
+  /** A lost node must not answer. If something answers at its address, this names the answer that is to be ignored. */
   readonly despite: string | null;
   readonly topics: 'keep' | 'delete';
   /** Who asked for it, for the history. */

@@ -21,7 +21,7 @@ export const shardTakers = (topology: NodeTopology, joined: readonly string[] = 
       (joining === null || joined.includes(name)),
   );
 
-/** For a factor that no collection has yet, these are the sets that the first one gets. */
+/** For a factor that no collection has yet, returns the sets that the first such collection would get. */
 export const setsOf = (topology: Topology, factor: number, joined?: readonly string[]): ReplicaSet[] =>
   arrangeSets(topology.sets.get(String(factor)) ?? [], shardTakers(topology, joined), factor);
 

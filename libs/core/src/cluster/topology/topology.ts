@@ -1,6 +1,6 @@
 /**
  * The topology: everything that the cluster has decided. It is the state machine of the Raft log, and only commands
- * change it (decide.ts). It says what should be. Each node is then reconciled at its own pace (reconcile.pg.ts). Pure.
+ * change it (decide.ts). It is the desired state. Each node is reconciled with it separately (reconcile.pg.ts). Pure.
  */
 import type { CollectionTable, CollectionDefinition } from '../../collections/definition.ts';
 import type { EdgeKind } from '../../model/names.ts';
@@ -125,7 +125,7 @@ export interface Generation {
 
 export interface DecidedEdge {
   readonly kind: EdgeKind;
-  /** The index of the command that has opened it. An edge that was closed and opened again is another one. */
+  /** The index of the command that has opened it. An edge that was closed and opened again counts as a new edge. */
   readonly since: number;
   /** Set while it is open ahead of its need, by the clock of its proposer. */
   readonly reservedUntilMs?: number;
@@ -138,7 +138,7 @@ export interface NodeEdges {
   readonly peers: Readonly<Record<string, DecidedEdge>>;
 }
 
-/** A line of the history. */
+/** An entry of the history. */
 export interface Decision {
   readonly index: number;
   /** By the clock of the process that proposed it. */
@@ -150,7 +150,7 @@ export interface Decision {
 }
 
 export interface Topology {
-  /** The place of the last command in the log. */
+  /** The log index of the last command. */
   readonly index: number;
   /** By member number. Removed nodes stay, because their numbers are never given out again. */
   readonly nodes: ReadonlyMap<string, TopologyNode>;
@@ -259,7 +259,7 @@ export const livenessOf = ({ liveness }: NodeTopology, { member }: TopologyNode)
 export const livenessNamed = (topology: NodeTopology, name: string): Liveness | undefined =>
   topology.liveness.get(String(nodeNamed(topology, name)?.member));
 
-/** The names of the nodes that the leader has declared down, at the latest at this time. */
+/** The names of the nodes that the leader has declared down at or before `sinceMs`. */
 export const downNodes = (topology: Topology, sinceMs = Infinity): string[] =>
   presentNodes(topology).flatMap(({ name, member }) => {
     const liveness = topology.liveness.get(String(member));
@@ -271,9 +271,9 @@ export const leaseVoters = (topology: NodeTopology): TopologyNode[] =>
   presentNodes(topology).filter(({ votes, change }) => votes && change !== 'lost');
 
 /**
- * Whether the voters of leases may change again, if these members have stored the topology. A majority of the voters
- * meets every majority from before their last change. Otherwise such an earlier majority could confirm a lease that the
- * later voters have given to somebody else (leases/links.ts).
+ * Whether the voters of leases may change again, given the members that have stored the topology. These must be a
+ * majority of the voters, so that they overlap every majority from before the last change. Otherwise such an earlier
+ * majority could confirm a lease that the later voters have given to somebody else (leases/links.ts).
  */
 export function isKnownWidely(topology: Topology, having: readonly number[]): boolean {
   const voters = leaseVoters(topology);

@@ -81,7 +81,7 @@ export interface DecisionChanges extends Omit<SettleCommand, 'kind'> {
 
 /** The state as JSON, for snapshots. */
 export interface StoredDecisions {
-  /** The place in the log of the last command. */
+  /** The log index of the last command. */
   readonly index: number;
   /** The highest index of a forgotten decision. */
   readonly forgotten: number;
@@ -91,8 +91,8 @@ export interface StoredDecisions {
 export const noDecisions: StoredDecisions = { index: 0, forgotten: 0, decisions: [] };
 
 /**
- * Each member keeps the write sets in memory, and a snapshot has them all. Replicators forget them early long before
- * this limit. So it is only reached if they cannot, or if the transactions are very large.
+ * Each member keeps the write sets in memory, and a snapshot has them all. Long before this limit, replicators begin to
+ * forget write sets sooner. So it is only reached if they cannot, or if the transactions are very large.
  */
 export const writeSetBytesMax = 128 << 20;
 

@@ -7,7 +7,7 @@ import { lastNodeChange, livenessOf, type Topology, presentNodes, type TopologyN
 export const votersMax = 7;
 
 /**
- * Member numbers. If there are too many candidates, these rules choose, each before the next:
+ * Returns member numbers. If there are too many candidates, these rules choose, in order of priority:
  * 1. A voter that is down gives way to a node that is up.
  * 2. The zones take turns.
  * 3. Whoever votes now keeps its vote. So a node that returns changes nothing, unless its zone has too few votes.

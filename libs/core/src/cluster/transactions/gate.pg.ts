@@ -46,7 +46,7 @@ const closeSql = `update pgquorum.transaction_gate g
   set closed_until = statement_timestamp() + $3 * interval '1 ms' where ${ofGates}
   returning g.closed_until::text as until`;
 
-/** Another process that has closed the gate since then has written another time. */
+/** Opens only the gates that this process has closed. A later close by another process has written another time. */
 const openSql = `update pgquorum.transaction_gate g set closed_until = clock_timestamp()
   where ${ofGates} and g.closed_until = $3`;
 
@@ -121,7 +121,9 @@ class NodeGates {
     return (await this.#client.query(heldSql, [...this.#which])).rows.length === 0;
   }
 
-  /** Remembers the transactions that hold a gate, with `again` only those of the last call. Returns their number. */
+  /**
+   * Records the transactions that hold a gate, and returns their number. `again` keeps only those of the previous call.
+   */
   async notePassed(again = false): Promise<number> {
     // The lock does not say which gates they hold.
     this.#passed = await listLockHolders(this.#client, {

@@ -39,7 +39,7 @@ export interface DecidedPart {
 /** How a node has a part. `committed`: it has committed the prepared transaction itself. */
 export type Trace = 'prepared' | 'committed' | 'redone' | 'none';
 
-/** The shards of one collection that a node holds of a part. Without a shard map there are no epochs. */
+/** The shards of a part that one node holds, in one collection. Without a shard map there are no epochs. */
 export interface Share {
   readonly collection: string;
   readonly shards: readonly number[];
@@ -91,7 +91,7 @@ export function progressOf(
     node === undefined || node.change === 'lost' || node.role === 'witness' || node.name === gone;
   const own = isGone ? 'none' : traceOn(part.node);
   if (own === 'committed') return { kind: 'committed', lacking: [], needsRedo: false };
-  // Its own node gets a marker even if the shards have moved away. That shows that nothing is prepared there.
+  // The part's node gets a marker even if the shards have moved away. It shows that nothing is prepared there.
   const lacking = [...new Set([...sharesOf(topology, part).keys(), part.node])].filter(
     (name) => traceOn(name) !== 'redone' && !(isGone && name === part.node),
   );

@@ -60,7 +60,7 @@ export type Verdict = Pick<TransactionDecision, 'isCommitted' | 'reason'>;
 /** With the Raft member that leads, as far as the node knows. */
 export type SeenVerdict = Verdict & { readonly leader: number | null };
 
-/** The time that a node has to answer a question of recovery. */
+/** The time that a node has to answer a query of recovery. */
 export const askMs = 5000;
 
 /** How long a commit can be repeated by its id alone. It must be longer than any transaction. */
@@ -73,7 +73,7 @@ export interface PreparedPart {
 }
 
 export interface Overview {
-  /** How far the node has the decisions. */
+  /** The log index up to which the node has the decisions. */
   readonly index: number;
   readonly hasDecisions: boolean;
   /** Whether a process runs its Raft member. */
@@ -95,7 +95,7 @@ export interface WantedDecisions {
   readonly afterIndex: number;
   /** A finished decision is only read after this time, or if one of its nodes may have lost its part. */
   readonly finishedForMs: number;
-  /** The nodes that answer. Nothing can be done about a finished part of another node, until that is removed. */
+  /** The nodes that answer. A finished part of any other node needs no work until that node is removed. */
   readonly reached: readonly string[];
   /** These nodes count as removed. */
   readonly gone: readonly string[];
@@ -103,7 +103,7 @@ export interface WantedDecisions {
 
 export const decisionsPerPage = 500;
 
-/** The parts that a node has of some transactions, and how far the change logs are there. */
+/** The parts of some transactions that a node has, and how far it has applied the change logs. */
 export interface Holdings {
   readonly number: number;
   readonly isConfirmed: boolean;

@@ -26,7 +26,7 @@ export async function prepare(client: Client, part: PreparedPart): Promise<void>
 
 /**
  * The second phase. Returns false if the node has no such prepared transaction, or if another session is ending it.
- * Only the marker tells whether it was committed then.
+ * Only the marker shows whether it was committed then.
  */
 export async function endPrepared(
   client: Client,

@@ -1,9 +1,9 @@
 /**
- * The loop `transactions` of a replicator. It runs rounds of recovery for all nodes (round.ts), and tells the log
- * which decisions are finished and which can be forgotten. It asks nothing while the probes show no transaction.
+ * The loop `transactions` of a replicator. It runs rounds of recovery for all nodes (round.ts), and reports to the log
+ * which decisions are finished and which can be forgotten. It sends no query while the probes show no transaction.
  *
- * A decision is forgotten only while each of its parts is seen to be there. While a node is down, the decisions with a
- * part of that node stay. They do not grow in number, because the node gets no new parts.
+ * A decision is forgotten only after each of its parts was found on the nodes. While a node is down, the decisions with
+ * a part of that node stay. They do not grow in number, because the node gets no new parts.
  */
 import { every, type Schedule } from '../../platform/loops.ts';
 import { monotonicMs } from '../../platform/runtime.ts';
@@ -12,16 +12,16 @@ import { Round, type Page, type RoundOptions } from './round.ts';
 import { sharesOf, type DecidedPart } from './part-progress.ts';
 
 export interface RecoveryOptions extends Omit<RoundOptions, 'gone' | 'signal'> {
-  /** One process works all the time. The others only step in now and then, in case it cannot. */
+  /** One process runs rounds all the time. The others run one only now and then, in case that process cannot. */
   readonly isFirst: () => boolean;
 }
 
-/** A standby that is promoted and lags by less than this gets its finished parts redone. */
+/** How long finished decisions are kept. So a promoted standby that lagged by less gets its lost parts redone. */
 const keptMs = 60_000;
 /** This takes the place of `keptMs` while the write sets are larger than `crowdedBytes`. */
 const crowdedKeptMs = 5000;
 const crowdedBytes = 32 << 20;
-/** A replica that lags by more does not keep write sets in the log. It gets the rows from its change log later. */
+/** Write sets wait at most this long for a lagging replica. It gets the rows from the change log later. */
 const laggingMs = 60_000;
 const othersEveryMs = 3000;
 
@@ -88,7 +88,7 @@ class Closer {
     for (const [name, shares] of sharesOf(page.topology, part)) {
       const replica = page.holdings.get(name);
       if (replica === undefined) lacking.silent.push(name);
-      // A node that is no peer of the part's node has got the rows with its shard.
+      // A node that is not a peer of the part's node has received the rows with the copy of its shard.
       else if (
         replica.traceOf(part) === 'none' &&
         (name === part.node || edgeBetween(page.topology, name, part.node))
@@ -101,7 +101,7 @@ class Closer {
   }
 }
 
-/** Then every majority has the part, so the next holder of the shard's lease finds it without the write set. */
+/** Whether half of the replicas have the part. Then the next lease holder finds it in any majority, without the log. */
 function isOnHalf({ topology }: Page, part: DecidedPart, lacking: readonly string[]): boolean {
   const lead = new Map<string, number>();
   for (const [name, shares] of sharesOf(topology, part))

@@ -31,7 +31,7 @@ export async function readWriteSet(client: pg.ClientBase, part: DecidedPart): Pr
   return rows[0] === undefined ? null : { ...rows[0], part, states: rows.flatMap(statesOf) };
 }
 
-/** Somebody who asked for the outcome may have left a marker that is not committed. */
+/** A request for the outcome may have left a marker that says "not committed". */
 const markSql = `insert into pgquorum.transaction_marker as m (id, node, is_committed, expires_at)
   values ($1, $2, true, clock_timestamp() + interval '${markersKeptMs} ms')
   on conflict (id, node) do update set is_committed = true, expires_at = excluded.expires_at where not m.is_committed`;

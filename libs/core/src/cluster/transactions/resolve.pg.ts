@@ -20,7 +20,7 @@ export async function resolveTransaction(nodes: Nodes, given: string, by: string
   const id = idPattern.exec(given)?.[1];
   if (id === undefined)
     throw new PgquorumError('transaction_not_found', 'this is not the id of a transaction');
-  // A part is prepared before its decision, so it is looked for first.
+  // A part is prepared before its decision, so read the prepared parts first.
   const overviews = await askUp(nodes.all, readOverview);
   const unreachable = nodes.all.filter((node) => !overviews.has(node)).map(({ name }) => name);
   await using store = new TopologyStore(nodes.all);

@@ -66,7 +66,7 @@ export class Round {
   readonly #options: RoundOptions;
   /** The node with the newest decisions, if it has any. */
   readonly #source: RoutedNode | undefined;
-  /** A redo has waited in vain on these nodes. More of them would make the round long. */
+  /** An attempt on these nodes has timed out or lost its connection. A redo there would make the round long. */
   readonly #busy = new Set<RoutedNode>();
   /** The events that the nodes do not have yet. */
   readonly #events: TransactionEvent[] = [];
@@ -88,7 +88,7 @@ export class Round {
     return new Round(options, overviews);
   }
 
-  /** Executes what is decided, and has the log abort what has been undecided for too long. */
+  /** Executes the decisions, and proposes an abort for each transaction that has been undecided for too long. */
   async endPrepared(): Promise<void> {
     const { replicas, signal, only } = this.#options;
     const prepared = [...this.overviews.values()].flatMap((overview) => overview.prepared);
@@ -210,7 +210,7 @@ export class Round {
       });
   }
 
-  /** Does not wait for the log. If the command gets lost, a later round finds the same to do. */
+  /** Does not wait for the log. If the command gets lost, a later round proposes it again. */
   async propose(command: SettleCommand): Promise<void> {
     const running = [...this.overviews].filter(([node, one]) => one.takesProposals && node.takesWrites);
     const [node] = running[Math.floor(random() * running.length)] ?? [];
@@ -218,7 +218,7 @@ export class Round {
     await this.#attempt(node, () => this.#on(node).propose(command, this.#deadlineFor(node)));
   }
 
-  /** An attempt on a part. Health reads from the events why it fails. */
+  /** One attempt to settle a part. A failure becomes an event, from which health reads the reason. */
   #settle(node: RoutedNode, transaction: string, work: () => Promise<void>): Promise<void> {
     return this.#attempt(node, () =>
       work().catch((cause: unknown) => {

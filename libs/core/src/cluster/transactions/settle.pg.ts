@@ -43,7 +43,7 @@ export async function settleTransactions(
   }
 }
 
-/** Like `settleTransactions`, for a caller with sessions. It opens no connections unless one of them shows a need. */
+/** Like `settleTransactions`, for a caller with sessions. It opens connections only if there is something to settle. */
 export async function settleIfInDoubt(
   sessions: readonly (Reached & { readonly node: ClusterNode })[],
   options: SettleOptions = {},

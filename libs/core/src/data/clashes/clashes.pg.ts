@@ -3,7 +3,8 @@
  *
  * A clash is resolved in one transaction, on the node that wrote the losing row last: that row is deleted, and the one
  * that stays is merged in its place. Two decisions must never delete both rows. So each is made under a lease, from the
- * newest versions of both rows, and only while the nodes that wrote these answer: an earlier decision is found there.
+ * newest versions of both rows, and only while the nodes that wrote these versions answer: they would have any earlier
+ * decision.
  */
 import type pg from 'pg';
 import { requireConfirmedOn } from '../../changelog/door.pg.ts';
@@ -139,7 +140,7 @@ export class Clashes {
     if (staying === undefined) throw invalid(`keep: must be ${clash.keys.join(' or ')}`);
     const losing = sides.find((side) => side !== staying)!;
     const { collection } = clash;
-    // Rows that other nodes have just given to the losing row must be here.
+    // The node must first have all rows that other nodes have just made refer to the losing row.
     const patience = { collections: [collection], keys: [], withinMs: waitMs, signal: held };
     if ((await drain(logsOf(reached), logsOf([losing]), patience)).length > 0)
       throw new PgquorumError('timeout', `node ${losing.node.name} has not caught up with the other nodes`);

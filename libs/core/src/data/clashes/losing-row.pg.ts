@@ -5,8 +5,8 @@
  * Each row that is deleted, or loses its reference, is kept as an open conflict of the kind `clash`. The write has seen
  * that row, so no other node would make the record. It is published, and stays open like a sibling.
  *
- * This file does what the foreign keys would do, because they do not act if the role may switch them off, and because
- * their actions keep no rows.
+ * This file does what the foreign keys would do, because they are switched off if the role may do that, and because
+ * their actions would not keep the deleted rows.
  */
 import { listCollections, type CollectionRow } from '../../collections/catalog.pg.ts';
 import type { CollectionTable } from '../../collections/definition.ts';
@@ -206,11 +206,11 @@ export class LosingRow {
     if (added.length > 0) for (const next of this.#referringTo(collection)) await this.#follow(next, added);
   }
 
-  /** Makes the rows that refer to the losing row refer to the other one. Returns their number. */
+  /** Points the rows that refer to the losing row at the row that stays. Returns their number. */
   async #move(foreignKey: ForeignKey, columns: ForeignKey['columns']): Promise<number> {
     const { losing, stayingRow } = this.#loss;
     if ((await this.#referring(foreignKey, [losing])).length === 0) return 0;
-    // They refer to the value that both rows have. The foreign key must not act while neither row is there.
+    // The referenced value is the same in both rows. The foreign key must not act while neither row is there.
     if (columns.length === 0) {
       if (this.#session.replicaRole) return 0;
       throw needsReplicaRole();

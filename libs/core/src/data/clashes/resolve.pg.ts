@@ -119,7 +119,7 @@ class Round {
     if (this.#hasReplayed) await this.#replayChildren();
   }
 
-  /** Returns whether a row is still in the way. If none is, it applies the changes that have waited. */
+  /** Returns whether a row is still in the way. If none is, applies the changes that have waited. */
   async #lasts({ collection, key }: NotedClash): Promise<boolean> {
     const { client } = this.#session;
     const read = async (sql: string): Promise<ParkedChange[]> =>
@@ -144,7 +144,7 @@ class Round {
     return false;
   }
 
-  /** Whether the key has a version here against which the change would not write its row. */
+  /** Whether this node has the version of the change, or one that wins against it. */
   async #isOvertaken({ collection, key, version }: WriteChange): Promise<boolean> {
     const table = await this.#session.catalog.table(collection);
     const { rows } = await this.#session.client.query<{ fields: VersionFields }>(

@@ -1,6 +1,7 @@
 /**
- * The aliases as a gateway knows them. Its probes bring them along, so to resolve a name costs no round trip, and works
- * without a majority. A gateway learns of a change by another one with its next probe of a node that has it.
+ * The aliases as a gateway knows them. They come with its probes of the nodes, so resolving a name costs no round trip,
+ * and works without a majority. A gateway learns of another gateway's change when it next probes a node that has the
+ * change.
  */
 import { readTopology, TopologyStore } from '../../cluster/control/door.pg.ts';
 import { onFirst, type Nodes } from '../../cluster/nodes/door.pg.ts';
@@ -41,7 +42,7 @@ interface Asker {
 export class Aliases {
   readonly #nodes: Nodes;
   #newest: NodeTopology = noTopology;
-  /** After the last change by this gateway. A node that answers may still lack it. */
+  /** The topology after the last change by this gateway. A node that answers may not have it yet. */
   #decided = noTopology;
 
   constructor(nodes: Nodes) {
@@ -59,7 +60,7 @@ export class Aliases {
     return standsFor(this.#learn(), name);
   }
 
-  /** Those that have an alias. Longer names come first. */
+  /** The collections that have an alias. Longer names come first. */
   collections(): string[] {
     const names = [...this.#learn().aliases.values()].map(({ collection }) => collection);
     return names.toSorted((a, b) => b.length - a.length);

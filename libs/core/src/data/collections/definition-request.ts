@@ -97,7 +97,7 @@ const rangeFieldsRequest = z
   )
   .max(rangeFieldsMax);
 
-/** Their order means nothing, so it must not make two definitions differ. */
+/** The order of the fields means nothing, so it must not make two definitions differ. */
 const rangesOf = (fields: readonly string[] = []): Pick<CollectionDefinition, 'rangeFields'> =>
   fields.length === 0 ? {} : { rangeFields: [...new Set(fields)].toSorted() };
 
@@ -149,7 +149,7 @@ export interface DefinitionDefaults {
   readonly replicationFactor?: number | undefined;
 }
 
-/** A request whose embedder has its defaults, and was tried. */
+/** A request whose embedder has its defaults filled in, and has passed a test call. */
 type WithEmbedder<Request, Checked> = Omit<Request, 'embedder'> & { readonly embedder?: Checked | undefined };
 
 export function parseDefinition(
@@ -334,7 +334,8 @@ export function parseChange(
   checkMergeable(after);
   checkType(after);
   checkEmbeddable(after);
-  // The quantization of pgvector's index was often not asked for, and would keep the nodes from choosing.
+  // A switch to or from an async index drops the old quantization. That was often only a default, and would keep the
+  // nodes from choosing their own.
   const isKept = (after.index.type === 'async') === (before.index.type === 'async');
   return withQuantization(after, change.quantization ?? (isKept ? before.quantization : undefined));
 }

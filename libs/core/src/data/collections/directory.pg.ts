@@ -48,7 +48,7 @@ const allGonePauseMs = 50;
 interface Entry {
   readonly row: CollectionRow;
   readonly untilMs: number;
-  /** The read that replaces it after that time. */
+  /** The read that replaces this entry after `untilMs`. */
   renewal?: Promise<CollectionRow> | undefined;
 }
 
@@ -76,7 +76,7 @@ export class CollectionDirectory {
     const read = async (until: Deadline) => this.#keep(name, [await this.#readInTime(name, until)]);
     if (kept === undefined) return read(deadline);
     if (monotonicMs() < kept.untilMs) return kept.row;
-    // Requests share this read. Only those that have the same row can share a transaction.
+    // Requests share this read. They can share a transaction only if they have the same catalog row.
     if (kept.renewal === undefined) {
       kept.renewal = read(deadlineIn(rereadWithinMs));
       kept.renewal.catch(() => (kept.renewal = undefined)); // each caller gets the error
@@ -119,7 +119,7 @@ export class CollectionDirectory {
     if (reading === undefined) {
       reading = this.#reread(row);
       this.#newer.set(row, reading);
-      reading.catch(() => this.#newer.delete(row)); // each caller gets the error from `looking`
+      reading.catch(() => this.#newer.delete(row)); // each caller gets the error from `reading`
     }
     return within(deadline, reading);
   }
@@ -130,7 +130,7 @@ export class CollectionDirectory {
     await sleep(jittered(staleMapPauseMs));
     if (map === undefined) await this.#nodes.probeNow(deadline);
     const found = await this.refresh(name, deadline);
-    // The request has vectors of the model before.
+    // The request's vectors come from the previous model.
     if (embeddingColumn(found.table) !== embeddingColumn(table))
       throw new PgquorumError('stale_shard_map', `collection ${name} has just switched to another model`);
     const names = new Set(found.map?.flatMap(({ replicas, next }) => [...replicas, ...(next ?? [])]));

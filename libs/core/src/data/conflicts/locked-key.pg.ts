@@ -139,7 +139,10 @@ export class LockedKey {
     await this.client.query(touchTombstoneSql(this.table), [this.#texts]);
   }
 
-  /** A row from before a move to another model has a column that was dropped. The embedder fills those that remain. */
+  /**
+   * A row from before a move to another model has a column of vectors that was dropped since. The embedder fills the
+   * remaining columns of vectors.
+   */
   #isOfOtherModel(name: string): boolean {
     const present = embeddingColumn(this.table);
     if (present === null || name === present) return false;
@@ -172,7 +175,7 @@ export async function nameLoserModel(
   const present = version?.rank ?? 0;
   const { models = [] } = definition.conflicts;
   if (lost === 0 && present === 0 && models.length !== 1) return;
-  // A vector without a model counts as one of the first.
+  // A vector without a model counts as a vector of the first model.
   const rank = Math.max(lost, 1);
   const nameOf = (place: number) => {
     const name = modelOfRank(place, models);

@@ -217,7 +217,7 @@ export function retryOnLock<T>(
   attempt: Attempt,
   work: Work<T>,
 ): Promise<{ done: T } | null> {
-  // Without the signal: a job that is stopped must not take the last lock conflict for the fault of the record.
+  // Without the signal. Otherwise a job that is stopped would blame the record for the last lock conflict.
   const deadline = { atMs: attempt.deadline.atMs };
   return retry(() => once(client, attempt, work), {
     on: isLockConflict,

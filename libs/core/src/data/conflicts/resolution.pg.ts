@@ -112,7 +112,7 @@ async function write(
       if (row.base == null)
         throw new PgquorumError('not_resolvable', 'the key is deleted, so there is no row to change');
       if (table.embedded === undefined) return locked.put(withKey({ ...row.base, ...row.columns }));
-      // Only an update removes the embedding of another text.
+      // Insert first, then update: only an update removes the embedding when the text changes.
       await locked.put(withKey(row.base));
       return locked.patch(row.columns);
   }

@@ -1,6 +1,6 @@
 /**
- * Main file of the thread that runs the module of a custom resolver. Loads the module, then answers one question after
- * the other. The parent thread ends it if it takes too long.
+ * Main file of the thread that runs the module of a custom resolver. Loads the module, then answers one call after the
+ * other. The parent thread ends it if it takes too long.
  */
 import { parentPort, workerData } from 'node:worker_threads';
 

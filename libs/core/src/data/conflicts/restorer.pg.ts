@@ -120,7 +120,7 @@ interface ReplacedOptions {
 }
 
 async function recordReplaced({ client, record, current, row, version }: ReplacedOptions): Promise<string> {
-  // To undo the restore of some columns writes only these too.
+  // If only some columns were restored, undoing the restore also writes only those columns.
   const lost = storedColumns(record.loser_crdt)?.lost;
   const id = conflictId(record.collection, record.key, {
     origin: current.origin as NodeNumber,

@@ -5,8 +5,9 @@ import type { EmbedderEndpoint } from '../../platform/config/settings.ts';
 import { timeoutSignal, wallClockMs } from '../../platform/runtime.ts';
 
 /**
- * - `busy`: too many requests. `down`: no answer, or that of a proxy.
- * - `refused`: one of the texts, or all. `broken`: an internal error, which a text may have caused too.
+ * - `busy`: too many requests. `down`: no answer, or an error from a proxy.
+ * - `refused`: the endpoint rejects one of the texts, or all. `broken`: an internal error, which a text may have caused
+ *   too.
  * - `misfit`: a wrong address, key or model.
  */
 export type Failure = 'busy' | 'down' | 'refused' | 'broken' | 'misfit';

@@ -1,7 +1,7 @@
 /**
- * Sends the texts of a process to one endpoint. It makes a limited number of calls at once. Texts wait for a free one,
- * and then go together, whichever requests they come from. The earliest deadline goes first, so a search does not wait
- * behind an import.
+ * Sends the texts of a process to one endpoint. It makes a limited number of calls at once. Texts wait until another
+ * call may start, and are then sent together, whichever requests they come from. The earliest deadline goes first, so a
+ * search does not wait behind an import.
  *
  * After 429 all calls pause, for as long as the endpoint asks. A call that is refused is divided until the text that
  * causes it is alone, so one text never fails the others.
@@ -31,9 +31,9 @@ interface Waiting extends CallOptions {
   readonly finish: (result: Embedding) => void;
   isFinished: boolean;
   failures: number;
-  /** The most texts of a call with this one. */
+  /** The largest number of texts in a call that includes this text. */
   batchMax: number;
-  /** Called when it is finished during a call. */
+  /** Called if the text is finished while its call is running. */
   onFinished?: () => void;
 }
 
@@ -41,7 +41,7 @@ interface Waiting extends CallOptions {
 const callCharactersMax = 200_000;
 const pauses = { firstMs: 200, maxMs: 2000 };
 const retryAfterMsMax = 60_000;
-/** A text fails after so many calls without an answer. It waits for a busy endpoint until its deadline. */
+/** A text fails after this many calls without an answer. If the endpoint is busy, it waits until its deadline. */
 const failuresMax = 3;
 
 const codes = {
@@ -174,7 +174,7 @@ export class Endpoint {
   }
 
   #pauseAfter(why: string, retryAfterMs: number): void {
-    // Calls that ran at the same time count as one.
+    // Calls that ran at the same time count as one failure.
     if (this.#pause !== undefined && retryAfterMs === 0) return;
     const count = this.#trouble?.count ?? 0;
     this.#trouble = { why, count: count + 1 };

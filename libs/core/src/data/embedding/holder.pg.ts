@@ -2,8 +2,8 @@
  * The work of the one replicator that holds the lease: it embeds the rows that wait, for the whole cluster.
  *
  * It serves each shard on one node, its own if that holds the shard. The other replicas get the embedding by
- * replication, which also ends their entries. Nothing depends on there being only one holder. A second one would only
- * pay for texts again.
+ * replication, which also removes the row from their queues. Nothing depends on there being only one holder. A second
+ * one would only pay for texts again.
  */
 import type pg from 'pg';
 import { listCollections, type CollectionRow } from '../../collections/catalog.pg.ts';
@@ -78,7 +78,7 @@ export class Holder implements AsyncDisposable {
   readonly #sessions: Sessions<ClusterNode>;
   readonly #prepared = new WeakMap<pg.Client, Promise<void>>();
   readonly #pausedUntilMs = new Map<string, number>();
-  /** Each share has work of its own, so that a slow endpoint holds up no other collection. These never reject. */
+  /** The running work of each share. A slow endpoint thus holds up no other collection. These promises never reject. */
   readonly #working = new Map<string, Promise<void>>();
   readonly #failsSinceMs = new Map<string, number>();
   /** By model and text, the oldest first. */
@@ -221,7 +221,10 @@ export class Holder implements AsyncDisposable {
     return trouble?.error!.detail ?? (outcomes.length > 0 ? null : undefined);
   }
 
-  /** The table may refuse any update of a row, as by a check that is not valid. That must not hold up the others. */
+  /**
+   * The table may refuse every update of a row, for example because of a `not valid` check constraint. That must not
+   * hold up the other rows.
+   */
   async #fillOrDivide(
     share: Share,
     column: EmbeddedColumn,

@@ -35,7 +35,7 @@ export interface EmbedderOptions extends HolderOptions {
   readonly ttlMs: number;
 }
 
-/** A node that joins lacks rows, and one that is not confirmed may not write embeddings. So they leave the lease. */
+/** A joining node lacks rows, and an unconfirmed node may not write embeddings. So neither takes the lease. */
 const needsHolderSql = `(cardinality(${dueSql}) > 0
   and not exists (select from pgquorum.lease l where l.resource = '${embedderLease}')
   and exists (select from pgquorum.node n
@@ -82,7 +82,7 @@ function hold(options: EmbedderOptions, checks: WorkChecks, schedule: Schedule):
     if (outcome?.kind !== 'granted') return;
     await using holder = new Holder(options);
     const ended = await holder.run({ ...schedule, signal: AbortSignal.any([signal, outcome.lease.signal]) });
-    // The others get the first chance.
+    // After a failure, wait longer, so that another replicator can take the lease first.
     return ended === 'failing' ? 5 * schedule.everyMs : undefined;
   });
 }

@@ -13,7 +13,7 @@ import { transaction } from '../../postgres/transaction.pg.ts';
 import { textOfBytes } from '../writes/embedding.ts';
 import { vectorFields } from '../../collections/embedder.ts';
 
-/** Shorter than the search for deadlocks, so a user's transaction is never the one that fails. */
+/** Shorter than deadlock_timeout, so that a deadlock never aborts a user's transaction. */
 const lockWithinMs = 200;
 const scanRows = 5000;
 const checkedRows = 1000;
@@ -26,7 +26,7 @@ const digestSql = (text: string): string => `encode(sha256(convert_to(${text}, '
 
 export const queueConnection = { application: 'pgquorum embedder', answerWithinMs: 60_000, byKey: true };
 
-/** All its updates are derived writes. Like replication, it does not run the triggers of users if it may. */
+/** All updates of this session are derived writes. Like replication, it skips users' triggers if the role may. */
 export async function prepareSession(client: pg.Client): Promise<void> {
   await client.query(`set lock_timeout = ${lockWithinMs}; set pgquorum.derives = on; set pgquorum.scope = node;
     set pgquorum.keeps_model = on`);
@@ -49,8 +49,9 @@ export async function hasColumns(client: pg.Client, table: CollectionTable): Pro
 }
 
 /**
- * Gives entries to the rows that wait among the next keys. A change of the embedder deletes the row of the scan. If it
- * commits while this runs, the source that is stored here is that of the old definition, and the scan begins again.
+ * Scans the next keys, and queues the rows that need an embedding. A change of the embedder deletes the row of the
+ * scan. If it commits while this runs, the source that is stored here is that of the old definition, and the scan
+ * begins again.
  */
 export function scanBatch(client: pg.Client, table: CollectionTable): Promise<void> {
   const keys = keyColumnsSql(table, 't.');
@@ -83,8 +84,9 @@ export function scanBatch(client: pg.Client, table: CollectionTable): Promise<vo
 }
 
 /**
- * Deletes entries whose row does not wait, as after a truncate. A writer changes the entry of a row that begins to
- * wait, so the statement after the lock sees each such row. Returns the key after which to go on, or null at the end.
+ * Deletes entries whose row needs no embedding, for example after a truncate. A writer changes the entry of a row that
+ * begins to wait, so the statement after the lock sees each such row. Returns the key after which to go on, or null at
+ * the end.
  */
 export function checkEntries(
   client: pg.Client,

@@ -180,7 +180,7 @@ class Move {
     const { nextEmbedder: begun } = definition;
     if (embeddingColumn(definition) === into || (begun !== undefined && !this.#isOwn(begun))) return;
     if (begun !== undefined) await this.#change(({ nextEmbedder: _, ...before }) => before);
-    // Otherwise the next move would find vectors of this model there.
+    // Otherwise the next move would find this model's vectors in the column.
     if (this.#checkpoint.isAdded || definition.attached === undefined)
       await this.#alter('undo', `drop column if exists ${quoteName(into)}`);
   }

@@ -29,7 +29,7 @@ export interface ReembedJob {
     /** Whether this job has added the column. */
     readonly isAdded: boolean;
     readonly total?: number;
-    /** That of the job `index`, which runs as a step of this one. */
+    /** The checkpoint of the job `index`, which runs as a step of this job. */
     readonly index?: unknown;
   };
   readonly result: { readonly collection: string; readonly model: string; readonly column: string };
@@ -43,7 +43,7 @@ interface Wanted {
   readonly into: string | undefined;
 }
 
-/** Throws if the collection cannot move to this model. A move to it that has begun goes on. */
+/** Throws if the collection cannot move to this model. A move to the same model that has already begun is continued. */
 export function planReembed(
   { name, epoch, definition, table }: CollectionRow,
   { embedder, dimension, into }: Wanted,

@@ -45,7 +45,7 @@ export function parseExportOptions(query: Readonly<Record<string, unknown>>): Ex
   };
 }
 
-/** Over gRPC it arrives parsed. */
+/** Over gRPC the filter arrives already parsed. */
 function parseFilterText(text: unknown): unknown {
   if (isObject(text)) return text;
   if (text === undefined) return null;

@@ -46,7 +46,7 @@ interface Numbered {
   readonly item: ParsedItem<WriteItem> & { readonly ok: true };
 }
 
-/** A model on a processor may need this long for the blocks that wait for it. */
+/** A model that runs on a CPU may need this long for all blocks that wait for it. */
 const embeddedWithinMs = 1_800_000;
 
 export async function readyBlock(options: BlockOptions): Promise<ReadyBlock> {
@@ -105,7 +105,7 @@ async function writeRounds(
   return { before: block.before, lines: block.lines.length, written, failures, names };
 }
 
-/** `column` is that of the model which has embedded them. Null if the lines have no texts. */
+/** `column` is the column of the model that has embedded the lines. Null if the lines have no texts. */
 async function embedLines(
   { embedders, tenant, contextOf, onEmbedded: onResult }: BlockOptions,
   round: number,
@@ -164,7 +164,7 @@ async function writeItems(options: ItemsOptions, items: readonly Numbered[]): Pr
         refused.push(...group.map(({ line, id, error }) => plainResult(tenant, { line, id, error })));
       else together.push(group);
     const [first] = failed.filter(({ error }) => isForAll(error));
-    // The import stays with this collection, so it cannot wait for the switch of an alias. Its client can.
+    // The import is bound to this collection, so waiting for an alias to switch would not help. The client can retry.
     if (first === undefined || first.error.code === 'collection_read_only') return first?.error;
     throw first.error;
   };

@@ -30,7 +30,9 @@ export interface JobList {
   readonly unreachable?: string[];
 }
 
-/** A removal drops the tables of a node a moment before this process knows of it. Such a node has no jobs. */
+/**
+ * When a node is removed, its tables are dropped a moment before this process learns of it. Such a node has no jobs.
+ */
 const ifRemoved =
   <T>(none: T) =>
   (cause: unknown): T => {

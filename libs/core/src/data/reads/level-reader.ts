@@ -235,7 +235,7 @@ export class LevelReader {
         .then(() => void held.add(node.name), onFailure(node)),
     );
     const [early] = await Promise.all([first, untilEnough(asked, enough)]);
-    // The change log travels as fast as the answers of far nodes. So `home` usually has by now what it lacked.
+    // The change log travels as fast as the answers of far nodes. So by now `home` usually has what it lacked.
     const isBehind = (digests: Digests): boolean =>
       ids.some((id) => hasMore(digests.get(id), early?.rows.get(id)));
     const read = early !== undefined && [...others.values()].some(isBehind) ? await readHome() : early;
@@ -294,7 +294,7 @@ export class LevelReader {
     return null;
   }
 
-  /** Copies to `home` what `node` has and `home` lacks. Returns the one that failed, or null. */
+  /** Copies to `home` what `node` has and `home` lacks. Returns the node that failed, or null. */
   async #gather(
     { collection, items }: Group,
     {

@@ -127,7 +127,7 @@ export class Reader {
     const found = new Map<string, ReadResult>();
     /** Answers of nodes without a row: they do not know the key, or do not have the token's writes yet. */
     const answered = new Map<KeyItem, 'unknown' | 'behind'>();
-    /** A replica of this zone has said that it does not know them. */
+    /** The keys that a replica in this zone has reported as unknown. */
     const unknownHere = new Set<KeyItem>();
     const { nodes } = this.#router;
     await this.#router.run(items, {

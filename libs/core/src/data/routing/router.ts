@@ -95,7 +95,7 @@ export class Router<N extends RoutedNode = RoutedNode> {
     this.directory = parts.directory;
   }
 
-  /** The replicas of a shard: the chosen one first, then nodes whose table is locked, and nodes that are down last. */
+  /** The replicas of a shard, the chosen one first. Nodes whose table is locked come later, and down nodes last. */
   replicasOf(collection: CollectionRow, shard: ShardNumber, choice = usualReplica(collection)): N[] {
     const rank = (node: N): number => (node.isUp ? Number(node.locks.stopsWrites(collection.name)) : 2);
     return this.nodes
@@ -248,7 +248,7 @@ function noWriter({ collection: { name, writers }, cause }: RouteState, { shard 
   });
 }
 
-/** Resolves when enough of them have answered, or when all have. */
+/** Resolves when enough of the asked nodes have answered, or when all have. */
 export function enough(asked: readonly Promise<unknown>[], isEnough: () => boolean): Promise<void> {
   return new Promise((resolve) => {
     const check = (): void => {
@@ -260,7 +260,7 @@ export function enough(asked: readonly Promise<unknown>[], isEnough: () => boole
 }
 
 /**
- * Whether a question to several nodes should go on without this one. A node that joins may have no tables yet, and one
+ * Whether a query to several nodes should go on without this one. A node that joins may have no tables yet, and one
  * that leaves may lose them at any moment.
  */
 export const cannotAnswer = (node: RoutedNode, cause: unknown): boolean =>

@@ -27,7 +27,7 @@ import { changeJobRequest } from './change-job.pg.ts';
 import { batchRows, type ChangedRows, type RowChanger } from './changer.pg.ts';
 import type { RowChange } from './row-change.ts';
 
-/** A request looks at this many pages before it leaves the work to a job. */
+/** A request scans at most this many pages before it leaves the work to a job. */
 const pagesMax = 5;
 
 interface JobPlan {
@@ -38,7 +38,7 @@ interface JobPlan {
 
 type Plan = { readonly ids: readonly string[] } | JobPlan;
 
-/** If a plan has reached a majority, no other can. So a wrong choice among few answers only fails the request. */
+/** Only one plan can reach a majority. So if few nodes answer and this picks the wrong plan, the request just fails. */
 function commonestPlan(records: readonly RequestRecord[]): RequestRecord | undefined {
   const plans = records.filter(({ kind, content }) => kind === 'plan' && content !== null);
   const copies = [...Map.groupBy(plans, ({ content }) => content).values()];
@@ -123,7 +123,7 @@ export class ChangeCalls {
     );
   }
 
-  /** Returns null if that is work for a job. */
+  /** Returns null if there is too much work for one request, so that a job must do it. */
   async #findAll(context: WriteContext, change: RowChange): Promise<string[] | null> {
     const ids: string[] = [];
     let after: string | null = null;

@@ -55,7 +55,7 @@ export async function listRows(
     // One more row shows whether there is another page.
     const page = await scanner.page({ ...request, columns, after, limit: limit + 1 - rows.length });
     rows.push(...page.rows);
-    // A cursor shows its key, so that is checked like the id of a row.
+    // A cursor reveals its key, so the key is checked like the id of a row.
     if (page.next !== null) plainId(request.tenant, page.next);
     for (const row of page.rows)
       bytes += (row.embedding?.length ?? 0) + (row.metadata?.length ?? 0) + (row.columns?.length ?? 0);

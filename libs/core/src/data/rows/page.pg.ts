@@ -21,7 +21,7 @@ import { splitTenant } from '../search/tenant-filter.ts';
 import { chosenColumnsSql, chosenMetadataSql } from '../search/fields.ts';
 
 const pageBytes = 2 * 1024 * 1024;
-/** Longer values are texts, and no categories. They are not counted. */
+/** Longer values are free text, not categories. They are not counted. */
 const valueLengthMax = 1000;
 /** The number of keys that one page passes over at most. */
 export const windowKeys = 20_000;
@@ -73,15 +73,15 @@ export interface Page {
 interface FoundRow extends PageRow {
   /** False for a key that only marks the end of the window. */
   readonly passes: boolean;
-  /** Whether no key follows that the page has not looked at. */
+  /** Whether the page has scanned up to the last key. */
   readonly isEnd: boolean;
 }
 
 const rowsOf = ({ table }: CollectionRow): string => quoteTable(tableNameOf(table));
 
 /**
- * Returns the node's indexes if they should find the rows, and otherwise null. They find them in no order, so each page
- * reads all of them. If they are more than a window, it is better to walk along the keys.
+ * Returns the node's indexes if they should be used to find the rows, and otherwise null. They return rows unordered,
+ * so each page reads all matches. With more matches than a window has keys, it is better to scan in key order.
  */
 export async function indexesFor(
   client: Querying,
@@ -100,7 +100,7 @@ export async function indexesFor(
   if (purpose === 'count' || share === 1) return indexes;
   const { text, values } = sampleStatement(collection, { filter }, { shards: null, share, indexes });
   const { found, passing } = (await client.query<Sample>(text, [...values])).rows[0]!;
-  // A few rows in the sample may be chance.
+  // A few matches in the sample may be a coincidence.
   return (found ?? passing) > Math.max(3, windowKeys * share) ? null : indexes;
 }
 

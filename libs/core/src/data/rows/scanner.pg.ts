@@ -39,7 +39,10 @@ import {
 } from './page.pg.ts';
 
 const tokenPollMs = 20;
-/** A node that has only some of the shards returns so many values, because a rare one may be frequent elsewhere. */
+/**
+ * A node that has only some of the shards returns this many values, because a value that is rare there may be frequent
+ * elsewhere.
+ */
 export const valuesMax = 10_000;
 
 export interface Scan extends Pick<Selection, 'filter'> {
@@ -92,7 +95,7 @@ export class RowScanner {
   async page(scan: Scan & Omit<PageWanted, keyof Selection>): Promise<Page> {
     const { limit, collection, shards: all = shardsFrom(collection.table, 0) } = scan;
     const answers = await this.#ask(scan, (client, current, selection) => {
-      // With some room, the shares of all nodes usually fill the page at once.
+      // With a margin, the shares of all nodes usually fill the page at once.
       const share = Math.min(limit, Math.ceil((1.2 * limit * selection.shards.length) / all.length) + 10);
       return readPage(client, current, { ...scan, ...selection, limit: share });
     });

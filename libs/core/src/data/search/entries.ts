@@ -29,7 +29,7 @@ export interface Entries {
   readonly candidates: number;
 }
 
-/** A search without a filter gives up if not even one of so many entries is up to date. */
+/** A search without a filter reads at most this many entries for each candidate, since entries may be outdated. */
 export const readPerCandidate = 8;
 
 /**
@@ -58,7 +58,10 @@ export interface EntryScan {
   /** Reads at most `read` entries, and takes the first `wanted` that count. */
   readonly read: number;
   readonly wanted: number;
-  /** With fewer different rows than this, it returns none. The best of too few may be far from the best rows. */
+  /**
+   * With fewer distinct rows than this, the query returns none. The best of too few candidates may be far from the best
+   * rows.
+   */
   readonly least: number;
   readonly bind: Bind;
 }

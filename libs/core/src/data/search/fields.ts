@@ -56,7 +56,7 @@ export function chosenColumnsSql(
   return pairs.length === 0 ? null : `jsonb_build_object(${pairs.join(', ')})`;
 }
 
-/** Without `fields`, a match has its passage also if that is in a column of an attached table. */
+/** Without `fields`, a match includes its passage, even if the passage is in a column of an attached table. */
 export function passageColumnOf({
   columns,
   definition,

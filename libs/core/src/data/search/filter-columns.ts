@@ -59,7 +59,7 @@ const text = strings('text', 'a string', () => true);
 const time =
   /^(\d{4}-\d\d-\d\d)(?:[T ](?:[01]\d|2[0-3]):[0-5]\d(?::[0-5]\d(?:\.\d{1,9})?)?(Z|[+-](?:0\d|1[0-5]):[0-5]\d)?)?$/;
 
-/** Null if it is no time. Otherwise its offset from UTC, or the empty text. */
+/** Null if the value is not a timestamp. Otherwise its offset from UTC, or the empty text if it has none. */
 function zoneOf(value: unknown): string | null {
   const [, day, zone = ''] = (typeof value === 'string' && time.exec(value)) || [];
   return day !== undefined && isDate(day) && !day.startsWith('0000') ? zone : null;

@@ -97,7 +97,10 @@ export class FilterSamples {
     return facts.isLarge ? this.#largeTenants.set(`${placeOf(node, collection)} ${tenant}`, facts) : facts;
   }
 
-  /** A recent sample of a filter that differs only in its values. Null if there is none, or if it has its own. */
+  /**
+   * A recent sample of a filter that differs only in its values. Null if there is none, or if this filter has a sample
+   * of its own.
+   */
   async ofSimilar(client: pg.ClientBase, sampled: Sampled, timeoutMs: number): Promise<Sample | null> {
     const table = await this.tableOf(client, sampled, timeoutMs);
     const { filter } = sampled.request;

@@ -33,12 +33,14 @@ import { splitTenant, tenantFilter } from './tenant-filter.ts';
 
 /** Up to this many values are compared one after the other. A longer list is hashed. */
 const shortListMax = 16;
-/** The index is searched once for each value of a long list, but for at most so many in one filter. */
+/** The index is searched once for each value of a long list, but for at most this many in one filter. */
 const lookedUpMax = 1000;
 
 export type Filtered = Pick<CollectionRow, 'table' | 'definition' | 'columns'>;
 
-/** The valid indexes that a node has. They may be the user's own, or still missing although the definition has them. */
+/**
+ * The valid indexes that a node has. They may be the user's own, and an index of the definition may still be missing.
+ */
 export interface FilterIndexes {
   readonly metadata: boolean;
   /** Those of the definition's `rangeFields`. */
@@ -56,9 +58,9 @@ interface Target {
 
 interface Options {
   readonly bind: Bind;
-  /** The condition gets the form in which they find the rows. */
+  /** If set, the condition is written in a form that can use these indexes. */
   readonly indexes?: FilterIndexes | null;
-  /** No row passes if the indexes find more than so many. The others are then not read. */
+  /** No row passes if the indexes find more than this many. The remaining rows are then not read. */
   readonly ifFoundAtMost?: number;
 }
 
@@ -291,7 +293,7 @@ function jsonSql(root: string, comparison: Comparison, bind: Bind): string {
   const path = (text: string): string => `${bind(text)}::jsonpath`;
   switch (comparison.kind) {
     case 'exists':
-      // As a function, it keeps the server from reading the whole index on the metadata.
+      // A function instead of the operator, so that the server does not read the whole index on the metadata.
       return `jsonb_path_exists(${document}, ${path(at)})`;
     case 'order':
       return `jsonb_path_match(${document}, ${path(`${at} ${comparison.order} ${JSON.stringify(comparison.value)}`)})`;

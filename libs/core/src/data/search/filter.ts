@@ -49,7 +49,9 @@ export type Condition =
   | { readonly kind: 'other-group'; readonly field: string; readonly values: readonly unknown[] }
   | Comparison;
 
-/** The value of `$group`, which only page.ts adds to a filter. It is a class, so that no JSON of a caller is one. */
+/**
+ * The value of `$group`, which only page.ts adds to a filter. It is a class, so that a caller cannot send it as JSON.
+ */
 export class GroupCondition {
   readonly kind: 'in' | 'other-group';
   readonly field: string;
@@ -119,7 +121,7 @@ function parseObject(filter: unknown, place: Place): Condition {
   );
 }
 
-/** It does not count, since the caller's filter may have all the conditions that are allowed. */
+/** This condition does not count towards the limit, since the caller's filter may already have reached it. */
 const parseGroup = ({ kind, field, values }: GroupCondition, place: Place): Condition =>
   kind === 'in'
     ? parseField(field, { $in: values }, { ...place, used: { conditions: 0 } })
@@ -222,7 +224,7 @@ function constantOf(condition: Condition): boolean | null {
   return inner === null ? null : !inner;
 }
 
-/** A valid filter without its values. Of a list it keeps the magnitude of the length. */
+/** A valid filter without its values. Of a list, only the order of magnitude of its length is kept. */
 export const shapeOf = (filter: unknown): string =>
   JSON.stringify(parseFilter(filter), (key, part: unknown) => {
     if (key === 'values') return Math.floor(Math.log2((part as unknown[]).length + 1));

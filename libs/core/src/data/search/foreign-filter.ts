@@ -1,8 +1,8 @@
 /**
  * Recognizes filters that are written for Qdrant, Weaviate or Elasticsearch, and refuses them with the filter that was
- * meant. Read as ours, they would compare a field with an object, and match nothing without a word. Pure.
+ * meant. Read as ours, they would compare a field with an object, and silently match nothing. Pure.
  *
- * A field or a value that really has such a form is written with `$eq`, which is never taken for one of them.
+ * A field or a value that really has such a form is written with `$eq`, which is never mistaken for a foreign filter.
  */
 import { invalid, isObject } from '../../platform/requests/fields.ts';
 import { isRawNumber } from '../../platform/requests/lossless-json.ts';
@@ -27,7 +27,7 @@ const hasOnly = (value: unknown, names: readonly string[]): boolean =>
   isPlain(value) && Object.keys(value).every((key) => names.includes(key));
 const isClause = (value: unknown): boolean => (Array.isArray(value) ? value.every(isFields) : isPlain(value));
 
-/** Looks at one object of a filter, not at the filters inside its `$and`, `$or` and `$not`. */
+/** Checks one object of a filter, not at the filters inside its `$and`, `$or` and `$not`. */
 export function checkNotForeign(filter: Fields, path: string): void {
   const field = Object.keys(filter).find((key) => !key.startsWith('$') && isForeign(key, filter));
   if (field !== undefined) throw refusal(path, field, filter, () => translate(filter));

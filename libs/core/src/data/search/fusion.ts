@@ -7,9 +7,9 @@ import { kMax, type SearchRequest } from './request.ts';
 import { byDistance, type Match, type SearchOutcome, type SearchResult } from './result.ts';
 
 /**
- * The greater this is, the less the first ranks count more than the next ones. With the usual 60, any row that is in
- * both lists beats the first row of one, and one common word is enough to be in the list of texts. For 20 questions,
- * the nearest vector then stayed among the best three matches 11 times. With 2 it always did, with matches as good.
+ * A greater offset reduces the lead of the first ranks. With the usual 60, any row that is in both lists beats a row
+ * that is first in only one, and one common word is enough to be in the text list. In 20 test searches, the nearest
+ * vector then stayed among the best three matches only 11 times. With 2 it always did, and the matches were as good.
  */
 const rankOffset = 2;
 /**
@@ -25,7 +25,7 @@ export function sidesOf(request: SearchRequest): SearchRequest[] {
   return weightsOf(request).map(({ by }) => ({ ...request, k, by }));
 }
 
-/** A list that counts nothing is not searched. */
+/** A list with weight 0 is not searched. */
 const weightsOf = ({ textWeight }: SearchRequest) =>
   [
     { by: 'distance' as const, weight: 1 - textWeight },

@@ -75,8 +75,8 @@ const indexesSql = `select c.name as collection, format('%I.%I', n.nspname, i.re
   order by c.name, 2`;
 
 /**
- * A question for WorkChecks: whether a table was vacuumed since one of its indexes was checked, or an index misses
- * rows, and is to be rebuilt or may have been replaced. Only then it is worth while to look at all indexes.
+ * A condition for WorkChecks. True if a table was vacuumed since one of its indexes was checked, or if an index misses
+ * rows (it must be rebuilt, or may have been replaced). Only then is it worth listing all indexes.
  */
 export const anyIndexDueSql = `(exists (select from pgquorum.index_check k where k.state <> 'whole')
   or exists (select from pgquorum.collection c cross join lateral (

@@ -240,7 +240,7 @@ interface Finding {
   /** Sent after the last search: checks that the node still holds the shards. */
   readonly held: () => Promise<void>;
   readonly explain: (search: Search, how: Omit<Explanation, 'node'>) => void;
-  /** An earlier attempt has failed on its generation. */
+  /** An earlier attempt has failed, perhaps because its index generation is gone. */
   readonly hasMissed?: true;
 }
 
@@ -254,12 +254,12 @@ interface Searches {
 interface Planned {
   readonly search: Search;
   readonly way: SearchPlan;
-  /** The way to compare all rows that pass. */
+  /** The plan that compares all rows that pass. */
   readonly all: SearchPlan;
   readonly sample: TimedSample | null;
 }
 
-/** If the statements were made for an index that the node no longer has, this begins again. */
+/** If the statements were made for an index that the node no longer has, the search starts again. */
 async function findNearest(client: pg.PoolClient, searches: Searches, finding: Finding): Promise<Row[][]> {
   const { node, indexes } = finding;
   const index = indexes.of(node, searches.collection);
@@ -345,7 +345,10 @@ interface Planning extends Finding, Pick<Wanted, 'shards'> {
 
 type Results = readonly [planned: readonly Planned[], found: Row[][]];
 
-/** A search that counts on a small tenant or on few rows finds nothing if they are many. It is then planned again. */
+/**
+ * A search whose plan assumes a small tenant or few matching rows finds nothing if there are many. It is then planned
+ * again.
+ */
 async function againIfLarge(
   [planned, found]: Results,
   {
@@ -382,7 +385,7 @@ async function planTenant(search: Search, tenant: string, planning: Planning): P
   const sampleOf = (filter: unknown) =>
     samples.of(client, { ...planning, request: { ...request, filter } }, timeoutOf(deadline));
   const [sample, whole] = await awaitAll([sampleOf(request.filter), sampleOf({ $tenant: tenant })]);
-  // Its index has only the rows of the tenant.
+  // This index has only the rows of the tenant.
   const way = planFilteredSearch(
     candidatesOf(request, quantization),
     { ...sample, rows: Math.max(whole.passing, sample.passing) },
@@ -460,8 +463,8 @@ async function runSearches(
 }
 
 /**
- * After such a row was found, the node is expected to have more for this time. It may keep them while a replica is
- * down.
+ * After a row of another shard was found, the node is expected to have more of them for this long. It may keep them
+ * while a replica is down.
  */
 const keptMs = 10_000;
 

@@ -2,7 +2,7 @@
  * Makes the answer to a search with `offset` or `groupBy` from plain searches. Pure.
  *
  * One document may have all of the best rows, so a single search does not always find enough groups. Further searches
- * then look for rows of groups that are not full, and at last only for the rows that the best groups still lack.
+ * then look for rows of groups that are not full, and finally only for the rows that the best groups still lack.
  */
 import { invalid } from '../../platform/requests/fields.ts';
 import { JsonText } from '../../platform/requests/json-text.ts';

@@ -41,7 +41,7 @@ export type SearchPlan =
       readonly kind: 'nearest';
       readonly isTenantIndexed?: true;
       readonly quantization?: Quantization;
-      /** Takes so many times the usual candidates, because a first attempt has found too few. */
+      /** Multiplies the usual number of candidates, because a first attempt has found too few. */
       readonly times?: number;
     }
   /** Reads the nearest `read` rows, and takes the first `wanted` that pass. */
@@ -50,7 +50,7 @@ export type SearchPlan =
       readonly read: number;
       readonly wanted: number;
       readonly isTenantIndexed?: true;
-      /** That of the tenant's index. */
+      /** The quantization of the tenant's index. */
       readonly quantization?: Quantization;
     }
   /** Compares all rows that pass. With `indexes`, these find them, so the other rows are not read. */
@@ -72,8 +72,8 @@ export const readsVectorIndex = (
 /** An index returns rows only roughly in order, so a few more than wanted are taken. */
 const takenPerMatch = 1.2;
 /**
- * The index is read this many times as far as needed if the rows that pass are spread evenly, and `readMore` rows
- * further.
+ * The scan reads this multiple of the rows that it would need if the matching rows were spread evenly, plus `readMore`
+ * rows.
  */
 const readPerExpected = 2;
 const readMore = 20;
@@ -104,11 +104,11 @@ export const rowsFound = ({ found, passing, share }: Pick<Sample, 'found' | 'pas
   (found ?? passing) / share;
 
 /**
- * Applications send the same filter with ever new values, and a sample takes longer than comparing a few rows. So if
- * indexes found few rows for a similar filter, the search counts on that. Null if they found many.
+ * Applications send the same filter with changing values, and a sample takes longer than comparing a few rows. So if
+ * indexes found few rows for a similar filter, the search assumes the same for this one. Null if they found many.
  */
 export function planLikeSimilar(k: number, similar: Sample): SearchPlan | null {
-  // Up to here, `planFilteredSearch` would compare all rows too.
+  // Up to this many rows, `planFilteredSearch` would also compare all of them.
   const few = Math.ceil(Math.sqrt((readPerExpected * foundPerRead * k * similar.rows) / similar.share));
   return rowsFound(similar) > few ? null : { kind: 'all', indexes: similar.indexes, ifFoundAtMost: few };
 }

@@ -3,7 +3,7 @@
  *
  * An index serves only statements that sort by its own expression. The definition does not say which index a node has:
  * the job `index` replaces them one after the other, those of attached tables belong to their owner, and each node has
- * its own generations of the asynchronous index. So each search first looks into the node's catalog, in the same round
+ * its own generations of the asynchronous index. So each search first checks the node's catalog, in the same round
  * trip. If its statement was made for another index, it reads nothing, and node-searcher.pg.ts sends the right one.
  */
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
@@ -74,9 +74,9 @@ export function parseIndex(text: string): NodeIndex {
 }
 
 /**
- * SQL: describes the node's index. A generation that has no graph yet is only better than no index. A search that
- * expects a generation does not look at the indexes of the table, because even an unused subquery takes time.
- * At a switch to another model, the node and the gateway may differ in the column for a moment.
+ * SQL: describes the node's index. A generation that has no graph yet is used only if there is no other index. A search
+ * that expects a generation does not check the indexes of the table, because even an unused subquery takes time. At a
+ * switch to another model, the node and the gateway may differ in the column for a moment.
  */
 export function indexOfNodeSql(
   table: CollectionTable,

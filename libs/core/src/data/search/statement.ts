@@ -125,13 +125,13 @@ export function searchStatement(
 const textSettings: readonly SearchSetting[] = [
   // A scan of the table parses every text, once for each word.
   { name: 'enable_seqscan', value: 'off' },
-  // So does a bitmap that has too little memory, for the pages of a common word.
+  // A bitmap scan with too little memory does the same for the pages that have a common word.
   { name: 'work_mem', value: '64MB' },
   // The estimated cost is high, and compiling would take longer than the search.
   { name: 'jit', value: 'off' },
 ];
 
-/** The form of the statement leaves one plan, whatever the values and the sizes are. Making it takes long. */
+/** The statement allows only one plan, whatever the values and sizes are. Planning is slow, so the plan is reused. */
 const entrySettings = (isCommon: boolean): SearchSetting[] => [
   { name: 'enable_seqscan', value: 'off' },
   { name: 'enable_bitmapscan', value: 'off' },
@@ -270,7 +270,7 @@ function searchSql(
   };
 }
 
-/** How far a search reads the entries. Some of them may be there twice, so a few less than wanted are enough. */
+/** How many entries a search reads. Some may be duplicates, so slightly fewer rows than wanted are enough. */
 function extentOf(
   request: SearchRequest,
   way: SearchPlan,

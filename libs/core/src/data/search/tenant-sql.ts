@@ -45,7 +45,7 @@ export const tenantIndexSql = (collection: Filtered, filter: unknown, bind: Bind
 
 export interface TenantFacts {
   readonly isLarge: boolean;
-  /** That of the partial vector index with the rows of this tenant. Null if there is no such index. */
+  /** The quantization of the tenant's partial vector index. Null if there is no such index. */
   readonly quantization: Quantization | null;
 }
 

@@ -1,12 +1,12 @@
 /**
  * Builds the SQL that ranks rows by a text. Pure.
  *
- * The ranking functions of Postgres do not know which words are rare, so in a question "file" would count as much as
- * "urlparse". They also parse the text of every row that matches, and most rows have some word of a question. So the
- * index is asked for the rows of each word, which parses no text and tells how rare the word is. Only the rows with the
- * rarest words are then parsed, and ranked by BM25.
+ * The ranking functions of Postgres do not know which words are rare, so in a search text "file" would count as much as
+ * "urlparse". They also parse the text of every row that matches, and most rows have some word of the search text. So
+ * the index is asked for the rows of each word, which parses no text and shows how rare the word is. Only the rows with
+ * the rarest words are then parsed, and ranked by BM25.
  *
- * All counts come from rows that meet the conditions of the search. So a score tells nothing about other rows.
+ * All counts come from rows that meet the conditions of the search. So a score reveals nothing about other rows.
  */
 import type { CollectionDefinition, CollectionTable } from '../../collections/definition.ts';
 import { languageSql, wordsOfTable } from '../../collections/indexes.ts';
@@ -15,11 +15,11 @@ import { quoteName, quoteTable } from '../../postgres/identifier.ts';
 import type { Bind } from './filter.ts';
 import type { SearchRequest } from './request.ts';
 
-/** Of a text with more different words, the longest are used. */
+/** If a text has more distinct words than this, only the longest are used. */
 const wordsMax = 64;
-/** So many rows are looked up for each word. A word that more rows have counts little anyway. */
+/** At most this many rows are looked up for each word. A word that occurs in more rows counts little anyway. */
 const rowsPerWordMax = 10_000;
-/** So many rows are parsed, or twice as many as the search asks for. Parsing takes most of the time. */
+/** This many rows are parsed, or twice as many as the search asks for. Parsing takes most of the time. */
 const rankedRows = 400;
 /** The usual parameters of BM25: how soon a repeated word stops counting, and how much a long text loses. */
 const [k1, b] = [1.2, 0.75];

@@ -21,7 +21,7 @@ type Tenant = string | null;
 export const plainRow = <T extends { readonly id: string }>(tenant: Tenant, row: T): T =>
   tenant === null ? row : { ...row, id: plainId(tenant, row.id) };
 
-/** Errors name a row as `vector "<id>"`, or in a receipt. */
+/** Makes the id in an error plain. Errors name a row as `vector "<id>"`, or in a receipt. */
 export function plainError<T>(tenant: Tenant, error: T): T | PgquorumError {
   if (tenant === null || !isPgquorumError(error)) return error;
   const detail = error.detail.replace(

@@ -25,7 +25,7 @@ const lostTimes = 3;
 export class NodeChooser {
   readonly #router: Router;
   readonly #lostMs: number;
-  /** By node and collection: since when transactions find that they cannot use it, and when they last did. */
+  /** By node and collection: when transactions first and last found that they cannot use the node. */
   readonly #unusable = new Map<string, { readonly sinceMs: number; readonly lastMs: number }>();
 
   constructor(router: Router, failureTimeoutMs: number) {

@@ -72,7 +72,7 @@ export function writersOf({ participants }: Transaction, { key }: Pick<CommitPla
 }
 
 class Commit {
-  /** Why nobody knows the outcome, should the commit fail now. */
+  /** The reason why the outcome would be unknown if the commit failed now. */
   inDoubt: string | null = null;
   readonly #parts: TransactionParts;
   readonly #plan: CommitPlan;
@@ -107,8 +107,8 @@ class Commit {
   }
 
   /**
-   * If the holder of a shard's lease fails, the next one lacks its last commits, and replaces some of their rows. That
-   * would leave a half of the transaction. After two phases the next holder gets the rows from the log.
+   * If the holder of a shard's lease fails, the next holder lacks its last commits, and replaces some of their rows.
+   * That would leave half of the transaction. After two phases the next holder gets the rows from the log.
    */
   async #mustSurvive(writer: Participant): Promise<boolean> {
     const { settings, router, unpreparable } = this.#parts;
@@ -124,7 +124,7 @@ class Commit {
 
   async #inOnePhase(writer: Participant): Promise<void> {
     const { node, transaction } = writer;
-    // An attempt would count as sent, and leave the outcome unknown for as long as the node is down.
+    // Trying the commit would count as sending it, and leave the outcome unknown for as long as the node is down.
     if (transaction.isLost)
       throw aborted('node', `the connection to node ${node.name} was lost before the commit`);
     const progress: CommitProgress = { commitSent: false, onCommit: () => node.commits.sent() };
@@ -141,7 +141,8 @@ class Commit {
   #markerOf({ writtenUses, epochs }: Participant): Marker {
     const { uuid, key, fence, level } = this.#plan;
     const committed = this.#committed;
-    // Versions of a node that is not confirmed may still get other dots. Others must not wait for those, or store them.
+    // Versions of a node that is not confirmed may still get other dots. Other nodes must not wait for the present
+    // dots, or store them.
     const isShown =
       this.#writers.length > 1 ||
       writtenUses.some(({ collection }) => levelOf(collection, level, this.#parts.settings) !== 'one');
@@ -189,7 +190,7 @@ class Commit {
     return { ...this.#committed, visibleOn };
   }
 
-  /** Otherwise the prepared parts would hold their locks until a majority is back. */
+  /** Without a majority, the prepared parts would hold their locks until a majority is back. */
   #requireMajority(): void {
     const { nodes } = this.#parts.router;
     const voters = leaseVoters(nodes.topology);
@@ -251,7 +252,7 @@ class Commit {
     return fence === undefined ? this.#shardLeases() : [fence, ...this.#shardLeases()];
   }
 
-  /** The locks of a fenced transaction count on the nodes that have only read too. */
+  /** In a fenced transaction, the locks also matter on the nodes where it has only read. */
   #shardLeases(): ShardLease[] {
     const using = this.#isFenced ? [...this.#writers, ...this.#readers] : this.#writers;
     const all = using.flatMap(({ node: { name: holder }, uses }) =>
@@ -285,7 +286,7 @@ class Commit {
     throw aborted('node', `the cluster has aborted the transaction: ${reason}`);
   }
 
-  /** Returns the nodes on which it has succeeded. The replicators do it on the others. */
+  /** Returns the nodes on which the prepared part was ended. The replicators end it on the others. */
   async #endAll(how: Ending): Promise<string[]> {
     const ended = await Promise.all(
       this.#writers.map(async ({ node, transaction }) => {

@@ -127,8 +127,8 @@ interface Open {
 }
 
 /**
- * The outcome of a transaction that has left no marker under its own id. It must be small. An error is not: its stack
- * keeps the variables of the request.
+ * The outcome of a transaction that has left no marker under its own id. It must be small, so it is not an Error, whose
+ * stack would keep the variables of the request alive.
  */
 type Ended =
   | { readonly kind: 'aborted'; readonly detail: string; readonly reason: AbortReason }
@@ -162,7 +162,7 @@ export function checkOperations(operations: unknown): void {
     throw invalid(`operations: must be a list of 1 to ${operationsMax} items`);
 }
 
-/** A transaction is rolled back if it is still open after this time, unless it names another one when it begins. */
+/** A transaction is rolled back if it is still open after this time, unless `begin` sets another timeout. */
 const openMsDefault = 30_000;
 
 /** The last digits of a uuid depend on the caller. So every process can tell whose transaction it is. */
@@ -244,7 +244,7 @@ export class Coordinator {
     return { id, expiresAt: new Date(wallClockMs() + timeoutMs).toISOString() };
   }
 
-  /** Any failure rolls the transaction back, so that no commit can write a half of it. */
+  /** Any failure rolls the transaction back, so that no commit can write half of it. */
   execute(id: string, operation: unknown, call: ExecuteCall): Promise<OperationResult> {
     return this.#inTurn(id, call, async (open) => {
       if (open === undefined) throw await this.#whyEnded(id, call);
@@ -448,7 +448,7 @@ export class Coordinator {
     } catch (cause) {
       if (endOf(cause).kind === 'unknown') throw cause;
       this.#keepAborted(id, cause);
-      // If this fails, the next try asks the nodes of this one.
+      // If this fails, the next try asks the nodes of this attempt for its outcome.
       if (key !== null)
         await abortAttempt(this.#parts.router, { ...plan, key, deadline: deadlineIn(abortWithinMs) }).catch(
           () => undefined,
@@ -498,7 +498,7 @@ export class Coordinator {
     return { request, bodyHash: hash(body).toString('hex'), level: level ?? settings.consistencyLevel };
   }
 
-  /** Leaves out those that cannot be found. The transaction reports that, with the index of the operation. */
+  /** Leaves out collections that cannot be found. The transaction reports that, with the index of the operation. */
   async #collectionsOf(operations: readonly unknown[], deadline: Deadline): Promise<CollectionRow[]> {
     const { directory } = this.#parts.router;
     const found = await Promise.allSettled(
@@ -602,7 +602,7 @@ function endOf(failure: unknown): TransactionEnd {
   return { kind: failure.code === 'write_outcome_unknown' ? 'unknown' : 'failed' };
 }
 
-/** A wait for a lock is not repeated: the caller should learn that it has taken too long. */
+/** A lock timeout is not retried: the caller should learn that the wait took too long. */
 const afterAborts = (deadline: Deadline): RetryPolicy => ({
   on: (cause) => ![undefined, 'lock_timeout', 'timeout'].includes(abortReasonOf(cause)),
   everyMs: (pauses) => jittered(backoffMs(retryBackoff, pauses)),

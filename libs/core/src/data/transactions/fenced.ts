@@ -2,7 +2,8 @@
  * Checks the leases of a fenced transaction that commits in one phase. With two phases, the Raft log checks them.
  *
  * Invariant: such a commit is acknowledged only if no later holder can replace its rows without having seen them. That
- * is so if a majority confirms the leases after a majority has the rows. After a takeover the replicas must show it.
+ * holds if a majority confirms the leases after a majority has the rows. After a takeover the replicas must show that
+ * the rows were not replaced.
  */
 import type { LeasesRead } from '../../cluster/leases/door.ts';
 import { withEach } from '../../cluster/nodes/door.ts';

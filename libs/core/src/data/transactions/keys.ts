@@ -4,9 +4,9 @@
  *
  * A node may commit and fail before any other has the record. The versions of a transaction that is sent as a whole
  * name its key, so a second try counts as the same write. An open transaction gets its key only with the commit, and a
- * second try may write other rows. So it first tells a majority on which nodes it is about to commit: the record
- * `attempt`. A later try on other nodes commits only after one of those has said that the attempt never will: the
- * record `abort`. Tries that share a node wait for each other there (pgquorum.lock_request).
+ * second try may write other rows. So it first reports to a majority on which nodes it is about to commit: the record
+ * `attempt`. A later try on other nodes commits only after a node of the attempt has confirmed that the attempt will
+ * never commit: the record `abort`. Tries that share a node wait for each other there (pgquorum.lock_request).
  */
 import { withFirst, type RoutedNode } from '../../cluster/nodes/door.ts';
 import type { TransactionKey } from '../../cluster/topology/door.ts';
@@ -68,8 +68,8 @@ export const findByKey = async (
 
 /**
  * Like `findByKey`, for an open transaction that is about to commit on these nodes. If it returns null, no other
- * transaction with the key commits without one of them. Of two attempts, at least one sees the other, because each is
- * stored before it looks.
+ * transaction with the key commits without using one of these nodes. Of two attempts, at least one sees the other,
+ * because each stores its record before it reads the others.
  */
 export async function attemptKey(
   { router: { nodes, replicas }, replicas: transactions }: TransactionParts,
@@ -104,7 +104,7 @@ export async function attemptKey(
   return committed;
 }
 
-/** Asks one of the nodes of an attempt. Returns null if that has not committed. It then never will. */
+/** Asks one of the nodes of an attempt. Returns null if the attempt has not committed. It then never will. */
 async function endAttempt(
   replicas: TransactionReplicas,
   writers: readonly RoutedNode[],

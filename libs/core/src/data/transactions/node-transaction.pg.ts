@@ -60,7 +60,7 @@ const idleLimitStatement = statement(`select set_config('idle_in_transaction_ses
 const idleSlackMs = 1000;
 const findPageRows = 1000;
 
-/** The trigger of a collection that has become leased meanwhile has set the epoch itself. */
+/** Skips a collection that has become leased meanwhile: its trigger has set the epoch itself. */
 const epochStatement = (table: CollectionTable) =>
   statement(
     `update ${versionTable(table)} v set epoch = $2 where ${hasAnyIdSql(inVersions(table), 'v')} and v.epoch < $2
@@ -294,7 +294,7 @@ export class PostgresTransaction implements NodeTransaction {
     return this.#session.release(failure);
   }
 
-  /** The server counts the idle time anew after each statement. A frozen gateway must not keep its locks that long. */
+  /** The server restarts the idle timeout after each statement. A frozen gateway must not keep its locks that long. */
   #shortenIdleLimit(): Promise<unknown> | undefined {
     const ageMs = monotonicMs() - this.#joinedMs;
     if (ageMs - this.#limitedAtMs < idleSlackMs) return undefined;

@@ -31,7 +31,7 @@ import type { Marker, NodeTransaction } from './port.ts';
 /** The use of one collection on this node. */
 export interface Use {
   readonly collection: CollectionRow;
-  /** The node has agreed to serve these. */
+  /** The shards that the node has agreed to serve. */
   readonly shards: Set<ShardNumber>;
   /** The shards that the transaction uses under a transaction lease. */
   readonly holders: Map<ShardNumber, Holder>;
@@ -211,7 +211,7 @@ export class Participant {
 
   #record(collection: CollectionRow, rows: readonly WrittenKey[]): Versioned[] {
     const { written } = this.#useOf(collection);
-    // A trigger of the table may have skipped a write without effect.
+    // A trigger of the table may have skipped a write that would change nothing.
     for (const row of rows.filter(({ own }) => own))
       written.set(row.id, {
         shard: shardOf(row.id, collection.definition),

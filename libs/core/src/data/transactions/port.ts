@@ -31,7 +31,7 @@ export interface TransactionReplicas<N extends RoutedNode = RoutedNode> {
   of(node: N): TransactionReplica;
   /** The ids of rows that pass on any of a majority of the replicas. */
   findOnMajority(collection: CollectionRow, wanted: RowsWanted, deadline: Deadline): Promise<string[]>;
-  /** Has the cluster decide that nodes are to hold the transaction leases of the collection. */
+  /** Asks the cluster to grant the transaction leases of the collection to nodes. */
   requestLeases(collection: CollectionRow): Promise<void>;
   /** Waits until all transactions have ended. */
   close(): Promise<void>;
@@ -44,11 +44,11 @@ export interface TransactionReplica {
   readLeases(collection: CollectionRow, deadline: Deadline): Promise<LeaseReport>;
   /** The answers in the markers of the parts that the node has committed. The marker of a redo has none. */
   readMarkers(uuid: string, deadline: Deadline): Promise<(string | null)[]>;
-  /** Returns what the node knows of a transaction. Afterwards that cannot begin to commit there any more. */
+  /** Returns what the node knows of a transaction. Afterwards the transaction can no longer begin to commit there. */
   block(question: OutcomeQuestion, deadline: Deadline): Promise<Finding>;
   /**
    * Waits briefly for a transaction that is committing with the key, and returns the records of the key. If none of
-   * them is a commit, it stores the record `abort`, which keeps that attempt from committing here.
+   * them is a commit, stores the record `abort`, which keeps that attempt from committing here.
    */
   endAttempt(abort: RequestRecord, deadline: Deadline): Promise<RequestRecord[]>;
 }
@@ -123,7 +123,7 @@ export interface NodeTransaction {
   mark(marker: Marker): Promise<number>;
   /** The transaction then outlives its connection and a restart, with its locks. */
   prepare(uuid: string): Promise<void>;
-  /** Like that of `DecisionReplica`, on this connection. */
+  /** Like `endPrepared` of `DecisionReplica`, but on this connection. */
   endPrepared(uuid: string, how: Ending): Promise<boolean>;
   /** Rolls back what is neither committed nor prepared. Resolves with the reason if the connection was cut. */
   end(failure?: unknown): Promise<unknown>;
@@ -174,7 +174,7 @@ export interface Marker {
 }
 
 export interface LeaseReport {
-  /** How far the node has the leases. */
+  /** The index in the Raft log up to which the node knows the leases. */
   readonly index: number;
   /** Whether the cluster has decided that nodes are to hold them. */
   readonly isNeeded: boolean | null;
@@ -186,7 +186,7 @@ export interface OutcomeQuestion {
   readonly uuid: string;
   /** The transaction began at most this long ago. */
   readonly ageMs: number;
-  /** The names of all nodes that get this question. */
+  /** The names of all nodes that are asked. */
   readonly asked: readonly string[];
 }
 

@@ -3,9 +3,9 @@
  * on (mailbox.pg.ts) if another process owns the transaction. The gateway that has received a request checks the
  * rights. The owner only compares the principal.
  *
- * The sender repeats a request until it hears of it. The owner remembers the operations of its open transactions, so it
- * runs each of them once. If the owner is gone or silent, the local Coordinator answers from the nodes. That keeps the
- * transaction from ever committing, so it is the last resort.
+ * The sender repeats a request until the owner responds. The owner remembers the operations of its open transactions,
+ * so it runs each of them once. If the owner is gone or silent, the local Coordinator answers from the nodes. That
+ * keeps the transaction from ever committing, so it is the last resort.
  */
 import type { Node, Nodes } from '../../cluster/nodes/door.pg.ts';
 import type { ErrorCode } from '../../platform/errors/codes.ts';
@@ -35,7 +35,7 @@ import type { CommitAnswer } from './outcome.ts';
 export interface RelayOptions {
   readonly coordinator: Coordinator;
   readonly nodes: Nodes;
-  /** Gets the errors of which another gateway only learns that they are internal. */
+  /** Called with internal errors, whose details the other gateway does not get. */
   readonly onError: (cause: unknown) => void;
   /** The unit of all times here. An owner reports this often that it still works on a request. */
   readonly tickMs?: number;
@@ -81,7 +81,10 @@ interface Served {
 
 /** A request is repeated after this many ticks without news. */
 const repeatTicks = 2;
-/** An owner counts as frozen when it has ignored a request this often. Counted, because the sender may freeze too. */
+/**
+ * An owner counts as frozen when it has ignored a request this many times. This is a count and not a time, because the
+ * sender may freeze too.
+ */
 const sentMax = 5;
 /** The connections stay for this many ticks after their last use. Messages that nobody takes expire meanwhile. */
 const idleTicks = 30;
@@ -280,7 +283,7 @@ export class Relay {
   }
 }
 
-/** The sender has counted the values. */
+/** No limit on the number of values: the sender has already checked it. */
 function decode<T>(body: string): Promise<T> {
   const options = { name: 'the message of another gateway', budget: new ValueBudget(Infinity) };
   return readJsonBytes(Buffer.from(body), options) as Promise<T>;

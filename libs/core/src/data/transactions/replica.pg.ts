@@ -27,7 +27,7 @@ import { findIds, PostgresTransaction } from './node-transaction.pg.ts';
 import type { Finding, LeaseReport, OutcomeQuestion, TransactionReplicas } from './port.ts';
 import { TransactionSessions } from './session.pg.ts';
 
-/** How long a question waits for a transaction that is committing. */
+/** How long a query waits for a transaction that is committing. */
 const lockWaitMs = { marker: 100, key: 500 };
 
 export function postgresTransactions(

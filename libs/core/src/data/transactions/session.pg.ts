@@ -47,7 +47,7 @@ export class TransactionSessions {
     const ended: Promise<unknown> = withSession(options, (client) => {
       const released = Promise.withResolvers<void>();
       const release = (failure?: unknown): Promise<unknown> => {
-        // The connection may have been lost to another node. The pool drops one that is broken by itself.
+        // The lost connection may be one to another node. If this one is broken, the pool drops it anyway.
         if (failure === undefined) released.resolve();
         else released.reject(isConnectionError(failure) ? new Error('a connection was lost') : failure);
         return ended;

@@ -281,7 +281,7 @@ export class Transaction {
     for (const [at, operation] of operations.entries()) {
       const byNode = Map.groupBy(wanted[at]!, (of) => {
         const place = placeOf(of);
-        // The transaction may lock rows later. It can do so only if it has written on the holder.
+        // The transaction may lock rows later. It can do so only if its writes went to the lease holder.
         if (!this.#places.has(place))
           this.#places.set(place, single ?? this.#parts.holders.recent(of) ?? chooser.nodeOf(of));
         return this.#places.get(place)!;
@@ -461,7 +461,9 @@ export class Transaction {
     }
   }
 
-  /** If it has waited for another transaction that changed its rows, it looks again: that one may have added rows. */
+  /**
+   * Searches again after waiting for a transaction that changed the same rows: that transaction may have added rows.
+   */
   async #deleteWhere(
     participant: Participant,
     context: LevelContext,

@@ -133,14 +133,14 @@ export interface CommittedWrite {
 
 /** A key on its way to its replicas. */
 export interface PendingKey extends AwaitedKey {
-  /** Names of the nodes that have them. */
+  /** Names of the nodes that have the writes in `dots`. */
   readonly holders: Set<string>;
   sets: ReplicaLists;
-  /** If it is set, it gets the winners of those holders on which the write is not the winner, by node name. */
+  /** If set, collects the winner of each holder on which this write is not the winner, by node name. */
   readonly winners?: Map<string, Winner> | undefined;
   /** A node that has the state, or should get it, was unreachable. */
   isLost?: boolean;
-  /** Such a node has a newer map of the shards than the gateway. */
+  /** A node that has the state, or should get it, has a newer shard map than the gateway. */
   isRefused?: boolean;
   /** Its coordinator failed after the commit, so for a while no other node may have had it. */
   wasStranded?: boolean;

@@ -14,7 +14,7 @@ import type { CommittedWrite, LevelContext, PendingKey } from './acknowledgement
 
 type Awaited = PendingKey & Pick<CommittedWrite, 'coordinator'>;
 
-/** After this time and these round trips, the replicas are chosen again. */
+/** After this time plus `roundTrips` round trips, the replicas are chosen again. */
 const roundMs = 500;
 const roundTrips = 4;
 const refusedPauseMs = 50;

@@ -3,8 +3,8 @@
  * upserts and deletes, so the coordinator may lack the last ones. A patch of the old row could undo them, or revive a
  * deleted row. Only the writer of a leased collection has all writes.
  *
- * `seenByOthers` only asks what a majority has seen, and `keysBehind` compares that with the node. `catchUp` brings it
- * to the node.
+ * `seenByOthers` only asks what a majority has seen, and `keysBehind` compares that with the node. `catchUp` copies the
+ * missing writes to the node.
  */
 import type { RoutedNode } from '../../cluster/nodes/door.ts';
 import { emptyClock, includes, join, type Clock } from '../../model/clocks/clock.ts';
@@ -21,9 +21,9 @@ import type { LevelContext } from './acknowledgement.ts';
 import { isFitToWrite } from './write-order.ts';
 
 /**
- * A patch must build on all writes that a majority of these replicas has. Beyond ONE they are those of the shard. At
- * ONE they are the primary and the replica in the gateway's zone, so that a caller's patch builds on its own upsert.
- * Returns null if no other node needs to be asked.
+ * A patch must build on all writes that a majority of these replicas has. Beyond ONE these are the replicas of the
+ * shard. At ONE they are the primary and the replica in the gateway's zone, so that a caller's patch builds on its own
+ * upsert. Returns null if no other node needs to be asked.
  */
 export function baseReplicas(
   { nodes, placement }: Router,
@@ -45,7 +45,10 @@ export interface Lagging {
   readonly sets: ReplicaLists;
 }
 
-/** Calls `ask` for the other replicas, until a majority has answered or `givesUp`. Returns whether it has. */
+/**
+ * Calls `ask` for the other replicas, until a majority has answered or `givesUp`. Returns whether a majority has
+ * answered.
+ */
 async function askMajority(
   { nodes }: Router,
   { node, sets }: Lagging,
@@ -78,7 +81,7 @@ export async function seenByOthers(
   return isKnown ? new Map(seen) : null;
 }
 
-/** Brings the node what a majority has of the keys. */
+/** Copies to the node what a majority has of the keys. */
 export async function catchUp(
   router: Router,
   { collection, deadline }: LevelContext,
@@ -154,8 +157,8 @@ function laggingOf(
 
 /**
  * The keys of which the node lacks a write, and those about which too few replicas have answered. It is for open
- * transactions, and does not check the topology: a change of that waits for them, and the check would wait for the
- * change.
+ * transactions, and does not check the topology: a change of the topology waits for these transactions, and the check
+ * would wait for that change.
  */
 export async function keysBehind(
   router: Router,
@@ -167,7 +170,7 @@ export async function keysBehind(
     const keys = { ...context, items: lagging.items, expected: null };
     const [others, own] = await Promise.all([
       seenByOthers(router, context, lagging, keys),
-      // Without its answer all keys count as behind, and their catching up reports the cause.
+      // If the node does not answer, all keys count as behind, and the catch-up reports the cause.
       router.replicas
         .of(node)
         .readVersions(keys)

@@ -2,21 +2,25 @@
  * Delays concurrent writes of one collection a little, so that group commit finds larger groups. Postgres does the
  * same with `commit_delay`.
  *
- * A write passes several steps: its commit, the change log, the apply on each replica, and the question whether it is
- * there. Each step runs one transaction for whatever is waiting, and a transaction costs as much as several rows. If
+ * A write passes several steps: its commit, the change log, the apply on each replica, and the query that checks its
+ * arrival. Each step runs one transaction for whatever is waiting, and a transaction costs as much as several rows. If
  * writes begin as they come, they spread over the steps, and all transactions stay small. So while many writes are
  * under way, new ones wait until those are answered, and then begin together. They keep their order.
  */
 import { clearTimer, setTimer } from '../../platform/runtime.ts';
 
-/** Fewer writes than this never hold up another. */
+/** If fewer writes than this are under way, new ones are not delayed. */
 const siblingsMin = 8;
-/** This many begin at once. A larger group would save little, and leave the processors idle between its steps. */
+/**
+ * A group begins at once when it has this many writes. A larger group would save little, and leave the processors idle
+ * between its steps.
+ */
 const groupMax = 32;
 /** The longest that a group holds up the next, for example if it waits for a lock or for a node. */
 const holdMsMax = 50;
 /**
- * After its answers, the callers of a group usually send more. Once one has, the group waits this long for each next.
+ * Callers usually send new writes after their answers. Once the first has come, the next group waits this long for each
+ * further write.
  */
 const gapMs = 2;
 
@@ -25,7 +29,7 @@ interface Write {
   readonly answered: Promise<void> | undefined;
 }
 
-/** Does the work after this time, unless the result is called before. */
+/** Runs `work` after this time. Returns a function that cancels it. */
 type After = (ms: number, work: () => void) => () => void;
 
 const withTimer: After = (ms, work) => {
@@ -39,7 +43,7 @@ export class CommitDelay {
   readonly #underWay = new Set<Write>();
   /** Null while writes begin at once. */
   #next: Write[] | null = null;
-  /** The size of the group that is under way, and once it is answered, of the one to be expected. */
+  /** The size of the group that is under way. Once that is answered: the expected size of the next group. */
   #size = 0;
   #cancelHold: (() => void) | undefined;
   #cancelGap: (() => void) | undefined;
@@ -75,7 +79,7 @@ export class CommitDelay {
     if (!this.#underWay.delete(write) || this.#underWay.size > 0) return;
     if (this.#next !== null) {
       this.#size += this.#next.length;
-      // The callers get their time to come back, however long the group has taken.
+      // Restart the timer, so that the callers have time to send their next writes, however long the group took.
       this.#cancelHold!();
       this.#cancelHold = this.#after(holdMsMax, () => this.#release());
     }
@@ -86,7 +90,7 @@ export class CommitDelay {
     const isAnswered = this.#underWay.size === 0;
     if (this.#next === null) return isAnswered ? this.#onIdle() : undefined;
     if (this.#next.length >= (isAnswered ? Math.min(groupMax, this.#size) : groupMax)) return this.#release();
-    // The first caller may need longer than the others, and nobody waits meanwhile.
+    // The gap timer starts with the first new write, which may take longer to come. Until then no write is waiting.
     if (!isAnswered || this.#next.length === 0) return;
     this.#cancelGap?.();
     this.#cancelGap = this.#after(gapMs, () => this.#release());

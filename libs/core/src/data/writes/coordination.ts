@@ -117,7 +117,7 @@ export class Coordination<T extends KeyItem> {
         if (items.length === 0) return [];
         const lost = this.#lost.size === 0 ? {} : { lost: this.#lost };
         const again = { ...request, ...lost, mayBeCommitted: doubtful.length > 0 || this.#lost.size > 0 };
-        // A change of the topology while the kind catches up must refuse the commit.
+        // Taken before `commit` may catch up, so that the node refuses the commit if the topology changes meanwhile.
         const expected = expectWriting(attempt.collection, items, { level, fence, nodes: router.nodes });
         const progress: CommitProgress = { commitSent: false, onCommit: () => node.commits.sent() };
         try {
@@ -167,7 +167,7 @@ export class Coordination<T extends KeyItem> {
         request: done.every(({ isOperation }) => isOperation) ? undefined : requestToRemember(request),
       },
     );
-    // One of these must have won. Otherwise concurrent writes are all acknowledged, and leave a conflict.
+    // The tries of which one must have won. Other writes are acknowledged even if they lose, and leave a conflict.
     const triesOf = ({
       write: { id, shard, dots },
       tries = [],

@@ -1,5 +1,5 @@
 /**
- * Keeps the tries of one request beyond ONE from undoing the writes that came after its acknowledgement. A partition
+ * Beyond ONE, keeps a try of a request from undoing writes that came after the request was acknowledged. A partition
  * can hide one try from another. Then the request is written twice, and either write may have the later time.
  */
 import type { RoutedNodes } from '../../cluster/nodes/door.ts';

@@ -1,12 +1,11 @@
 /**
  * Finds out whether the write of an earlier try of a request has lost against a concurrent write.
  *
- * That the replicas have seen a write does not mean that it was ever in the row. An old writer of a leased collection
- * may have committed it while the new writer changed the same row. Such a write must not be acknowledged when its
- * request is repeated. A write has lost if the newest version of its key has not seen it. But the next version sees
- * winner and loser alike. Then the conflict record shows the loss, or the note that the writer made in
- * pgquorum.lost_write does. The note also covers writes that have no record, because the old writer had overwritten
- * them.
+ * The replicas may have seen a write that was never in the row. An old writer of a leased collection may have committed
+ * it while the new writer changed the same row. Such a write must not be acknowledged when its request is repeated. A
+ * write has lost if the newest version of its key has not seen it. But the next version sees winner and loser alike.
+ * Then the loss shows in the conflict record, or in the writer's note in pgquorum.lost_write. The note also covers
+ * writes that have no record, because the old writer had overwritten them.
  */
 import type { RoutedNode, RoutedNodes } from '../../cluster/nodes/door.ts';
 import { versionEpoch } from '../../collections/epoch.ts';

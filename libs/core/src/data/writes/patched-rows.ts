@@ -1,9 +1,10 @@
 /**
- * Keeps the patches of one row that a gateway has under way on one node.
+ * Makes a gateway send its concurrent patches of one row to the same node.
  *
  * A patch builds on what a majority has of its row, and on what its own node has. If the gateway turns to another node,
- * for example because the primary is back, its last patches on the first node may be on no majority yet. A patch on the
- * new node would then be in conflict with them, and one side would lose. So it waits until they are answered.
+ * for example because the primary is back, its last patches on the first node may not have reached a majority yet. A
+ * patch on the new node would then be in conflict with them, and one side would lose. So it waits until they are
+ * answered.
  */
 import type { RoutedNode } from '../../cluster/nodes/door.ts';
 import { until } from '../../platform/loops.ts';

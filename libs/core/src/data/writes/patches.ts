@@ -2,8 +2,8 @@
  * Patches, as a kind of write (write-kind.ts). A request has one patch.
  *
  * A patch is done only if its node has seen what other replicas have of the key (catch-up.ts). If the gateway's own
- * replica and that node are a majority, this costs no round trip between regions. The question cannot leave together
- * with the patch: nothing rolls back a committed write.
+ * replica and that node are a majority, this costs no round trip between regions. The query to the other replicas
+ * cannot be sent together with the patch: nothing rolls back a committed write.
  *
  * In a leased collection, patches beyond ONE are linearizable. So an earlier try counts only if it has not lost against
  * the next writer (lost-writes.ts), and a refusal for If-Match is confirmed like a write.
@@ -207,8 +207,8 @@ const resultOf = (
 });
 
 /**
- * Returns null if the version that has refused a patch will stay. The node may no longer be the writer, or it may be
- * alone with that version. Then the expected version can still be the current one.
+ * Returns null if the version that made If-Match fail will stay. The node may no longer be the writer, or it may be the
+ * only one with that version. Then the expected version can still be the current one.
  */
 async function doubtRefusal(
   attempt: Attempt,

@@ -132,8 +132,8 @@ export class QuorumReplicator {
   }
 
   /**
-   * Returns the nearest replicas that the change log soon brings what `source` has written, as many as the level needs.
-   * Returns none if the log is not fast enough. The log may be fast to one node, and far behind to another.
+   * Returns the nearest replicas to which the change log will soon deliver the writes of `source`, as many as the level
+   * needs. Returns none if the log is not fast enough. The log may be fast to one node, and far behind to another.
    */
   #deliveredByLog(
     source: RoutedNode,

@@ -7,8 +7,9 @@
  * acknowledged before the request began, so it needs no check.
  *
  * A request must not take effect twice. So nothing is written again if a write that has seen the first one wins, or if
- * the first one has been the row on a majority. The replicas remember the second fact by themselves. The first one may
- * be over when the request is repeated, so it gets a record (records.ts). docs/internals/decisions.md has the reasons.
+ * the first one has been the row on a majority. The replicas remember the second case by themselves. The first case may
+ * no longer hold when the request is repeated, so it gets a record (records.ts). docs/internals/decisions.md has the
+ * reasons.
  */
 import { covers, includes, type Clock } from '../../model/clocks/clock.ts';
 import { sameDot } from '../../model/clocks/dot.ts';
@@ -52,7 +53,8 @@ const knownTo = ({ clock, dots }: CommittedWrite): Clock => ({ ...clock, [dots[0
 /**
  * - `unopposed`: only the coordinator itself has written the key again. This is the usual case for a busy key.
  * - `carried`: the winner fulfils the request, and a majority has that winner.
- * - `followed`: it does, but too few replicas are known to have it. Without it an earlier write could still win.
+ * - `followed`: the winner fulfils the request, but too few replicas are known to have it. Without that winner an
+ *   earlier write could still win.
  * - `superseded`: a write that has not seen this one wins.
  */
 type Verdict = 'unopposed' | 'carried' | 'followed' | 'superseded';
@@ -73,11 +75,9 @@ function verdictOf(
 }
 
 export interface Judgement {
-  /** They can be acknowledged because of a later write. The request needs a record of that. */
+  /** Writes that can be acknowledged because of a later write. The request needs a record of that. */
   readonly carried: CommittedWrite[];
-  /**
-   * If their winner on a majority fulfils the request, enough replicas must get it. Otherwise they are written again.
-   */
+  /** Writes that are written again. But if the winner on a majority fulfils the request, it is replicated instead. */
   readonly again: CommittedWrite[];
   /**
    * Those of `again` that must not be written again, by id. Each has its answer for that case, or null if it is done.
@@ -134,7 +134,7 @@ function pastOf(
 ): 'won' | 'carried' | 'lost' | PgquorumError {
   const all = [...fates.values()];
   const sets = replicaLists(collection, write.shard, nodes);
-  // That may be another try than the one which the repeat has found.
+  // The try that won may differ from the one that the repeat has found.
   const wonOn = [write.dots[0]!, ...all.flatMap(({ won }) => won)].map((dot) => [
     nodes.nameOf(dot.origin),
     ...[...fates].flatMap(([name, { won }]) => (won.some((one) => sameDot(one, dot)) ? name : [])),

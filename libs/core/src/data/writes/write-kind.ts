@@ -59,7 +59,7 @@ export interface Committed {
   readonly tries?: readonly Dot[];
   /** If this write loses while only its failed coordinator has it, the item is written again. */
   readonly mayBeRedone?: boolean;
-  /** The answer if only those tries have won whose places are true. */
+  /** The answer, given which of the `tries` have won. */
   readonly resultOf?: (won: readonly boolean[]) => Written;
   /** Set if the item must not be written again. */
   readonly ifLost?: PgquorumError | undefined;

@@ -121,7 +121,7 @@ export class Writer {
     kind: WriteKind<T>,
   ): Promise<Results> {
     const { promise, resolve } = Promise.withResolvers<void>();
-    // With a far node a group would take too long.
+    // No commit delay while a far node is up: each group would take too long.
     const answered = this.#parts.router.nodes.all.some(({ isUp, isFar }) => isUp && isFar)
       ? undefined
       : promise;

@@ -46,7 +46,7 @@ export const reportOf = ({ reports }: ControlState, member: number): MemberRepor
 export const votersOf = ({ reports }: ControlState): readonly number[] => latestStatus(reports)?.voters ?? [];
 
 /**
- * A member that does not run has only its last words in its tables. So the leader is the running member that says so in
+ * The tables of a member that does not run are out of date. So the leader is the running member that claims to lead in
  * the newest term. If it cannot be asked, a majority of the voters must name it.
  */
 export function leaderView(state: ControlState): LeaderView {
@@ -87,7 +87,7 @@ export interface TopologyNodeView {
   readonly zone: string;
   readonly weight: number;
   readonly role: TopologyNode['role'];
-  /** Follows the role after a moment. At most seven vote. */
+  /** Follows the role after a moment. At most seven nodes vote. */
   readonly votes: boolean;
   readonly state: 'joining' | 'active' | 'leaving' | 'lost';
   /** The leader decides this from the answers of the node. */

@@ -13,7 +13,7 @@ import { otherwise } from './causes.ts';
 import { newestMember, type Evidence } from './evidence.ts';
 import type { ArchiveStatus, Finding } from './problem.ts';
 
-/** No more than this may be lost with all nodes. */
+/** If all nodes are lost, the writes of at most this time may be missing from the archive. */
 const lagMaxMs = 60_000;
 
 const wholeArchives = ({ nodes }: Evidence): BackupArchive[] =>
@@ -96,7 +96,7 @@ export function archiveFindings(evidence: Evidence): Finding[] {
 /** The archive is written, but its node lacks writes of a peer. */
 function incomplete({ slowest, limit }: Reach): Finding[] {
   if (limit === undefined || slowest.nowMs - limit.completeMs <= lagMaxMs) return [];
-  // A node that has never heard of a peer gives it as long as any other.
+  // If the node has never heard from the peer, the same limit applies, counted from `wholeMs`.
   if (limit.completeMs === 0 && slowest.nowMs - slowest.wholeMs! <= lagMaxMs) return [];
   return [
     {

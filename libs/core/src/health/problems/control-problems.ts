@@ -1,6 +1,6 @@
 /**
- * The problems of the Raft group that decides about nodes, collections and shards. They stop no writes but those
- * under leases. Elections and starts are normal, so most states count only after they have lasted. Pure.
+ * The problems of the Raft group that decides about nodes, collections and shards. They stop only the writes that need
+ * a lease. Elections and starts are normal, so most states count only after they have lasted for a while. Pure.
  */
 import {
   livenessNamed,
@@ -260,7 +260,10 @@ function newGeneration({ nodes }: Evidence, group: Group): Finding[] {
   ];
 }
 
-/** A node without a replicator is behind too, but that is reported already. So is a collection with a problem. */
+/**
+ * Leaves out a node that is behind because it has no replicator, or a collection has a problem. Both are reported
+ * already.
+ */
 function behind({ nodes, limits }: Evidence, { running }: Group): Finding[] {
   const newest = newestMember(nodes)?.index ?? 0;
   return nodes.flatMap((node): Finding[] => {

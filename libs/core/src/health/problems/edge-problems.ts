@@ -26,8 +26,8 @@ interface Ends {
 type OfEdge = Omit<Finding, 'node' | 'origin'>;
 
 /**
- * Replicators store why Kafka fails them. After a restart, only the next change of the origin clears that. So it counts
- * only while both nodes have a heartbeat.
+ * Replicators store their Kafka errors. After a restart, only the next change of the origin clears such an error. So it
+ * counts only while both nodes have a heartbeat.
  */
 export function kafkaFindings({ nodes, limits }: Evidence): Finding[] {
   const served = nodes.filter(({ facts }) => facts !== null && !isSilent(facts, limits));

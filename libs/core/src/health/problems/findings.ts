@@ -77,8 +77,8 @@ const effects: ReadonlySet<Finding['code']> = new Set([
 const effectsNamedMax = 3;
 
 /**
- * A finding with the same `why` and `next` as an earlier one has the same cause. It only adds to the `what` of that
- * one. So an explanation must name the node that it is about.
+ * A finding with the same `why` and `next` as an earlier one has the same cause. Its `what` is added to the earlier
+ * finding. So an explanation must name the node that it is about.
  */
 export function oncePerCause(findings: readonly Finding[]): Finding[] {
   const causes: { readonly first: Finding; readonly more: string[] }[] = [];

@@ -45,7 +45,7 @@ const namedMax = 3;
 
 /** Returns undefined if no lock is in the way. */
 export function explainLock(finding: Finding, all: readonly LockHolder[]): Explanation | undefined {
-  // Commits that hang keep their locks. To end those sessions would repair nothing.
+  // Commits that hang keep their locks. Ending those sessions would repair nothing.
   if (finding.cause === 'commits_hang') return undefined;
   const awaited = all.filter(
     ({ waiter, collection }) =>

@@ -85,8 +85,8 @@ function unreachable(node: ExaminedNode, all: readonly ExaminedNode[]): OfNode {
 }
 
 /**
- * The other nodes may have lost it before this process started. If this process has seen it answer, what they have
- * stored may be about an earlier failure.
+ * Since when a node is unreachable. The other nodes may have lost it before this process started. But if this process
+ * has seen it answer, their times may belong to an earlier failure.
  */
 function lostSinceMs({ name, number, lostAtMs, hasAnswered }: ExaminedNode, all: readonly ExaminedNode[]) {
   if (hasAnswered === true) return lostAtMs;
@@ -261,7 +261,7 @@ const overBudget = ({ name, facts }: Reached, { walBudgetBytes: budget }: Health
 
 /** The message of a dead letter may contain values of its row, so only the SQLSTATE is shown. */
 function deadLetters({ name, facts, details }: Reached): OfNode[] {
-  // The letters of a clash are reported as that, and are replayed when it ends.
+  // The dead letters of a clash are reported as the clash, and are replayed when it ends.
   if (facts.deadLetters === 0 || details?.oldestDeadLetter === null) return [];
   const { id, sqlstate = null, sinceMs } = details?.oldestDeadLetter ?? {};
   const first = id === undefined ? '' : advise`, beginning with ${actions.replay(`${name}.${id}`)}`;

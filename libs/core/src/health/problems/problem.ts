@@ -153,7 +153,7 @@ export interface Health {
   /** The worst first. Absent if callers can do everything. */
   readonly unavailable?: readonly Unavailable[] | undefined;
   readonly problems: readonly HealthProblem[];
-  /** The most first. Absent if there are none. */
+  /** The highest count first. Absent if there are none. */
   readonly lostWrites?: readonly LostWrites[] | undefined;
   /** Absent if no node that answers has the archive of a whole backup. */
   readonly archive?: ArchiveStatus | undefined;

@@ -15,8 +15,8 @@ const notOfExtension = (catalog: string, oid: string): string =>
     and d.deptype in ('e', 'i'))`;
 
 /**
- * Without replicated changes, only the collections are compared, because the other tables belong to each node. Jobs
- * change the tables that pgquorum has made, one node after the other.
+ * If schema changes are not replicated, only the collections are compared, because the other tables belong to each
+ * node. Tables that pgquorum has created are left out, because jobs change them one node after the other.
  */
 const objectsSql = `with replicated as (
     select n.oid from pgquorum.topology_part p, pg_namespace n

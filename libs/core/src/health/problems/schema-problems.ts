@@ -13,7 +13,7 @@ export type NamedSchema = NodeSchema & { readonly name: string };
 
 const namedMax = 10;
 
-/** A node is compared with the first one that has run the same schema changes. One that is behind is only late. */
+/** A node is compared with the first node that has run the same schema changes. So a node that lags does not differ. */
 export function schemaFindings(schemas: readonly NamedSchema[]): Finding[] {
   return schemas.flatMap((other): Finding[] => {
     const first = schemas.find(({ number }) => number === other.number)!;

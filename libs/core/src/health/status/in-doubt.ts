@@ -1,6 +1,6 @@
 /** Merges what the nodes report about transactions in doubt (docs/operating/transactions.md). Pure. */
 
-/** In the order in which they say more about the transaction. */
+/** A later state says more about the transaction than an earlier one. */
 export const doubtStates = ['undecided', 'aborting', 'committing', 'redoing'] as const;
 export type DoubtState = (typeof doubtStates)[number];
 
@@ -59,7 +59,7 @@ export function transactionsInDoubt(reports: readonly InDoubtReport[]): Transact
 }
 
 export interface InDoubtSummary {
-  /** At least so many: the nodes name only their oldest ones. */
+  /** A lower bound, because the nodes report only their oldest transactions. */
   readonly count: number;
   readonly oldestMs: number;
 }

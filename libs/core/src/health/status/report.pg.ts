@@ -87,7 +87,7 @@ const steady = `${nodeStateSql},
   'limits', (${limitsSql})`;
 
 const baseSql = `floor(${msSql('statement_timestamp()')})`;
-/** SQL: a time in ms before the base, which takes few digits. */
+/** SQL: a time as the number of ms before `baseSql`, which needs few digits. */
 const beforeSql = (time: string): string => `${baseSql} - floor(${msSql(time)})`;
 
 /** $2 is the position of the last pulse that the client has. */
@@ -123,7 +123,7 @@ type Moving = [
 
 const question = { name: 'facts', text: questionSql({ head, steady, moving }) };
 
-/** The node thins out its old pulses. A reader that has collected this many takes those of the node again. */
+/** The node thins out its old pulses. A reader that has collected this many reads the node's whole list again. */
 const pulsesMax = 500;
 
 /** Reads the facts of one node, one call after the other. */
@@ -171,9 +171,9 @@ const placedSql = `select c.name as collection, coalesce(o.revision, 0) as revis
 const lostCountedMax = 5000;
 
 /**
- * `LostWritesFacts`. Reads only the newest records of each collection, up to a limit. Siblings and the records that a
- * resolver gets are not lost, unless a write has closed them before it came. A loser that is older than the collection
- * is a row that was there when its table was attached.
+ * `LostWritesFacts`. Reads only the newest conflict records of each collection, up to a limit. Siblings do not count as
+ * lost. Neither do the records for a resolver, unless a write has closed them before the resolver ran. A loser that is
+ * older than the collection is a row that was there when its table was attached.
  */
 export const lostWritesSql = `select c.name as collection,
     c.definition @> '{"conflicts": {"lostWrites": "accept"}}' as "isAccepted", l.counts,

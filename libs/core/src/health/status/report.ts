@@ -206,7 +206,7 @@ export interface NodeDetails {
   readonly clashes?: readonly (NotedClash & { readonly count: number })[];
   /** Foreign keys with rows whose parent is gone. */
   readonly orphans?: readonly (ForeignKey & { readonly rows: number; readonly sinceMs: number })[];
-  /** Without those of clashes. */
+  /** Leaves out the dead letters of clashes. */
   readonly oldestDeadLetter: {
     readonly id: string;
     readonly sqlstate: string | null;

@@ -207,7 +207,7 @@ function lagMs(
 
 /**
  * If a heartbeat was applied, everything that was committed before it was applied too. If the position is older than
- * all kept heartbeats, the result is the minimum.
+ * all kept heartbeats, the result is a lower bound.
  */
 function changesBehind(from: NodeFacts | null, progress: Progress): number | null {
   if (from === null || progress?.commitTimeMs == null) return null;

@@ -94,7 +94,7 @@ export class Sampler {
       const [from, to] = [byName.get(edge.from)!, byName.get(edge.to)!];
       const isOwn = from.name === this.#node;
       if (isOwn && edge.ms !== null) this.#reachedMs.set(to.name, readAtMs - edge.ms);
-      // A target that does not answer gets nothing. Only the origin can tell: others may be cut off themselves.
+      // A target that does not answer falls behind. Only the origin counts this: other nodes may be cut off themselves.
       const ms = isOwn && to.facts === null ? this.#awayMs(to, readAtMs, downFor) : edge.ms;
       if (from.facts === null || ms === null) continue;
       const key = `${from.number} ${to.number}`;

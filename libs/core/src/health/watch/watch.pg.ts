@@ -1,9 +1,9 @@
 /**
  * Watches all replicas and edges, and writes an event to one node when a state changes. An event stream reads only one
- * node, so each node gets the events about all nodes: from its own replicator those about its peers, and from that of
- * the leader the others. A lock makes sure that only one process does this for a node. But
- * the lock is not what prevents duplicate events: the transaction that writes an event compares the state with the last
- * reported one. The same readings make the samples of throughput and lag.
+ * node, so each node gets the events about all nodes: its own replicator writes the events about its peers, and the
+ * leader's replicator writes the others. A lock makes sure that only one process does this for a node. But the lock is
+ * not what prevents duplicate events: the transaction that writes an event compares the state with the last reported
+ * one. The same readings make the samples of throughput and lag.
  */
 import type pg from 'pg';
 import { guardiansOf } from '../../cluster/topology/door.ts';
@@ -99,7 +99,7 @@ async function poll(
   return changed;
 }
 
-/** A node that is down learns how things are when it is back: its replicator then reads all nodes for a while. */
+/** Skips nodes that are down. When such a node is back, its replicator reads all nodes for a while. */
 async function emitElsewhere(
   { node: own, led }: WatchOptions,
   { reports }: ClusterStatus,

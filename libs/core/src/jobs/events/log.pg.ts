@@ -1,8 +1,8 @@
 /**
  * Stores, reads and deletes the events of one node. A reader gets them in order, and only those that are older than
  * every running transaction on the server. So no event can become visible behind the position that a reader has
- * reached. A transaction that stays open for a long time delays events, but loses none. One that is
- * prepared does not, unless it has written an event: the event about a transaction in doubt must get through.
+ * reached. A transaction that stays open for a long time delays events, but loses none. A prepared transaction delays
+ * them only if it has written an event, because the event about a transaction in doubt must get through.
  */
 import type pg from 'pg';
 import { PgquorumError } from '../../platform/errors/error.ts';

@@ -19,7 +19,7 @@ export interface DnsRecord {
 export interface Database extends DnsRecord {
   /** The same at all addresses of one database. */
   readonly key: string;
-  /** Null if it is no node. */
+  /** Null if the database is not a node. */
   readonly identity: { readonly cluster: string; readonly name: string; readonly number: number } | null;
   readonly topology: Topology;
 }
@@ -85,7 +85,7 @@ function failed(what: string, unusable: readonly Unusable[]): PgquorumError {
 const misfit = (what: string): PgquorumError =>
   new PgquorumError('node_misfit', `${what}: remove the wrong record from DNS`);
 
-/** Two clusters may have the same id. But then their topologies differ in a node that both have. */
+/** Two clusters may have the same id. But then their topologies differ in the entry of a node that both list. */
 function checkCluster(database: Database, newest: Database, cluster: string): void {
   const { identity, topology } = database;
   if (identity !== null && identity.cluster !== cluster)

@@ -119,7 +119,7 @@ const peerConnection = { application, patience: 'brief', answerWithinMs } as con
 const forgetEveryMs = 10_000;
 /** The pause after the connection to the node or to a peer was lost. */
 const againMs = 200;
-/** So many whole rounds must find nothing new before short ones follow. Each change of the kind opens connections. */
+/** This many whole rounds must find nothing new before short rounds begin. Each switch opens connections. */
 const calmRounds = { first: 2, again: 20 };
 
 const isNotedSql =
@@ -170,7 +170,7 @@ export const rememberSql = `insert into pgquorum.remembered as r (name, number, 
   at = clock_timestamp()
     where r.number <> excluded.number or r.lsn <= excluded.lsn`;
 
-/** $5 is the `checkOf` the token that the peer must have, and of the fingerprint of its last answer. */
+/** $5 is the result of `checkOf` for the token that the peer must have and the fingerprint of its last answer. */
 const renewSql = `update pgquorum.remembered r set token = $3::uuid, lsn = $4::bigint, at = clock_timestamp()
   from pgquorum.node n where substr(sha256(uuid_send(r.token) || convert_to(${fingerprintSql}, 'UTF8')), 1, 8) = $5
     and ${unwritableSql} is distinct from 'commits_hang'`;
@@ -277,7 +277,7 @@ class IdentityWatch {
     }
   }
 
-  /** A restored node has an old topology, so that of any other node counts too. */
+  /** A restored node has an old topology, so a newer topology from any other node is used too. */
   async #learnGuardians(client: pg.Client, index: number): Promise<void> {
     if (index <= this.#topology.index) return;
     const read = await readTopology(client);
@@ -461,7 +461,7 @@ class IdentityWatch {
     await withConnection(node.address, { application: 'pgquorum collections' }, async (client) => {
       await reconcileNode(client, topology, { peers: others, logger });
       await dropPurged({ client, peers, logger, signal });
-      // The resync brings only the records of its peers, but a majority of all nodes must have each.
+      // The resync brings only the request records of this node's peers, but each must be on a majority of all nodes.
       for (const peer of peers) await copyRecords(peer, client, signal);
     });
   }
@@ -563,7 +563,7 @@ class IdentityWatch {
     const lost = new AbortController();
     client.once('end', () => lost.abort());
     [this.#own, this.#lost] = [client, lost];
-    // Each round would leave one more session hanging on the server.
+    // Give up while commits hang. Otherwise each round would leave one more session hanging on the server.
     if ((await readUnwritable(client)) === 'commits_hang')
       throw cannotWrite(this.#options.node.name, 'commits_hang');
     return client;

@@ -9,11 +9,11 @@
  * Signs of another history:
  * - a peer remembers a token that the database lacks;
  * - peers have read more of its WAL than there was at the first unconfirmed write;
- * - the timeline is another one;
+ * - the timeline has changed;
  * - a peer knows its number as retired.
  *
- * The check cannot notice a loss that no answering peer knows of. So tokens are sent often, to the guardians of
- * the node (cluster/topology/edges.ts), and one that has a token must answer. After a start, all nodes are asked.
+ * The check cannot notice a loss that no answering peer knows of. So tokens are sent often, to the guardians of the
+ * node (cluster/topology/edges.ts), and a guardian that has a token must answer. After a start, all nodes are asked.
  */
 
 export interface LocalIdentity {
@@ -24,7 +24,7 @@ export interface LocalIdentity {
   readonly timelineNow: string;
   /** The WAL position where unconfirmed writes began. The end of the WAL if there are none. */
   readonly sinceLsn: bigint;
-  /** The database has these of the tokens that its peers remember. */
+  /** Those of the tokens that peers remember which the database has too. */
   readonly tokens: ReadonlySet<string>;
   /**
    * The age of the oldest token that the database still has; null if it has none. It deletes old tokens after all peers
@@ -54,7 +54,7 @@ export type Verdict =
   | { readonly kind: 'same' }
   /** No guardian that has a token can be asked. */
   | { readonly kind: 'unknown' }
-  /** Another database has recently told the peers that it is this node. */
+  /** Another database has recently reported to the peers that it is this node. */
   | { readonly kind: 'other-alive'; readonly reason: string }
   /** `isComplete`: the database has all that its peers know of it. */
   | { readonly kind: 'changed'; readonly reason: string; readonly isComplete?: true };
@@ -78,8 +78,8 @@ export function judge(
     const reason = lacking(local, memory);
     if (reason !== null) return { kind: 'changed', reason };
   }
-  // A token that this database has deleted shows nothing: a node that is a guardian again may have kept it. If all
-  // guardians answer and none has a newer one, none was ever sent to them.
+  // A token that this database has deleted proves nothing: a node that has become a guardian again may have kept it. If
+  // all guardians answer and none has a newer token, no newer token was ever sent to them.
   const guardians = memories.filter(({ isGuardian }) => isGuardian);
   const canTell = guardians.some(
     ({ remembered }) => local.confirmed || (remembered !== null && local.tokens.has(remembered.token)),
@@ -117,7 +117,7 @@ function lacking(local: LocalIdentity, { peer, remembered, readLsn, retired }: M
     : null;
 }
 
-/** The values of `identity` that say nothing against the database. */
+/** The values of `identity` that mean only "not confirmed yet", and not that the database is another one. */
 export const unconfirmed = {
   restarted:
     'its server was restarted, and the other nodes have not yet confirmed that it still has the same database',

@@ -1,8 +1,9 @@
 /**
- * Decides whether a promoted standby needs a resync. It takes its spare number in any case. It needs none if:
+ * Decides whether a promoted standby needs a resync. It takes its spare number in any case. It needs no resync if all
+ * of this holds:
  * - Its primary let commits wait for a synchronous standby. Gateways and copies pass on only what they can see, so
- *   every write that has left the node in this way is on the standby. It had no second standby, because nothing
- *   tells which of two was waited for.
+ *   every write that has left the node in this way is on the standby. It had no second standby, because with two it is
+ *   unknown which one a commit waited for.
  * - Its primary let the readers of failover slots wait for a standby, and no peer has read beyond the point at which
  *   the timeline forked. So every position of a peer means the same in the new history.
  * - It has no unconfirmed writes under the old number, which would have to get new dots.

@@ -7,7 +7,7 @@
  * - Edges wait for the confirmation of the server. So its unconfirmed writes under the old number have not left the
  *   node, and can get dots of the new number. Before that, this waits for transactions that drew the old number. All
  *   other writes keep their dots, because other nodes have them: writes of a confirmed server, and writes that reached
- *   a standby before its promotion. The counters tell which writes are unconfirmed.
+ *   a standby before its promotion. The counters show which writes are unconfirmed.
  * - The clocks of the unconfirmed writes also contain the old number. What it referred to is not known any more, so it
  *   is removed. Then a version that such a write replaced becomes a conflict record and is not lost.
  * - All edges into the node begin with a resync, so that the node gets back from the others what it has lost. Only a
@@ -47,14 +47,15 @@ export async function startRenumbering(
   { number, former, reason, isComplete = false, continues = false }: RenumberingOptions,
 ): Promise<void> {
   await transaction(client, async () => {
-    // In the order of `adoptMembers`, which may run on a restored node at the same time.
+    // Lock in the same order as `adoptMembers`, which may run on a restored node at the same time.
     await client.query('lock table pgquorum.member_lock in exclusive mode');
     const { rows } = await client.query<{ confirmed: boolean }>(
       `select ${confirmedSql} as confirmed from pgquorum.node n where n.number = $1 and n.former is null for update`,
       [own.number],
     );
     if (rows.length === 0) throw new PgquorumError('not_ready', 'the node is already taking a new number');
-    // A copy may have been made while the node was prepared. The resync creates its slots.
+    // The database may be a copy that was made while the node was prepared for pg_upgrade. The resync creates its
+    // slots.
     await client.query('update pgquorum.node set pg_upgrade = null');
     // A write may already have stored where the unconfirmed writes begin. If not, they begin here. A confirmed server
     // has none.

@@ -1,9 +1,9 @@
 /**
- * Handles a node that was declared lost, was removed, and now answers again. This code tells the node that it was
+ * Handles a node that was declared lost, was removed, and now answers again. This code notifies the node that it was
  * removed. From then on, the node accepts no writes of users, because nobody would replicate them. Processes that reach
  * only this node learn that it is not a member. A node that left normally has no schema any more, and is not touched.
  *
- * This looks at the address in the settings, and at the address that the members used when the node was declared lost.
+ * This checks the address in the settings, and the address that the members used when the node was declared lost.
  *
  * A new node may have the name and the address of one that has left, and this process may not have heard of it yet. So
  * the number in the database decides. Only the name of a lost node is never used again.

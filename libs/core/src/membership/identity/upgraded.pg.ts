@@ -152,7 +152,7 @@ async function moveReader(
   else if (log === 'capture') await moveSent(client, made);
 }
 
-/** If the topic loses its end now, the slot cannot send it again. The last row stays, so that the feed notices. */
+/** The new slot cannot send old changes again if the topic loses its end. Keep the last row, so the feed notices. */
 async function moveSent(client: pg.Client, { position }: NewSlot): Promise<void> {
   await client.query(
     'delete from pgquorum.sent where position < (select max(s.position) from pgquorum.sent s)',

@@ -24,7 +24,7 @@ import { schemaChangesResumed, withoutSchemaChanges } from './schema-pause.pg.ts
 
 const connection = { application: 'pgquorum joining', answerWithinMs: 30_000 };
 const pollEveryMs = 500;
-/** Processes look for new members about once a second. After that, a replicator begins to serve the node. */
+/** Processes poll for new members about once a second. After that, a replicator begins to serve the node. */
 const servedWithinMs = 30_000;
 
 export const addReplicaWork =

@@ -137,7 +137,10 @@ async function finishAlone(
   }
 }
 
-/** A majority of all nodes must have the records of requests. Only peers get them by an edge. */
+/**
+ * Copies the records of requests from another node. A majority of all nodes must have them, and edges bring only the
+ * records of peers.
+ */
 async function takeRest(other: ClusterNode, node: ClusterNode, signal: AbortSignal): Promise<void> {
   await hasApplied(other, [node], signal);
   await using sessions = new Sessions([other, node], {

@@ -30,7 +30,7 @@ import { countNodesEver, createAttachedSchemas, type SchemasOptions } from './at
 export interface JoinableOptions extends SchemasOptions {
   readonly needs: PreflightNeeds;
   readonly allow: { readonly sequences: boolean };
-  /** An earlier try has registered the node. Any process may be creating its tables now, so none is tried. */
+  /** An earlier attempt has registered the node. Any process may be creating its tables now, so skip the trial. */
   readonly isRegistered?: boolean;
 }
 

@@ -31,7 +31,7 @@
  *
  * In both cases the numbers are then retired on all nodes. After that, the slots and rows that concern the node are
  * deleted, and on a node that left also the schema. The address of the node stays in the topology until the end. That
- * of a lost node stays until that node was told of its removal.
+ * of a lost node stays until that node was notified of its removal.
  */
 import type pg from 'pg';
 import { cutover, lastingFence } from '../../cluster/edges/door.ts';
@@ -175,7 +175,7 @@ class Removal implements AsyncDisposable {
     try {
       await this.#run(step);
     } catch (cause) {
-      // Otherwise the next removal would take this node for one that leaves with it.
+      // Otherwise the next removal would assume that this node leaves together with its own.
       if (step === 'move shards' && endsJob(cause, this.#job))
         await placeNodes(this.#nodes, { names: [this.#given.node], from: 'leaving', to: null });
       if (hasCondition(cause, 'undefined_table', 'invalid_schema_name'))
@@ -296,7 +296,7 @@ class Removal implements AsyncDisposable {
     await this.#mover.release();
   }
 
-  /** The node may not be marked yet, neither by this job nor by another one. */
+  /** It is possible that no job has marked the node yet. */
   async rollBack(): Promise<void> {
     const { lost, node: name } = this.#given;
     const leaver = this.#leaver;
@@ -367,7 +367,7 @@ class Removal implements AsyncDisposable {
     const nodes = (await this.#staying()).filter(({ joins }) => !joins).map(({ node }) => node);
     const { signal } = this.#job;
     await this.#options.readToEnd?.(this.#known(), nodes, signal);
-    // Since the node was marked, the log commits no more parts of the node.
+    // Once the node is marked as lost, the log commits no more of its transaction parts.
     await settleTransactions(nodes, { gone: this.#given.node, on: nodes.map(({ name }) => name), signal });
   }
 
@@ -376,7 +376,7 @@ class Removal implements AsyncDisposable {
     const survivors = await this.#survivors();
     await using store = new TopologyStore(survivors);
     const leaver = nodeNamed(await store.read(), name);
-    // Nobody runs the member of a removed node. Of two voters, the other one could never decide again.
+    // A removed node has no running Raft member. If it stayed one of two voters, the other could never decide again.
     if (leaver !== undefined) await store.untilNoVoter(leaver.member);
     const topology = await store.propose({ kind: 'remove-node', name, job: this.#job.id }, this.#given.by);
     for (const node of survivors) {
@@ -418,7 +418,7 @@ class Removal implements AsyncDisposable {
     if (topics === 'delete') this.#topics = (await this.#options.deleteTopics?.(name)) ?? [];
     // A process that still knew the node may have written something in the meantime.
     for (const node of survivors) await on(node, (client) => forgetNode(client, cluster, name));
-    // Keep the address of a lost node. If the node comes back, it must be told (returned.pg.ts).
+    // Keep the address of a lost node. If the node comes back, it must be notified (returned.pg.ts).
     if (!lost) await decideOn(survivors, { kind: 'forget-address', name });
   }
 

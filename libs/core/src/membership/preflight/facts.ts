@@ -69,7 +69,7 @@ export interface DoubtFact {
 /** The physical standbys that are connected to a server. */
 export interface StandbyFacts {
   readonly count: number;
-  /** Those that read a slot, those of them with hot_standby_feedback, and those that synchronize failover slots. */
+  /** How many read a slot, how many of these have hot_standby_feedback, and how many synchronize failover slots. */
   readonly withSlot: number;
   readonly withFeedback: number;
   readonly synchronizing: number;
@@ -112,7 +112,7 @@ export interface ServerFacts {
   };
   /** Objects in the schema pgquorum that belong to another role. */
   readonly foreignObjects: readonly { readonly kind: string; readonly name: string }[];
-  /** Tables with vectors that are no collections, and whose owner the role may not act as. The names are quoted. */
+  /** Tables with vectors that are not collections, and whose owner the role may not act as. The names are quoted. */
   readonly foreignTables: readonly {
     readonly name: string;
     readonly owner: string;
@@ -186,7 +186,7 @@ export interface PreflightNeeds {
   readonly openTransactionsMax: number;
   /** The number of appliers of each edge. Default: 2. */
   readonly applyLanes?: number;
-  /** That of new collections. Default: all nodes. */
+  /** The replication factor of new collections. Default: all nodes. */
   readonly replicationFactor?: number | undefined;
 }
 

@@ -42,7 +42,7 @@ export function failoverFindings({ version, settings, standbys }: ServerFacts): 
   ];
 }
 
-/** The primary sees the effects of these settings. A standby needs each of them for the next one. */
+/** The primary sees the effects of these standby settings. Each one works only if the one before it is set. */
 function onStandby({ withSlot, withFeedback, synchronizing }: StandbyFacts): Found[] {
   if (withSlot === 0)
     return [

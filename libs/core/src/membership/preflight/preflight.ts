@@ -320,7 +320,7 @@ const filters = (inspection: Reached): Finding[] =>
     },
   );
 
-/** The replicators end a transaction whose gateway has died much sooner. */
+/** Replicators settle a transaction whose gateway has died in much less time than this. */
 const inDoubtSecondsMin = 30;
 const inDoubtShownMax = 10;
 

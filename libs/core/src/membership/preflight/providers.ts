@@ -25,7 +25,7 @@ interface Provider {
 
 const hasRole = (name: string): string => `to_regrole('${name}') is not null`;
 
-/** The first one whose sign is true counts. */
+/** The first provider whose `sign` is true is chosen. */
 const providers: Readonly<Record<ProviderId, Provider>> = {
   aurora: {
     name: 'Aurora',
@@ -75,7 +75,7 @@ const providers: Readonly<Record<ProviderId, Provider>> = {
   },
   neon: {
     name: 'Neon',
-    // A dump can bring Neon's role to a server that needs fsync. It does not bring this setting.
+    // A dump can copy Neon's role to a server that needs fsync, but not this setting. So the setting is the sign.
     sign: `current_setting('neon.timeline_id', true) <> ''`,
     adminRole: 'neon_superuser',
     settings: 'the settings of the project',

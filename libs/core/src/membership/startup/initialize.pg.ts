@@ -245,7 +245,7 @@ async function admit(
       const { member } = nodeNamed(topology, name)!;
       await beginTopology(client, topology, { cluster: options.cluster, name, member });
     }
-    // A node may have changed its number, and could not tell the cluster yet.
+    // A node may have changed its number, and could not report that to the cluster yet.
     for (const { client, name } of places)
       for (const { identity } of places)
         if (identity !== null && identity.name !== name) await adoptNumber(client, identity);
@@ -304,7 +304,7 @@ async function register(
   return { topology, refusal: null };
 }
 
-/** Gives the database its number if it has none, and tells it of the other nodes. */
+/** Gives the database its number if it has none, and stores the other nodes there. */
 async function writeIdentity(
   { client, name, address, identity }: Place,
   { cluster, log }: InitOptions,
@@ -370,7 +370,7 @@ async function makeSources(
   for (const [index, { number, address }] of numbered.entries()) {
     const origin = clients[index]!;
     if (!rows.some((row) => row.origin === number) || (await hasCollections(origin))) continue;
-    // The lock ends with this connection. If a replicator has it, that one opens the edge.
+    // The lock ends with this connection. If a replicator holds it, that replicator opens the edge.
     if (!(await NodeLock.tryOn(client, `edge ${options.log} ${number}`))) continue;
     const slot = edgeSlot(options.cluster, number, target.number);
     const wait = { ...options, node: address };
@@ -388,7 +388,7 @@ async function makeCapture(
   options: InitOptions,
 ): Promise<void> {
   // While a node changes its number, its capture source moves to the new number (renumber.pg.ts). The feed then creates
-  // the slot, and so it does after a loss.
+  // the slot, as it does when the slot was lost.
   const slot = logSlot(options.cluster, number);
   const { rowCount } = await client.query(
     `insert into pgquorum.source as s (origin, log, state, slot, generation)

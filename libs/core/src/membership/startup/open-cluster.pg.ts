@@ -108,7 +108,7 @@ function nodeOf(
   cluster: string,
 ): ClusterNode {
   const { name } = address;
-  // The node knows its number first.
+  // Prefer the number in the node's own database, which has a new number before the topology does.
   if (problem === null)
     return { name, number: identity!.number, spare: identity!.spare, address, joining: identity!.joining };
   const { number, spare } = nodeNamed(topology, name) as FoundNode;

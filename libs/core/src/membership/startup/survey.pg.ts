@@ -90,7 +90,7 @@ const unknown = { identity: null, isSetUp: false, topology: noTopology };
 const surveyNode = (address: NodeAddress, { cluster }: SurveyOptions): Promise<SurveyEntry> =>
   reaching(address, (client) =>
     readSurveyEntry(client, address, cluster).catch(async (cause: unknown) => {
-      // The migrations may show why the schema is another one.
+      // A check of the migrations may explain why the table or column is missing.
       if (hasCondition(cause, 'undefined_table', 'undefined_column')) await missingMigrations(client);
       throw cause;
     }),
@@ -100,7 +100,7 @@ const surveyNode = (address: NodeAddress, { cluster }: SurveyOptions): Promise<S
     problem,
   }));
 
-/** Null for a database that is no node. */
+/** Null for a database that is not a node. */
 export async function readIdentity(client: pg.Client): Promise<Identity | null> {
   if (!(await hasTopologyTables(client))) return null;
   const { rows } = await client.query<Identity>(

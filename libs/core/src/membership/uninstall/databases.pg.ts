@@ -29,7 +29,7 @@ export const refusedUnlessForced = refusing<Reason>(ofUninstall);
 export interface Database {
   readonly name: string;
   readonly address: NodeAddress;
-  /** `voter`: it has the schema and is no node, like a witness. `plain`: it has no schema pgquorum. */
+  /** `voter`: it has the schema and is not a node, like a witness. `plain`: it has no schema pgquorum. */
   readonly kind: 'node' | 'voter' | 'plain';
   readonly isFlagged: boolean;
   readonly topology: Topology;
@@ -37,7 +37,10 @@ export interface Database {
 
 export interface Databases {
   readonly topology: Topology;
-  /** Those of the settings come last. As long as one of them has its schema, it knows the addresses of the others. */
+  /**
+   * The databases in the settings come last. As long as one of them has its schema, it knows the addresses of the
+   * others.
+   */
   readonly all: readonly Database[];
   /** Databases that stay as they are, each with the reason. */
   readonly skipped: readonly { readonly name: string; readonly why: string }[];

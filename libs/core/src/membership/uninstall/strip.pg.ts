@@ -98,7 +98,7 @@ export async function strip({ name, node, client }: Session<NodeAddress>): Promi
 /** Less than the usual deadlock_timeout, so that this transaction gives way, and not that of a user. */
 const tableLockMs = 900;
 
-/** Users lock their table before its versions. Dropping the schema would do that in any order. */
+/** Locks the users' tables first, as users do. Dropping the schema would lock tables and versions in any order. */
 async function lockTables(client: pg.Client): Promise<void> {
   const { rows } = await client.query<{ target: string }>(
     'select c.relation::text as target from pgquorum.collection c join pg_class r on r.oid = c.relation order by 1',
@@ -109,7 +109,7 @@ async function lockTables(client: pg.Client): Promise<void> {
 
 /**
  * Gateways and replicators still run, and one of their sessions always uses one of our tables. While `work` runs, this
- * ends those for which the client waits.
+ * terminates their sessions that block `client`.
  */
 async function withPrecedence(
   client: pg.Client,

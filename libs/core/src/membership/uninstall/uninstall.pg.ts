@@ -64,7 +64,7 @@ export interface UninstalledDatabase {
 export interface UninstallReport {
   /** The tables of the collections, quoted as in SQL. */
   readonly tables: readonly string[];
-  /** The collections with the index `async`, which goes with the schema pgquorum. */
+  /** The collections with the index `async`, which is dropped with the schema pgquorum. */
   readonly losingIndex: readonly { readonly collection: string; readonly isAttached: boolean }[];
   readonly databases: readonly UninstalledDatabase[];
   readonly skipped: Databases['skipped'];
@@ -222,7 +222,7 @@ class Uninstall {
     }
   }
 
-  /** Refuses if applications write on several nodes: their rows would part from each other without any error. */
+  /** Refuses if applications write on several nodes: their rows would diverge without any error. */
   async #written(nodes: readonly Open[]): Promise<string[]> {
     const written: string[] = [];
     for (const { name, client } of nodes) {
@@ -258,7 +258,7 @@ class Uninstall {
       await sweep(one.client, cluster, one.name);
       databases.push({ name: one.name, wasInstalled, kept, originsLeft: [] });
     }
-    // Only now can no process have work for any node.
+    // Only now is it certain that no process has work left on any node.
     for (const [at, { client, name }] of open.entries())
       databases[at] = { ...databases[at]!, originsLeft: await sweep(client, cluster, name) };
     return { databases, written };
@@ -267,7 +267,7 @@ class Uninstall {
   /** Steps 2 and 3. Opens the nodes again if it fails. Returns the nodes that were being written. */
   async #decide(nodes: readonly Open[]): Promise<string[]> {
     try {
-      // Without force, the comparison has done this.
+      // Without force, the comparison has already settled the transactions in doubt.
       if (this.#options.force === true && nodes.length > 0)
         for (const table of this.#tables)
           await (await Drain.on(nodes, table, ofUninstall)).trySettling(this.#waitMs);

@@ -2,8 +2,8 @@
  * A change: one write of one key, with its version and row. Capture creates changes and apply consumes them, whichever
  * change log carries them. Pure types.
  *
- * Column values stay in Postgres's binary format all the way from the origin's WAL to the statement on the target.
- * Nothing is parsed that nobody reads.
+ * Column values stay in Postgres's binary format all the way from the origin's WAL to the statement on the target. A
+ * value is parsed only if some code needs it.
  */
 import type { Clock } from '../clocks/clock.ts';
 import type { ConflictKind, RememberedRequest } from '../versioning/merge.ts';
@@ -32,7 +32,7 @@ export interface RowImage {
   readonly values: readonly (Buffer | null)[];
 }
 
-/** A row in which some columns may be left out. Their values are undefined: they are those of the base. */
+/** A row in which some columns may be left out. A value that is left out is undefined, and equals that of the base. */
 export interface RowDelta {
   readonly table: TableImage;
   readonly values: readonly (Buffer | null | undefined)[];
@@ -52,8 +52,8 @@ export interface Base {
 export type KeyTexts = readonly string[];
 
 /**
- * How far a reading of whole states is, which goes shard by shard and in key order: the keys of `shard` beyond `after`
- * are next, then those of later shards.
+ * The position of a scan of whole states, which goes shard by shard in key order. It continues with the keys of `shard`
+ * after `after`, and then with the later shards.
  */
 export interface StatePlace {
   readonly shard: number;
@@ -111,8 +111,8 @@ export interface WriteChange {
    */
   readonly shown?: RowImage;
   /**
-   * Set if this is a later delete, which consumers get because the row of a delta or an operation is gone. Nodes apply
-   * the original instead.
+   * If the row of a delta or an operation is gone, consumers get the later delete. This is then the original change.
+   * Nodes apply it instead of the delete.
    */
   readonly original?: WriteChange;
   /** Null if the key had no version on the origin. Absent if it is unknown, as for whole states. */
@@ -123,7 +123,7 @@ export interface WriteChange {
   readonly losers: readonly ConflictRecord[];
   /**
    * For whole states: the gateway requests of writes that have been overwritten since. A state that capture read again
-   * has the request of the write for which it was read. A copied state has all requests that its source remembers, and
+   * has the request of the write that caused the read. A copied state has all requests that its source remembers, and
    * one that a gateway sends has the latest. Without them, a node that only received the state would not recognize a
    * repetition of the request. It would keep an open conflict, or do the write again. Empty for single writes.
    */
@@ -138,7 +138,7 @@ export interface ConflictChange {
   readonly record: ConflictRecord;
 }
 
-/** A sign of life of the origin. With it, an idle edge can show its true lag. */
+/** Shows that the origin is alive, so that an idle edge can report its true lag. */
 export interface HeartbeatChange {
   readonly kind: 'heartbeat';
 }
@@ -177,7 +177,7 @@ export interface RequestRecord {
   readonly atMs: number | null;
 }
 
-/** It belongs to no collection, and every node stores it. */
+/** A request record belongs to no collection. Every node stores it. */
 export interface RequestChange {
   readonly kind: 'request';
   readonly record: RequestRecord;
@@ -232,7 +232,7 @@ export interface LogBatch {
   readonly commitLsn: bigint;
   /** Size of the rows in memory, for limits. */
   readonly bytes: number;
-  /** If set, the transaction is not guaranteed to arrive whole. It then holds for its later batches too. */
+  /** If set, the transaction is not guaranteed to arrive whole. This also applies to its later batches. */
   readonly rowByRow?: RowByRow;
   /**
    * With Kafka: names the latest gap of the topic before this batch, if there has been one. The slot that feeds the

@@ -75,8 +75,8 @@ export const conflictJsonSql = (alias: string): string =>
   ].join(', ')})`;
 
 /**
- * Like `conflictJsonSql`, but the losing row also has the columns that its table got since (complete-records.pg.ts).
- * For callers that write the row back.
+ * Like `conflictJsonSql`, but the losing row also has the columns that were added to its table since
+ * (complete-records.pg.ts). For callers that write the row back.
  */
 export const completedRecordSql = (alias: string): string =>
   `${conflictJsonSql(alias)} || jsonb_build_object('loser_row', pgquorum.completed_row(${alias}.collection, ` +
@@ -87,14 +87,14 @@ export const mergesSql = (definition: string): string => `${definition} -> 'conf
 
 /**
  * SQL: whether the collection keeps siblings. Siblings stay open until a call resolves them, even if the key is written
- * again. So a node that never had them cannot find them itself, and the node that adds one publishes it. Where columns
- * merge, they stay open through the merged writes, and a write of a user closes them.
+ * again. So a node that never had them cannot find them itself, and the node that adds one publishes it. With merged
+ * columns, the records stay open after a merge, and a write of a user closes them.
  */
 export const keepsSiblingsSql = (collection: string): string =>
   `exists (select from pgquorum.collection s where s.name = ${collection}
     and (s.definition -> 'conflicts' ->> 'strategy' = 'vector-clock' or ${mergesSql('s.definition')}))`;
 
-/** SQL: whether a record stays open although a write has seen its loser. The rows that lost a clash do so, too. */
+/** SQL: whether a record stays open although a write has seen its loser. Records of clashes also stay open. */
 export const outlastsWritesSql = (alias: string): string =>
   `(${alias}.kind = 'clash' or ${keepsSiblingsSql(`${alias}.collection`)})`;
 
@@ -164,7 +164,7 @@ export function recordFromJson(json: ConflictJson): ConflictRecord {
   };
 }
 
-/** Why a write has lost against this winner. `lost` are its columns, if its other changes were merged. */
+/** Why a write has lost against this winner. If its other changes were merged, `lost` lists the columns that lost. */
 export const decisionOf = (
   winner: Dot,
   lost: readonly string[] | undefined,
@@ -214,7 +214,7 @@ export function recordToJson(record: ConflictRecord): ConflictJson {
 }
 
 /**
- * Closes open records, as a write on this node does, and publishes that. `which` is a further condition, and
+ * Closes open records, as a write on this node does, and publishes their new state. `which` is a further condition, and
  * `collection` is an SQL expression.
  */
 export const supersedeOpenSql = (which: string, collection = '$1'): string =>

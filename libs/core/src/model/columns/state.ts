@@ -4,8 +4,8 @@
  * table. pgquorum.columns_after writes it, and `afterUpdate` is the same rule in TypeScript. Pure.
  *
  * The state holds no values. The start of a counter is the row's value minus its cells, so a row and its state cannot
- * disagree. A state names its version. Whatever else makes a version leaves a state that names an older one, and so
- * counts as a write of the whole row, like an insert.
+ * disagree. A state names its version. Any other kind of write leaves a state that names an older version, and
+ * therefore counts as a write of the whole row, like an insert.
  */
 import { covers, type Clock } from '../clocks/clock.ts';
 import { dotText, type Dot, type HlcValue, type NodeNumber } from '../clocks/dot.ts';
@@ -17,15 +17,15 @@ export type Stamp = string;
 
 /**
  * A cell has the sum that one node has added to one column, and the counter of the dot of its last addition. Until the
- * start of its server is confirmed, the node also keeps the earlier cell. If it then takes another number, it moves the
- * difference to a cell of that number.
+ * start of its server is confirmed, the node also keeps the earlier cell. If the node then takes a new number, it moves
+ * the difference to a cell of the new number.
  */
 export type Cell = readonly [counter: number, sum: string, ...before: (number | string)[]];
 
 export interface ColumnState {
   /** The dot of the version that this describes. */
   readonly of: string;
-  /** The write of the whole row from which this row stems. */
+  /** The write of the whole row on which this row is based. */
   readonly base: Stamp;
   /** Concurrent inserts that have lost against the base. Their increments count too. */
   readonly rivals?: readonly Stamp[];
@@ -33,7 +33,7 @@ export interface ColumnState {
   readonly set: Readonly<Record<string, Stamp>>;
   /** By `<dot of the base at that time> <node> <column>`. */
   readonly cells: Readonly<Record<string, Cell>>;
-  /** The dot of the last merge from which this row stems. */
+  /** The dot of the last merge on which this row is based. */
   readonly merged?: string;
   /** Only in conflict records: the columns whose values have lost. */
   readonly lost?: readonly string[];
@@ -75,8 +75,8 @@ export const columnsOf = (version: Written): ColumnState =>
 export const isMerge = (version: Written): boolean => ownColumns(version)?.merged === dotText(version.dot);
 
 /**
- * Whether a merge that `clock` does not cover may have given the row a value that it does not cover either. Such a
- * version has seen a write without having replaced it on purpose.
+ * Whether the version contains a merge that `clock` does not cover, and may have a value from a write that `clock` does
+ * not cover either. Such a version has seen a write without having replaced it on purpose.
  */
 export function hasMergedBeyond(version: Pick<Written, 'dot' | 'crdt'>, clock: Clock): boolean {
   const state = ownColumns(version);
@@ -93,7 +93,7 @@ export const changeOf = ({ set }: Pick<ColumnState, 'set'>, column: string): Sta
 export const stampIn = (state: Pick<ColumnState, 'set' | 'base'>, column: string): Stamp =>
   changeOf(state, column) ?? state.base;
 
-/** The rest of the column `crdt`: the state of the CRDT fields. */
+/** The column `crdt` without the state of the merged columns. What remains is the state of the CRDT fields. */
 export function withoutColumns(crdt: CrdtState): CrdtState {
   if (storedColumns(crdt) === undefined) return crdt;
   const { columns: _, ...incarnations } = crdt!;

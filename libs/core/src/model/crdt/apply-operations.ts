@@ -18,7 +18,7 @@ export interface ApplyOperations {
   readonly state: CrdtState;
   readonly fields: CrdtFields;
   readonly operations: Operations;
-  /** Drawn for these operations. The key's `seen` must cover it from now on. */
+  /** The dot that was drawn for these operations. The key's `seen` must cover it from now on. */
   readonly dot: Dot;
   readonly hlc: HlcValue;
   /**

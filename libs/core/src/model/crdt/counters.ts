@@ -1,7 +1,7 @@
 /**
- * The counters among the CRDTs. In one that only grows, each node counts in its own cell. Only that node writes the
- * cell, and the cell never decreases. So of two states of a cell, the greater one is the newer one. The value of the
- * counter is the sum of all cells. Pure.
+ * CRDT counters. In a counter that only grows, each node counts in its own cell. Only that node writes the cell, and
+ * the cell never decreases. So of two states of a cell, the greater one is the newer one. The value of the counter is
+ * the sum of all cells. Pure.
  */
 import { PgquorumError } from '../../platform/errors/error.ts';
 import type { NodeNumber } from '../clocks/dot.ts';

@@ -2,9 +2,9 @@
  * Folding: when nobody can repeat a request any more, its increments move from the map of requests into the cell of one
  * node. Pure.
  *
- * Other nodes learn of this through a normal merge. They still have an entry whose dots the folded state has seen but
- * no longer has. So the entry is gone, and the cell is greater. Only the node with the lowest number among those that
- * executed the request folds it, so that this happens once.
+ * Other nodes learn of this through a normal merge. They still have the entry, but the folded state has seen its dots
+ * and no longer has it. So the merge removes the entry, and takes the greater cell. Only the node with the lowest
+ * number among those that executed the request folds it, so that this happens once.
  */
 import type { NodeNumber } from '../clocks/dot.ts';
 import { addToOwn } from './apply-operations.ts';

@@ -1,4 +1,4 @@
-/** The golden cases, on which TypeScript and SQL must agree: `golden-cases.json` beside this. */
+/** The golden cases, on which TypeScript and SQL must agree. They are in `golden-cases.json` in this folder. */
 import type { CrdtFields } from './field.ts';
 import type { CrdtProblemCode } from './operation.ts';
 import type { CrdtState } from './state.ts';

@@ -1,6 +1,6 @@
 /**
- * What the CRDT fields of a key should show on a node that has seen certain events, worked out from all of them anew:
- * the naive way, which keeps everything for ever and knows nothing of dots in sets, cells or folding.
+ * A naive model: computes the values of a key's CRDT fields from all events that a node has seen. It keeps every event
+ * forever, and uses no dots in sets, no cells and no folding.
  */
 import { dotText } from '../clocks/dot.ts';
 import type { CrdtHistory, Event } from './history.testing.ts';
@@ -22,9 +22,7 @@ export function modelValues(history: CrdtHistory, known: ReadonlySet<number>): R
   };
 }
 
-/**
- * Operations on incarnations that no insert has taken the place of: an insert does that to all that its node had seen.
- */
+/** The operations on incarnations that are not replaced. An insert replaces all incarnations that its node had seen. */
 function inIncarnations(events: readonly Event[]): Operated[] {
   const inserts = events.filter(({ what }) => what.kind === 'insert');
   const incarnations = new Set(
@@ -36,7 +34,7 @@ function inIncarnations(events: readonly Event[]): Operated[] {
   );
 }
 
-/** Each request once, wherever and however often it was executed. */
+/** Counts each request once, however many nodes have executed it. */
 function total(events: readonly Operated[], field: string): number {
   const counted = new Set<string>();
   return events.reduce((sum, { what: { request, operations } }) => {
@@ -51,7 +49,7 @@ function amountOf(operation: Operation | undefined): number {
   return 'increment' in operation ? operation.increment : 'decrement' in operation ? -operation.decrement : 0;
 }
 
-/** What an event added and no removal that has seen the event took away. */
+/** The elements that an event added, unless a removal that has seen the event removed them. */
 function added(events: readonly Event[], { id, what }: Operated): Element[] {
   return Object.values(what.operations).flatMap((operation) =>
     'add' in operation && !events.some((later) => later.seen.has(id) && removes(later, operation.add))
@@ -76,7 +74,7 @@ function title(history: CrdtHistory, events: readonly Operated[]): unknown {
   return operation !== undefined && 'set' in operation ? operation.set : null;
 }
 
-/** When each title was set: greater than all that its node showed or could have shown. */
+/** The time of each write of the title. It is greater than that of every live title that its node had seen. */
 function titleTimes(history: CrdtHistory): Map<number, bigint> {
   const times = new Map<number, bigint>();
   for (const { id, seen, what } of history.events) {

@@ -1,7 +1,7 @@
 /**
- * Histories of the CRDT state of one key on several nodes, made by playing steps with the production code, and every
- * event there ever was, for the model (history-model.testing.ts) to say what the states should show. Plain data in,
- * states out; the generators are in the tests.
+ * Histories of the CRDT state of one key on several nodes. They are made by running steps with the production code. A
+ * history also records every event, from which the model (history-model.testing.ts) computes the expected values. The
+ * generators of the steps are in the tests.
  */
 import { join } from '../clocks/clock.ts';
 import type { Dot, HlcValue, NodeNumber } from '../clocks/dot.ts';
@@ -33,7 +33,7 @@ export type CrdtStep =
       readonly hlc: bigint;
       readonly request: null;
     }
-  /** What a request does depends on nothing but its number. */
+  /** The number of a request alone determines what it does. */
   | {
       readonly kind: 'operate';
       readonly node: number;

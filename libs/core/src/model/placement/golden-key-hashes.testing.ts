@@ -1,6 +1,6 @@
 /**
- * Canonical texts of keys and their hashes, made with sha256sum. The functions in TypeScript and in SQL are both held
- * to this list.
+ * Canonical texts of keys and their hashes, made with sha256sum. Tests check both the TypeScript and the SQL function
+ * against this list.
  */
 export const goldenKeyHashes: readonly (readonly [text: string, hash: number])[] = [
   ['', 3820012610],

@@ -1,4 +1,6 @@
-/** Split points with keys and the shard of each. The functions in TypeScript and in SQL are both held to this list. */
+/**
+ * Split points with keys and the shard of each. Tests check both the TypeScript and the SQL function against this list.
+ */
 export const goldenSplitPoints = ['Z', 'b', 'ba', 'é', '\uFFFD', '😀'] as const;
 
 export const goldenRangeShards: readonly (readonly [key: string, shard: number])[] = [

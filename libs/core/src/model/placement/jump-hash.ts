@@ -7,8 +7,8 @@
  * for itself. If a node in the middle leaves, all later nodes move up, and many shards move. So this suits clusters
  * that only grow. The ring and rendezvous hashing suit clusters that change.
  *
- * A weight is a number of buckets: a node of weight 1 has ten. If the weight of a node changes that is not the last,
- * shards of all later nodes move.
+ * A weight is a number of buckets: a node of weight 1 has ten. Changing the weight of a node also moves shards of all
+ * later nodes.
  */
 import { keyHash } from './key-hash.ts';
 import { checkNodes, type Placement, type PlacementNode } from './placement.ts';

@@ -9,7 +9,7 @@ export interface WeightedNode {
 export const sum = <T>(items: Iterable<T>, of: (item: T) => number): number =>
   [...items].reduce((total, item) => total + of(item), 0);
 
-/** With an even spread, every zone has this many replicas of each shard, or one more, as far as it has nodes. */
+/** With an even spread, every zone has this many replicas of each shard, or one more, if it has enough nodes. */
 export function zoneLevel(zones: readonly (readonly unknown[])[], replicas: number): number {
   let level = 0;
   while (level < replicas && sum(zones, ({ length }) => Math.min(level + 1, length)) <= replicas) level += 1;

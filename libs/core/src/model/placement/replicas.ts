@@ -32,7 +32,6 @@ export function replicasOf(
 
 export interface PlacementOptions {
   readonly kind: PlacementKind;
-  /** Number of points on the ring for a node of weight 1. */
 }
 
 /** `nodes` must be in the order in which they joined. */

@@ -30,7 +30,7 @@ interface Draft {
   nodes: WeightedNode[];
 }
 
-/** Changes `before` as little as possible. `nodes` take shards, and the oldest comes first. */
+/** Changes the sets in `before` as little as possible. `nodes` are the nodes that take shards, the oldest first. */
 export function arrangeSets(
   before: readonly ReplicaSet[],
   nodes: readonly WeightedNode[],
@@ -47,7 +47,7 @@ export function arrangeSets(
   let number = Math.max(0, ...before.map(({ name }) => Number(name.slice(1))));
   while (drafts.length < complete) drafts.push({ name: `s${(number += 1)}`, nodes: [] });
 
-  // The smallest weight limits a set, so nodes of the same weight should meet.
+  // The smallest weight limits a set, so nodes of the same weight should be in the same set.
   const free = nodes
     .filter((node) => !drafts.some((set) => set.nodes.includes(node)))
     .toSorted((a, b) => b.weight - a.weight);
@@ -109,7 +109,7 @@ function fillFromOthers(set: Draft, all: readonly Draft[], vacancies: Vacancies)
   return false;
 }
 
-/** The most that the set can take before one of its nodes has more than its own weight. */
+/** The greatest weight that the set can have, so that no node gets more shards than its own weight allows. */
 function weightOf(nodes: readonly WeightedNode[], factor: number): number {
   const parts = nodeParts(nodes, factor);
   return Number(Math.min(...nodes.map(({ name, weight }) => weight / parts.get(name)!)).toPrecision(3));

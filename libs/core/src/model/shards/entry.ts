@@ -7,7 +7,7 @@
  *
  * Every node has a copy of the whole map (pgquorum.shard_map), and a row with its own role for each shard
  * (pgquorum.shard_role). A copy may be behind the log at any time. The rules hold nevertheless:
- * - A changed entry has its place in the log as its epoch, so the epoch only grows.
+ * - The epoch of a changed entry is its index in the Raft log, so the epoch only grows.
  * - Every change is in the log of its origin, and every holder of the shard reads that log. A node skips a change only
  *   in a transaction that holds a shared lock on its role `none`. So from the commit of the role `joining` on, the node
  *   applies everything. All changes that it skipped are before the positions of its edges at that commit. An edge that
@@ -88,8 +88,8 @@ export function newest(maps: readonly ShardMap[]): ShardMap {
 }
 
 /**
- * The new role of a node that receives an entry. It becomes a replica only if it is one, or if it has copied the shard
- * and has been receiving its changes ever since.
+ * The new role of a node that receives an entry. It gets the role `replica` only if it has that role already, or if it
+ * has copied the shard and has been receiving its changes ever since.
  */
 export function roleAfter(
   node: string,

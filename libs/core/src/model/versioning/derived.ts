@@ -1,7 +1,6 @@
 /**
- * A derived write adds nothing to a row but what can be computed from it: the embedding of its text. It must never make
- * the write of a user lose, or leave a conflict with one. So it stands in for its source, the version that a user
- * wrote:
+ * A derived write only adds a value that is computed from the row: the embedding of its text. It must never make the
+ * write of a user lose, or conflict with such a write. So it stands in for its source, the version that a user wrote:
  *
  * - It comes right after its source in the version order. Every other write that has seen the source is greater,
  *   because it adds `writeStep` to the hlc.
@@ -18,10 +17,10 @@ import type { Version } from './version.ts';
 /** A write that is not derived raises the hlc of its key at least by this. Derived writes fit in between. */
 export const writeStep = 16;
 
-/** The lowest hlc of a write that has seen a version with this one. */
+/** The lowest possible hlc of a write that has seen a version with this hlc. */
 export const hlcAfter = (hlc: HlcValue): HlcValue => (hlc + BigInt(writeStep)) as HlcValue;
 
-/** No standard gives a meaning to this version of a uuid. */
+/** The UUID version of these ids. No standard uses it. */
 const derivedVersion = 'e';
 
 const hex = (value: number, digits: number): string =>

@@ -1,7 +1,6 @@
 /**
- * Histories of one key on several nodes, for property tests: the states that laws are claimed for are those that a
- * system can reach, so they are made by playing steps with the production code. Plain data in, states out; the
- * generators are in the tests.
+ * Histories of one key on several nodes, for property tests. The laws hold only for states that a system can reach, so
+ * the states are made by running steps with the production code. The generators of the steps are in the tests.
  */
 import { hlcFromMs } from '../clocks/hlc.ts';
 import type { CrdtFields } from '../crdt/field.ts';
@@ -25,7 +24,9 @@ import type { Dot, NodeNumber } from '../clocks/dot.ts';
 export type Row = string;
 
 export type HistoryStep =
-  /** `request` is an index: writes with one index are one request, and a node that knows it does not write it again. */
+  /**
+   * `request` is an index. Writes with the same index are one request. A node that knows the request skips the write.
+   */
   | {
       readonly kind: 'write';
       readonly node: number;
@@ -33,14 +34,14 @@ export type HistoryStep =
       readonly deleted: boolean;
       readonly request: number | null;
     }
-  /** Operations on the fields of `fieldTypes`, where a row is. */
+  /** Operations on the fields of `fieldTypes`, if the node has a row. */
   | {
       readonly kind: 'operate';
       readonly node: number;
       readonly nowMs: number;
       readonly operations: Operations;
     }
-  /** A derived write, where a row is. */
+  /** A derived write, if the node has a row. */
   | { readonly kind: 'derive'; readonly node: number }
   /** `to` merges the next change of `from` that it has not had yet. */
   | { readonly kind: 'deliver'; readonly from: number; readonly to: number }
@@ -60,11 +61,11 @@ export interface History {
     readonly operations: Operations;
     readonly on: Stamped<Row>;
   }[];
-  /** What each state is published as: a write as a delta, an operation as the whole state. */
+  /** The published changes: a write as a delta, an operation as the whole state. */
   readonly published: readonly KeyState<Row>[];
-  /** Of every write that has a request. */
+  /** The requests of all writes that have one. */
   readonly requests: KnownRequests;
-  /** Writes that were the winner of a state that some write replaced: pairs (seen, by). */
+  /** Each write, together with the state that it replaced. */
   readonly replaced: readonly { readonly old: KeyState<Row>; readonly write: Version }[];
 }
 

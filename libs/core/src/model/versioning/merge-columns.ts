@@ -1,10 +1,11 @@
 /**
  * Merges concurrent versions of a row column by column. Apply writes the result as an ordinary write of its node, which
  * has seen all of them. So a version still names exactly one row, and the nodes converge as they do for any writes.
- * Restores merge their dumps with the same function. It never looks at values. Pure.
+ * Restores merge their dumps with the same function. It never reads the values of columns. Pure.
  *
- * Every node that meets the versions merges them, so merged versions are concurrent too. That ends, because a merge is
- * written only if a version has news: a write of a user that the other one does not contain. A merge adds no news.
+ * Every node that receives the versions merges them, so merged versions are concurrent too. Merging still terminates,
+ * because a merge is written only if a version has news: a write of a user that the other one does not contain. A merge
+ * adds no news.
  */
 import { covers, join, type Clock } from '../clocks/clock.ts';
 import { sameDot, type Dot } from '../clocks/dot.ts';
@@ -25,7 +26,7 @@ export interface MergeRules {
   readonly counters: readonly string[];
   /** Columns that change as one. Groups may overlap. */
   readonly groups: readonly (readonly string[])[];
-  /** All columns change as one, except for what counters add, and for the time of the last write. */
+  /** All columns change together, except for increments of counters and the time of the last write. */
   readonly mergesRows: boolean;
   /** The column that the user has named as the time of the last write. See `isTime`. */
   readonly updatedAt: string | null;
@@ -34,7 +35,7 @@ export interface MergeRules {
 export interface Merge {
   /** False if the first version has everything already. Then nothing is written, except for the conflicts. */
   readonly isNew: boolean;
-  /** The index of the version from which the row stems. If that is a delete, so is the result. */
+  /** The index of the version on which the row is based. If that version is a delete, the result is a delete too. */
   readonly from: number;
   /** The index of the version that has the value of a column. For a column that is not listed, it is `from`. */
   readonly sources: ReadonlyMap<string, number>;
@@ -61,7 +62,7 @@ export function mergeColumns(
     const before = conflicts.get(at);
     conflicts.set(at, lost === null || before === null ? null : [...new Set([...(before ?? []), ...lost])]);
   };
-  // Two tries of one request are one write, so what only the lesser one has written is no conflict.
+  // Two attempts of one request count as one write. So a value that only the lesser attempt wrote is no conflict.
   const tries = versions.filter(
     ({ request }, at) => request !== null && versions.findIndex((one) => one.request === request) < at,
   );
@@ -81,7 +82,7 @@ export function mergeColumns(
   return { isNew: merged !== first, from, sources, state, amounts: amountsOf(merged, versions), conflicts };
 }
 
-/** The version as its conflict record has it. */
+/** The version in the form in which its conflict record stores it. */
 export const asLoser = (version: Version, lost: readonly string[] | null): Version =>
   lost === null ? version : { ...version, crdt: withColumns(version.crdt, { ...columnsOf(version), lost }) };
 
@@ -93,7 +94,7 @@ const basesOf = ({ state }: Side): Stamp[] => [state.base, ...(state.rivals ?? [
 /** A later embedding model, lease or row lock wins with all columns. The increments of the other side still count. */
 const isSameRank = (a: Side, b: Side): boolean => a.rank === b.rank && a.epoch === b.epoch;
 
-/** Whether both rows stem from one insert, or from concurrent inserts whose increments add up. */
+/** Whether both rows come from the same insert, or from concurrent inserts whose increments add up. */
 function areRelated(a: Side, b: Side, { counters }: MergeRules): boolean {
   if (a.deleted || b.deleted) return false;
   if (a.state.base === b.state.base) return true;
@@ -149,7 +150,7 @@ function mergePair(ours: Side, theirs: Side, { columns, rules, lose, isTry }: Pa
     const lost = newsIn(group, loser, winner).find(
       (column) => !isTime(column, rules) && !isTry(parseStamp(stampIn(loser.state, column))),
     );
-    // The record does not list a counter that was only added to. Otherwise its restore would undo later increments.
+    // The record does not list a counter that was only incremented. Otherwise restoring it would undo later increments.
     const isCounted = (column: string): boolean =>
       rules.counters.includes(column) && changeOf(loser.state, column) === undefined;
     if (lost !== undefined)
@@ -201,7 +202,9 @@ function mergeCells(ours: ColumnState['cells'], theirs: ColumnState['cells']): C
   return later.length === 0 ? ours : { ...ours, ...Object.fromEntries(later) };
 }
 
-/** The value of a counter's source includes the cells of that version, and lacks the rest. */
+/**
+ * The value of a counter in its source version includes only the cells of that version. Returns what the others add.
+ */
 function amountsOf(merged: Side, versions: readonly Version[]): Map<string, string> {
   const amounts = new Map<string, string>();
   for (const [name, [, sum]] of Object.entries(merged.state.cells)) {

@@ -12,7 +12,7 @@
  * The state of the CRDT fields is `version.crdt` of the winner. It is merged by its own rules (crdt/state.ts),
  * whichever row wins. `seen` is its causal context.
  *
- * The merge never looks at rows. The caller decides what `R` is, for example a reference to the row of a version.
+ * The merge never reads rows. The caller decides what `R` is, for example a reference to the row of a version.
  *
  * Invariants:
  * - `seen` covers the clock of every version in the state.
@@ -121,7 +121,7 @@ export function mergeStates<R>(
   );
 }
 
-/** Whether this is a derived write whose source a greater write has seen. */
+/** Whether this is a derived write, and a greater write has seen its source. */
 function isOutdated<R>(version: Version, open: readonly Stamped<R>[]): boolean {
   const source = sourceOf(version);
   return (
@@ -219,7 +219,7 @@ function needsNoRecord<R>(operation: Version, merged: Merged<R>): boolean {
   );
 }
 
-/** Nobody has decided anything by a derived write, so what it covers does not count. */
+/** A derived write is no decision of a user, so what its clock covers does not count as seen. */
 const hasSeen = (write: Pick<Version, 'request' | 'dot' | 'clock'>, dot: Dot): boolean =>
   covers(write.clock, dot) && !isDerived(write);
 
@@ -240,7 +240,7 @@ function repeated<R>(
   theirs: readonly Stamped<R>[],
   requests: KnownRequests,
 ): boolean {
-  // It may also contain increments and columns of earlier writes, which the other try has not seen.
+  // A version with merged columns may also contain earlier writes, which the other attempt has not seen.
   if (one.request === null || ownColumns(one) !== undefined) return false;
   const greater = (other: Stamped<R>): boolean =>
     other.version.request === one.request && compareWrites(other.version, one) > 0;

@@ -47,8 +47,8 @@ export const versionFrom = (
 });
 
 /**
- * Total order by (rank, epoch, hlc, origin, counter): the greatest version wins. If the others are equal, the number of
- * the node decides, never the order of arrival.
+ * Total order by (rank, epoch, hlc, origin, counter): the greatest version wins. If rank, epoch and hlc are equal, the
+ * number of the node decides, never the order of arrival.
  */
 export function compareVersions(a: Version, b: Version): number {
   if (a.rank !== b.rank) return a.rank - b.rank;

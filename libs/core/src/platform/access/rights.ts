@@ -40,7 +40,7 @@ const isCapability = (text: string): text is Capability =>
 const isOfCollections = (capability: Capability): capability is CollectionCapability =>
   (collectionCapabilities as readonly string[]).includes(capability);
 
-/** A caller that acts as a tenant keeps only these. The others are about all tenants. */
+/** A caller that acts as a tenant keeps only these capabilities. The others affect all tenants. */
 const tenantCapabilities: readonly Capability[] = [
   'vectors:read',
   'vectors:write',
@@ -88,7 +88,10 @@ export class Rights {
     this.#grants = grants.filter(({ collections }) => collections !== null);
   }
 
-  /** Limits the rights to a tenant. Throws a GrantMistake if the name is not valid, or they have another tenant. */
+  /**
+   * Limits the rights to a tenant. Throws a GrantMistake if the name is not valid, or if the rights already have
+   * another tenant.
+   */
   boundTo(tenant: unknown): Rights {
     if (!isTenantName(tenant)) throw new GrantMistake(tenantNameRule);
     if (this.tenant !== null && this.tenant !== tenant) throw new GrantMistake('names two different tenants');

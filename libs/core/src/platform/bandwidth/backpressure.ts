@@ -1,4 +1,4 @@
-/** Waits until more may be read: by the bytes of an edge, or by a number of items per second. */
+/** Waits until more may be read. The limit is the bandwidth of an edge, or a number of items per second. */
 import { monotonicMs, sleep } from '../runtime.ts';
 import type { Limiter } from './limiter.ts';
 

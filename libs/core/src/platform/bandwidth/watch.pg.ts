@@ -1,6 +1,6 @@
 /**
  * Publishes an event when the limit begins to slow down an edge, and another one when that ends. The event is stored on
- * the node into which the edge leads.
+ * the target node of the edge.
  */
 import type pg from 'pg';
 import { monotonicMs } from '../runtime.ts';

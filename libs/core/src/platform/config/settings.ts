@@ -522,7 +522,7 @@ export const nodeAddress = z.strictObject({
   url: z
     .string()
     .regex(/^postgres(ql)?:\/\//, 'a node url must begin with postgres://')
-    // The driver also takes a URL without a host, for a Unix socket.
+    // The driver also accepts a URL without a host, for a Unix socket.
     .refine(
       (url) =>
         !url.startsWith('postgres') || URL.canParse(url) || URL.canParse(url.replace('@/', '@localhost/')),
@@ -957,7 +957,9 @@ const portPattern = /^\d+$/;
 const addressPattern = /^[\da-f]*[.:][\da-f.:]+$/i;
 const urlPattern = /^(tcp|udp|sctp):\/\/\S+:\d+$/;
 
-/** Each entry has the end of a variable's name, after the name of the Service, and the form of its value. */
+/**
+ * Each entry has the suffix that follows the Service's name in a variable name, and the form of the variable's value.
+ */
 const serviceLinkForms: readonly (readonly [suffix: RegExp, value: RegExp])[] = [
   [/^SERVICE_HOST$/, addressPattern],
   [/^SERVICE_PORT(_\w+)?$/, portPattern],

@@ -12,7 +12,7 @@ export interface Action {
   readonly operation?: string | undefined;
   /** The parameters and the fields of the body of that operation, in one object. */
   readonly input?: Readonly<Record<string, unknown>> | undefined;
-  /** The step can lose data or decisions, so a program must ask before it takes it. */
+  /** The step can lose data or decisions, so a program must ask the user before it runs the step. */
   readonly destroys: boolean;
 }
 
@@ -110,7 +110,9 @@ export interface Advice {
   readonly actions?: readonly Action[] | undefined;
 }
 
-/** A template in which an action stands for its command. The advice has the actions of all its parts. */
+/**
+ * A tagged template in which each action is replaced by its command. The advice collects the actions of all its parts.
+ */
 export function advise(
   texts: TemplateStringsArray,
   ...parts: (string | Action | Advice)[]
@@ -119,7 +121,7 @@ export function advise(
     if (typeof part === 'string') return { next: part };
     return 'command' in part ? { next: part.command, actions: [part] } : part;
   });
-  // A template may go on in the next line of the source.
+  // A template may continue on the next line of the source.
   const raw = texts.map((text) => text.replaceAll(/\n\s*/g, ' '));
   return {
     next: String.raw({ raw }, ...inner.map(({ next }) => next)),

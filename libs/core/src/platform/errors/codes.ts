@@ -322,7 +322,6 @@ export const errorCodes = {
       'error is in the log of a replicator, check with `pgquorum versions` that no process is older than the ' +
       'others.',
   ),
-  // vectors
   // requests that name a node
   node_not_found: entry(
     404,
@@ -600,7 +599,6 @@ export const errorCodes = {
     'Nothing was changed. Decide otherwise, or write the values that you need yourself. `pgquorum conflicts ' +
       'show <id>` shows the losing row.',
   ),
-  // jobs and statements on all nodes
   // statements on all nodes
   ddl_refused: entry(
     400,

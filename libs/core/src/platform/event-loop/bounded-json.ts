@@ -1,5 +1,5 @@
 /**
- * Parses JSON that a caller has sent. Its bytes say little about the cost: 32 MiB of `{},` take gigabytes. So values
+ * Parses JSON that a caller has sent. Its size says little about the cost: 32 MiB of `{},` take gigabytes. So values
  * are counted before they are parsed. And a large text is parsed in pieces, between which other requests are served.
  *
  * The scan only finds where to cut. `JSON.parse` reads every piece, and decides whether it is valid.
@@ -19,15 +19,15 @@ export const sparseWeight = 1 / 16;
 /** The largest dimension. In a longer list, every number counts. */
 const embeddingLengthMax = 16_000;
 const levelsMax = 100;
-/** Work on all fields of an object cannot be done in pieces. */
+/** Limited, because work on all fields of an object cannot be split into pieces. */
 const fieldsMax = 50_000;
 /** V8 hashes strings of more than 16,383 characters by their length alone. */
 const nameBytesMax = 8192;
 const pieceBytes = 64 * 1024;
-/** With an embedding at its end. */
+/** A piece may grow to this size if it ends with an embedding. */
 const pieceBytesMax = 2 * 1024 * 1024;
 
-/** The values that one request may still have. */
+/** How many more values one request may contain. */
 export class ValueBudget {
   readonly #max: number;
   #taken = 0;
@@ -70,7 +70,7 @@ export async function readJsonBytes(bytes: Buffer, options: JsonOptions): Promis
   }
 }
 
-/** The fields through which a request reaches its embeddings. A field `embedding` in metadata is none. */
+/** The fields on the path from a request to its embeddings. A field `embedding` in metadata does not count. */
 const ways = new Set(['params', 'arguments', 'operations', 'searches', 'vectors', 'items', 'embedding']);
 const weights = new Map([
   ['embedding', 0],
@@ -94,7 +94,9 @@ interface Level {
   readonly mayHaveEmbeddings: boolean;
   /** Where the members begin that are not parsed yet. */
   from: number;
-  /** The members before that. Null as long as it is small enough to be a part of a piece. */
+  /**
+   * The members before `from`, parsed. Null while the container is small enough to be parsed as a part of one piece.
+   */
   value: Container | null;
   /** The last member was parsed by itself, so only a comma or the end may follow. */
   isAfterMember: boolean;
@@ -163,7 +165,7 @@ class Scan {
     return values[0];
   }
 
-  /** Returns the position behind the string, or behind its first piece. */
+  /** Returns the position after the string, or after its first piece. */
   #string(start: number): number {
     const end = this.#pieceEnd(start + 1);
     if (this.#bytes[end] === quote || end >= this.#bytes.length) {
@@ -178,7 +180,7 @@ class Scan {
     return this.#continueString(start + 1);
   }
 
-  /** Parses the next piece of a long string, and returns the position behind it. */
+  /** Parses the next piece of a long string, and returns the position after it. */
   #continueString(from: number): number {
     const long = this.#long!;
     const end = this.#pieceEnd(from);
@@ -189,7 +191,7 @@ class Scan {
     return end + 1;
   }
 
-  /** Where a string ends, or else its next piece. No piece ends within an escape or a character. */
+  /** Where the string ends, or where its next piece ends. No piece ends within an escape or a character. */
   #pieceEnd(from: number): number {
     const bytes = this.#bytes;
     const end = Math.min(bytes.length, from + pieceBytes);
@@ -219,7 +221,7 @@ class Scan {
     if (end !== null) return end;
     const depth =
       this.#levels.push(levelAt(at, isList, isNamed ? ways.has(name) : outer.mayHaveEmbeddings)) - 1;
-    // A small text does no harm, and its fields have better errors.
+    // Deep nesting is harmless in a small text, and the checks of its fields give better errors.
     if (depth > levelsMax && this.#bytes.length > pieceBytes)
       throw new PgquorumError(
         'invalid_request',
@@ -228,7 +230,7 @@ class Scan {
     return at + 1;
   }
 
-  /** The position behind a list that can be an embedding. Null for any other list. */
+  /** The position after a list that can be an embedding. Null for any other list. */
   #embeddingEnd(start: number, weight: number): number | null {
     const bytes = this.#bytes;
     const end = Math.min(bytes.length, start + 64 * embeddingLengthMax);
@@ -266,7 +268,9 @@ class Scan {
     return level.value!;
   }
 
-  /** Adds a member that was parsed by itself, after those before it. `null` stands in for it there. */
+  /**
+   * Adds a member that was parsed separately. The members before it are parsed first, with `null` as its placeholder.
+   */
   #member(level: Level, start: number, end: number, value: unknown): void {
     if (level.isAfterMember) throw new SyntaxError('a comma is missing');
     const all = this.#add(level, `${this.#decode(level.from, start)} null`);

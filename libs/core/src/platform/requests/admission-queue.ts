@@ -1,5 +1,5 @@
 /**
- * Limits how many requests run at once. Further requests wait for their turn. Their number and their waiting time are
+ * Limits how many requests run at once. Further requests wait in a queue. Their number and their waiting time are
  * limited too. All others are refused at once, because a server that accepts everything answers nobody in time. Callers
  * share the places and the queue (shares.ts). The requests of one caller run in the order of arrival.
  */
@@ -12,7 +12,7 @@ export interface AdmissionLimits {
   readonly runningMax: number;
   readonly waitingMax: number;
   readonly waitMs: number;
-  /** Of the places to run in. Default: half. */
+  /** The share of the running requests that one caller may have. Default: half. */
   readonly share?: number;
 }
 
@@ -59,7 +59,7 @@ export class AdmissionQueue {
     const release = this.#places.take(caller);
     return () => {
       release();
-      // Passes places on at once. Otherwise a request that has just arrived could take them.
+      // Gives free places to waiting requests at once. Otherwise a request that has just arrived could take them.
       for (;;) {
         const next = this.#places.next(this.#waiting, (one) => one.caller, this.#limits.runningMax);
         if (next === undefined) return;

@@ -7,7 +7,10 @@ export const invalid = (detail: string): PgquorumError => new PgquorumError('inv
 export const isObject = (value: unknown): value is Readonly<Record<string, unknown>> =>
   typeof value === 'object' && value !== null && !Array.isArray(value) && !ArrayBuffer.isView(value);
 
-/** Counts a value and all inside it, until there are more than `max`. So many `characters` count as one more. */
+/**
+ * Counts a value and all values inside it, and stops above `max`. A string counts as one more value for every
+ * `characters` characters.
+ */
 export function valuesIn(value: unknown, max: number, characters = Infinity): number {
   let count = 1;
   for (const open = [value]; open.length > 0 && count <= max;) {
@@ -110,7 +113,7 @@ export function oneOf<const T extends readonly string[]>(
   return value;
 }
 
-/** The same in a schema. */
+/** A schema that accepts only one of these texts. */
 export const choice = <const T extends readonly [string, ...string[]]>(allowed: T) =>
   z.enum(allowed, `must be one of ${allowed.join(', ')}`);
 

@@ -1,14 +1,14 @@
 /**
- * JSON that answers contain as it is. Postgres sends vectors and metadata as JSON texts, and callers get them as JSON.
- * To parse them and write them again took more time than the rest of an answer. Pure.
+ * JSON text that is copied into answers unparsed. Postgres sends vectors and metadata as JSON texts, and callers get
+ * them as JSON. To parse them and write them again took more time than the rest of an answer. Pure.
  */
 import { parseLossless } from './lossless-json.ts';
 
 const json = JSON as unknown as { rawJSON(text: string): object };
 
 /**
- * Stands for a text until the rest is written. No other value can look like it: `JSON.stringify` writes a letter as
- * itself, never as its code, and puts a backslash before each quote and backslash of a string.
+ * A placeholder for a text while the rest is serialized. No other value can look like it: `JSON.stringify` writes a
+ * letter as itself, never as its code, and puts a backslash before each quote and backslash of a string.
  */
 const place = String.raw`"\u0041"`;
 const placeJson = json.rawJSON(place);

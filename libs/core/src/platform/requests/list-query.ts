@@ -15,7 +15,7 @@ export const isUuid = (text: string): boolean => uuidPattern.test(text);
 export const makeCursor = (at: string, ...place: readonly string[]): string =>
   Buffer.from(JSON.stringify([at, ...place])).toString('base64url');
 
-/** Each check belongs to one part of the place. Returns null without a cursor. */
+/** Each of the `checks` validates one part of the cursor's key. Returns null if there is no cursor. */
 export function parseCursor(
   cursor: string | undefined,
   checks: readonly ((part: string) => boolean)[],

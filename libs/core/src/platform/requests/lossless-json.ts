@@ -133,7 +133,7 @@ export function repetitionIn(text: string): string | null {
 export const twice = (name: string): string =>
   `an object has ${JSON.stringify(name.slice(0, 100))} twice; write it once, or use $and`;
 
-/** The position behind the string that begins at `start`. */
+/** The position after the string that begins at `start`. */
 function endOfString(text: string, start: number): number {
   for (let at = text.indexOf('"', start + 1); at >= 0; at = text.indexOf('"', at + 1)) {
     let backslashes = 0;

@@ -1,14 +1,14 @@
 /**
  * Divides a limit between callers. Every limit that callers share uses this rule: a caller may take only a share of the
- * places that the others leave, and the last free place only if it has none. So it takes many callers to fill a limit,
- * and one that has nothing is served as long as a place is free. Pure.
+ * places that other callers have not taken. It gets the last free place only if it has no place yet. So only many
+ * callers can fill a limit, and a caller without a place is served as long as a place is free. Pure.
  *
  * A tenant is one caller, however many keys and tokens it has. A key that names tenants in its requests could invent
  * any number of them, so all of them together have a share too, which is larger.
  */
 
 export interface Claimant {
-  /** `key:…`, `jwt:…`, or `anonymous`. Anonymous callers cannot be told apart, so they have no share to keep to. */
+  /** `key:…`, `jwt:…`, or `anonymous`. Anonymous callers cannot be told apart, so no share limits them. */
   readonly principal: string;
   readonly tenant: string | null;
 }
@@ -82,7 +82,7 @@ function add(counts: Map<string, number>, name: string, change: number): void {
   else counts.set(name, count);
 }
 
-/** To whom idempotency keys and transactions belong. No principal begins like the owner for a tenant. */
+/** The owner of idempotency keys and transactions. No principal begins with `tenant:`, so owners cannot collide. */
 export const ownerOf = (principal: string, tenant: string | null): string =>
   tenant === null ? principal : `tenant:${tenant}/${principal}`;
 

@@ -20,7 +20,7 @@ class CopyOutStatement extends pg.Query {
 
 /**
  * The server waits while the stream is not read. `onRow` sees each row with its line end, and must not keep it. If the
- * stream is destroyed before the statement has ended, so is the connection.
+ * stream is destroyed before the statement has ended, the connection is destroyed too.
  */
 export function copyOut(client: pg.Client, text: string, onRow: (row: Buffer) => void): Readable {
   const socket = socketOf(client);
@@ -73,7 +73,7 @@ export function selectBinary(
   let block = Buffer.alloc(0);
   let used = 0;
   const take = (message: Buffer): void => {
-    // The driver uses its buffer again.
+    // Copies the message, because the driver reuses its buffer.
     if (used + message.length > block.length)
       [block, used] = [Buffer.allocUnsafe(Math.max(blockBytes, message.length)), 0];
     const row = block.subarray(used + skipped, used + message.copy(block, used));

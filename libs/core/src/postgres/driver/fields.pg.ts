@@ -1,8 +1,8 @@
 /**
  * The fields of pg's clients and pools that its manual does not describe.
  *
- * This folder contains every use of the driver's private parts. Its version is exact, and driver.test.ts fails when
- * these parts change. docs/internals/decisions.md gives the reason for each use.
+ * This folder contains every use of the driver's private parts. The driver's version is pinned, and driver.test.ts
+ * fails when these parts change. docs/internals/decisions.md gives the reason for each use.
  */
 import type { Socket } from 'node:net';
 import type pg from 'pg';

@@ -61,8 +61,8 @@ export async function startReplication(
 }
 
 /**
- * Makes the server send no keepalive of its own accord, until its WAL is beyond `lsn` or it gets another status. It
- * sends one only while the position that is reported as written is behind its WAL. The flushed position is left
+ * Stops the server's unrequested keepalives until its WAL passes `lsn` or it gets another status. The server sends a
+ * keepalive only while the position that is reported as written is behind its WAL. The flushed position is left
  * invalid, so this status moves no slot, and the server does not count the sender as a synchronous standby.
  */
 export function muteKeepalives(client: pg.Client, lsn: bigint, wantsReply: boolean): void {

@@ -2,8 +2,8 @@
  * A connection that runs one statement after the other, in the order of the calls. Loops that share a session do not
  * coordinate, so their statements pile up when the server is slow. The driver's own queue is deprecated.
  *
- * If a statement gets no answer within its time, nobody knows whether it was executed, and the server would answer no
- * later one before it. So the connection is closed, as the driver does in pipeline mode.
+ * If a statement gets no answer within its time, nobody knows whether it was executed, and the server cannot answer
+ * later statements before it. So the connection is closed, as the driver does in pipeline mode.
  */
 import pg from 'pg';
 import { destroySocket } from './fields.pg.ts';

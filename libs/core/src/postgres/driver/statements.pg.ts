@@ -200,7 +200,7 @@ export const runAfterBinding = (
   statement: Prepared,
 ): Promise<pg.QueryResult> => run(client, (answer) => new StatementAfterBinding(portal, statement, answer));
 
-/** Runs whatever is bound to the portal's name by now. */
+/** Runs the statement that is bound to the portal's name at that moment. */
 export const runPortal = (client: Querying, portal: Portal): Promise<pg.QueryResult> =>
   run(client, (answer) => new PortalStatement(portal, answer));
 

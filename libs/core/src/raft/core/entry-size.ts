@@ -17,7 +17,7 @@ function ofChange({ steps, way, context }: MembershipChange): number {
   return steps.reduce((sum, { node }) => sum + ofField(ofStep(node)), ofKind + ofField(context.length));
 }
 
-/** The bytes of what was proposed. An entry without data has none, and so has the end of a joint membership. */
+/** The bytes of what was proposed. 0 for an entry without data, and for the end of a joint membership. */
 export function payloadBytes(proposal: Proposal): number {
   switch (proposal.kind) {
     case 'data':

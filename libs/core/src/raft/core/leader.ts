@@ -1,6 +1,7 @@
 /**
- * While a node is the leader, it appends proposals to its log, brings the followers' logs to the same
- * state, and commits what a majority has. It begins with no knowledge of the followers and is thrown away at its end.
+ * While a node is the leader, it appends proposals to its log, brings the followers' logs to the same state, and
+ * commits what a majority has. A `Leader` begins with no knowledge of the followers, and is discarded when it steps
+ * down.
  */
 import { payloadBytes, sumOf } from './entry-size.ts';
 import {
@@ -104,11 +105,11 @@ export class Leader {
     this.#uncommittedBytes = Math.max(0, this.#uncommittedBytes - sumOf(entries, payloadBytes));
   }
 
-  /** Ends a joint membership that ends itself, as soon as it is applied. */
+  /** Proposes the end of an applied joint membership, if `leavesJointItself` is set. */
   leaveJointIfDue(): void {
     const { membership, log } = this.#state;
     if (!membership.leavesJointItself || log.applied < this.#lastChange) return;
-    // This is dropped while the leadership is handed over. Then the next applied entry tries again, or the successor.
+    // This is dropped during a leadership transfer. It is retried after the next applied entry, or by the successor.
     this.propose([{ kind: 'membership', change: { steps: [], way: 'auto', context: new Uint8Array() } }]);
   }
 
@@ -272,7 +273,7 @@ export class Leader {
     this.#sendEntries(node, true);
   }
 
-  /** True if something was sent. A message without entries tells only what is committed. */
+  /** True if something was sent. A message without entries carries only the commit index. */
   #sendEntries(node: NodeId, mayBeEmpty = false): boolean {
     const { log, settings } = this.#state;
     const follower = this.#followers.get(node)!;

@@ -76,7 +76,7 @@ export class RaftLog {
     return this.#received;
   }
 
-  /** Undefined if the log does not reach there, or no longer. */
+  /** Undefined if the index is after the end of the log, or was compacted. */
   termAt(index: number): number | undefined {
     return index === this.#base.index ? this.#base.term : this.#entries[index - this.firstIndex]?.term;
   }
@@ -85,12 +85,12 @@ export class RaftLog {
     return this.termAt(index) === term;
   }
 
-  /** The end of this log, or of what it may have lost. */
+  /** The end of this log, or the end of the entries that it may have lost, whichever is later. */
   get promised(): LogPosition {
     return laterOf(this.last, this.#floor);
   }
 
-  /** False until everything is back that this log may have lost. */
+  /** False until this log again has all entries that it may have lost. */
   isComplete(): boolean {
     return this.isCoveredBy(this.last);
   }
@@ -102,7 +102,7 @@ export class RaftLog {
 
   /**
    * Returns the last position, at or before `index`, at which this log can agree with another log that has `term`
-   * there. Terms never fall within a log, so positions with a greater term are out of the question. The term is 0 if
+   * there. Terms never fall within a log, so positions with a greater term cannot match. The term is 0 if
    * this log does not know it.
    */
   lastPossibleMatch({ index, term }: LogPosition): LogPosition {

@@ -19,7 +19,7 @@ export const laterOf = (a: LogPosition, b: LogPosition): LogPosition =>
 export const termsPerGeneration = 1_000_000;
 export const generationOf = (term: number): number => Math.floor(term / termsPerGeneration);
 
-/** More entries than a group can have lost. */
+/** A group cannot have lost this many entries. */
 export const indexLeap = 1_000_000;
 
 /** The index of an entry as the state machine sees it. It is above all those of earlier generations, also lost ones. */
@@ -29,7 +29,7 @@ export type Proposal =
   /** For the state machine. A new leader begins its term with an entry that has no data. */
   | { readonly kind: 'data'; readonly data: Uint8Array }
   | { readonly kind: 'membership'; readonly change: MembershipChange }
-  /** In place of a change of membership that the leader refused. It tells the proposer, and changes nothing. */
+  /** Replaces a change of membership that the leader refused. It informs the proposer, and changes nothing. */
   | { readonly kind: 'refused'; readonly context: Uint8Array };
 
 export type Entry = LogPosition & Proposal;

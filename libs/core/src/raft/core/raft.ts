@@ -53,7 +53,7 @@ export interface Ready {
   readonly hardState: HardState | undefined;
   /** Whether this must be durable before the messages leave. A new commit index alone may be lost. */
   readonly mustSync: boolean;
-  /** Replace everything that is stored from the first of them on. */
+  /** These replace all stored entries from the index of the first one on. */
   readonly entries: readonly Entry[];
   /** Replaces the state machine and the whole stored log, durably. */
   readonly snapshot: Snapshot | undefined;
@@ -177,7 +177,7 @@ export class Raft {
     this.#leader.heartbeat();
   }
 
-  /** Wants to become leader now, without waiting for the timeout. */
+  /** Starts an election now, without waiting for the timeout. */
   campaign(): void {
     this.#campaign(this.#state.settings.preVote ? 'pre-vote' : 'vote');
   }
@@ -208,7 +208,7 @@ export class Raft {
   }
 
   /**
-   * Makes a follower ready to vote for others, although it heard of its leader a moment ago. Useful if the program
+   * Makes a follower ready to vote for others, although it heard from its leader a moment ago. Useful if the program
    * knows that the leader is gone. With lease reads the leader may still answer reads, so nothing happens.
    */
   forgetLeader(): void {
@@ -345,7 +345,7 @@ export class Raft {
 
   /**
    * The sender is behind. Usually it learns of the new term when this node asks it for a vote. But with `preVote` or
-   * `checkQuorum` that may never happen, so an old leader is told here.
+   * `checkQuorum` that may never happen, so this informs an old leader.
    */
   #answerFromThePast(message: Message): void {
     const { settings, term } = this.#state;
@@ -451,7 +451,7 @@ export class Raft {
     } else if (message.kind === 'append') this.#append(message);
     else {
       const isRestored = this.#restore(message.snapshot);
-      // It cannot confirm entries that the leader may not have. A later snapshot replaces them.
+      // This node must not confirm entries that the leader may not have. A later snapshot replaces them.
       const agrees = message.snapshot.index === log.committed && log.has(message.snapshot);
       if (this.#isBefore(message.term) && !agrees) return;
       this.#state.send(message.from, {

@@ -1,6 +1,6 @@
 /**
  * A Raft group follows this protocol when a node may have lost its last writes. Its database was restored, copied or
- * promoted, or it has only started again, which looks the same from inside.
+ * promoted, or it has only restarted: the node cannot distinguish these cases.
  *
  * Each such start gets a number. The node takes no part until a majority of the other voters has answered it:
  * 1. Whoever answers stores the number of the start first. From then on all its envelopes carry the number.
@@ -150,7 +150,7 @@ export class Recovery {
     const isForThisStart = startOf(starts, this.#id) === startOf(this.#starts, this.#id);
     if (isForThisStart && envelope.kind === 'past') this.#receivePast(envelope, raft);
     else if (isForThisStart && envelope.kind === 'message' && !this.isWaiting) raft.step(envelope.message);
-    // So the sender learns of this start. A node that was blank learns who belongs to the group.
+    // This informs the sender of our start. An empty node also learns from the answer who belongs to the group.
     else this.#outgoing.push({ to: from, content: { kind: 'ask-past' } });
   }
 
@@ -173,8 +173,8 @@ export class Recovery {
     const all = [...new Set(voters.flat())].toSorted((a, b) => a - b);
     if (!all.includes(this.#id) || !this.#haveAnswered(voters)) return undefined;
     const { hardState, floor } = this.#promised(raft);
-    // This node may have begun a generation with the voters that are missing now, and have forgotten that too. Its
-    // number depends on who has answered, so it is not the same as this one.
+    // This node may have begun a generation with the voters that are missing now, and have forgotten that too. The
+    // number of a generation depends on who has answered, so the new one differs from the forgotten one.
     const rank = all.filter((node) => node !== this.#id).findIndex((node) => this.#answers!.has(node));
     const term = (generationOf(hardState.term) + 1 + Math.max(0, rank)) * termsPerGeneration;
     return { hardState: { ...hardState, term, vote: this.#id }, floor };

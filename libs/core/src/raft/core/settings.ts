@@ -4,13 +4,13 @@ import { PgquorumError } from '../../platform/errors/error.ts';
 export interface RaftSettings {
   /** A leader sends a heartbeat this often. */
   readonly heartbeatTicks: number;
-  /** A follower waits for a random time between once and twice this long before it wants to become leader. */
+  /** A follower waits for a random time between once and twice this long before it starts an election. */
   readonly electionTicks: number;
   /** Ask first who would vote. So a node that was cut off does not disturb the others when it returns. */
   readonly preVote: boolean;
   /**
-   * A leader that has not heard of a majority for `electionTicks` steps down. Its followers refuse to vote for others
-   * as long as they hear of it.
+   * A leader that has not heard from a majority for `electionTicks` steps down. Its followers refuse to vote for others
+   * as long as they hear from it.
    */
   readonly checkQuorum: boolean;
   /**

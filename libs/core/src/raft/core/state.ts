@@ -43,8 +43,8 @@ export class NodeState {
   #earlierMembership = noMembers;
   messages: Message[] = [];
   /**
-   * Votes and confirmations of entries. They may leave only when what they promise is written. Some are for this node
-   * itself, which counts itself no earlier than others do.
+   * Votes and confirmations of entries. They may be sent only when what they promise is written. Some are addressed to
+   * this node, so that its own vote and entries also count only after the write.
    */
   promises: Message[] = [];
   reads: ConfirmedRead[] = [];

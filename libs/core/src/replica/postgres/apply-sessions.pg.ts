@@ -97,7 +97,7 @@ export class ApplySessions {
 
   async #open(): Promise<ApplySession> {
     const { target, application } = this.#options;
-    // If the gateway is cut off during a delivery, its row locks stop the users of the node until then.
+    // If the gateway is cut off during a delivery, its row locks block the node's users until this timeout.
     const idleMsMax = answerTimeoutMs(target, silentMs);
     const session = await ApplySession.open({ node: target, application, originName: null, idleMsMax });
     this.#all.add(session);

@@ -1,8 +1,8 @@
 /**
  * Waits until the change log has brought writes to one node, for requests that need the node's acknowledgement.
  *
- * The question leaves at once and waits on the node, so it travels beside the write and costs one round trip. All
- * questions share one connection of the node's pool, on which they do not wait for the answers to earlier ones.
+ * The query is sent at once and waits on the node, so it travels beside the write and costs one round trip. All queries
+ * are pipelined on one connection of the node's pool.
  *
  * A write has arrived when one transaction finds that the node has seen it, remembers its request and expects the same
  * replicas as the gateway, and that transaction is on disk: replication commits without waiting for the disk.
@@ -38,17 +38,17 @@ interface Waiting extends AwaitedWrites {
   /** The nodes from which the caller needs acknowledgements. If this set has changed, the result is invalid. */
   readonly among: readonly Node[];
   readonly isPatient: boolean;
-  /** How long the question may wait on the node. It is 0 for a repeated question, which must not delay others. */
+  /** How long the query may wait on the node. It is 0 for a repeated query, which must not delay others. */
   patienceMs: number;
   isOver: boolean;
   readonly end: (arrived: Arrived) => void;
 }
 
-/** The connection, for as long as there are questions. */
+/** The connection, for as long as there are queries. */
 interface Poller {
   /** Null while the pool has not provided it. */
   client: pg.PoolClient | null;
-  /** The times at which the questions without an answer were sent. */
+  /** The times at which the unanswered queries were sent. */
   readonly askedAtMs: number[];
   /** Returns the connection to the pool, or closes it after an error. */
   readonly release: PromiseWithResolvers<void>;
@@ -56,16 +56,16 @@ interface Poller {
 }
 
 /**
- * While a question has no answer, the next one leaves this long after it. Each costs the node a wait for its disk. A
- * near node answers sooner, so it gets one question at a time.
+ * While a query is unanswered, the next one is sent this long after it. Each query costs the node a wait for its disk.
+ * A near node answers sooner, so it gets one query at a time.
  */
 const apartMs = 10;
 const questionsMax = 200;
-/** Further requests are left for the next question. */
+/** Further requests are left for the next query. */
 const questionKeysMax = 1000;
-/** A node that needs this much longer than expected for its answer may be gone. Then the writes are sent. */
+/** A node that needs this much longer than expected for its answer may be gone. Then the writes are sent directly. */
 const lateMs = 250;
-/** A connection on which a question has waited this long is closed. */
+/** A connection on which a query has waited this long is closed. */
 const silentMs = 5000;
 /** The connection is replaced after this time, even if it is always busy. */
 const pollerMsMax = 1_800_000;
@@ -76,7 +76,7 @@ export class ArrivalWatcher {
   readonly #node: Node;
   readonly #nodes: Nodes;
   readonly #logger: Logger;
-  /** Requests whose question has not left yet. */
+  /** Requests whose query has not been sent yet. */
   readonly #next = new Set<Waiting>();
   #poller: Poller | null = null;
   #timer: Timer | undefined;
@@ -124,7 +124,7 @@ export class ArrivalWatcher {
     });
   }
 
-  /** Requests that were committed together come in the same turn of the event loop, and share a question. */
+  /** Requests that were committed together come in the same turn of the event loop, and share a query. */
   #enqueue(waiting: Waiting): void {
     if (waiting.isOver) return;
     if (this.#isClosed) return waiting.end(nothing);
@@ -137,7 +137,7 @@ export class ArrivalWatcher {
     });
   }
 
-  /** Takes the connection, sends the next questions, or returns the connection. */
+  /** Takes the connection, sends the next queries, or returns the connection. */
   #proceed(): void {
     clearTimer(this.#timer);
     const poller = this.#poller;
@@ -157,7 +157,7 @@ export class ArrivalWatcher {
       this.#timer = setTimer(() => this.#proceed(), waitMs);
       return;
     }
-    // An error may concern only one collection, so each has its own question.
+    // An error may concern only one collection, so each collection has its own query.
     for (const some of Map.groupBy(this.#takeNext(), ({ collection }) => collection).values())
       void this.#ask(poller, some);
     this.#proceed();
@@ -189,7 +189,7 @@ export class ArrivalWatcher {
       return poller.release.promise;
     });
     held.catch((cause: unknown) => {
-      if (poller.client !== null) return; // the questions have reported it
+      if (poller.client !== null) return; // the queries have reported it
       this.#poller = null;
       this.#giveUp([...this.#next], cause);
     });
@@ -223,7 +223,7 @@ export class ArrivalWatcher {
     this.#proceed();
   }
 
-  /** Questions wait one after the other. The time on the node's clock keeps their waits from adding up. */
+  /** The queries run one after the other. A deadline on the node's clock keeps their waits from adding up. */
   #limitsOf(asked: readonly Waiting[]): WaitLimits {
     const { nowMs } = this.#node;
     const withinMs = Math.max(...asked.map(({ patienceMs }) => patienceMs));
@@ -269,7 +269,7 @@ type WinnerColumns = Pick<Version, 'clock' | 'deleted' | 'request' | 'crdt'> & {
 };
 
 interface Found {
-  /** The writes that are not the winner, by their place. They are null if the node lacks them. */
+  /** The writes that are not the winner, by their index. They are null if the node lacks them. */
   readonly others: Readonly<Record<number, WinnerColumns | null>> | null;
 }
 
@@ -310,15 +310,15 @@ interface WaitLimits {
   readonly untilMs: number | null;
 }
 
-/** A locked version table must not delay the questions about other collections for long. */
+/** A locked version table must not delay the queries about other collections for long. */
 const settingsStatement = statement(
   `select set_config('lock_timeout', '50', true), set_config('plan_cache_mode', 'force_generic_plan', true)`,
 );
 
 /**
- * The question is one statement, because each further one would cost about a hundred bytes. Its subqueries run from the
- * inside out. The check of the topology takes a lock, so it comes after the wait. Then the writes are looked up again,
- * and the commit waits until those that were found are on disk (flushSql).
+ * The query is a single statement, because each further one would cost about a hundred bytes. Its subqueries run from
+ * the inside out. The check of the topology takes a lock, so it comes after the wait. Then the writes are looked up
+ * again, and the commit waits until those that were found are on disk (flushSql).
  */
 function questionStatement(found: NamedStatement, check: Prepared): NamedStatement {
   const [ids, origins, counters, requests, withinMs, untilMs] = [1, 2, 3, 4, 5, 6].map(
@@ -343,8 +343,9 @@ function questionStatement(found: NamedStatement, check: Prepared): NamedStateme
 const preparedFor = new WeakMap<Querying, Set<string>>();
 
 /**
- * The server runs a prepared statement until it finds the writes, because planning would cost more than the test. Only
- * the first wait on a connection runs it from here: the function has another search path, and each change needs a plan.
+ * `wait_for_writes` repeats a prepared statement until it finds the writes, because planning would cost more than the
+ * check. This code runs the statement directly only once for each connection: the function has another search path, and
+ * each change of the path needs a new plan.
  */
 async function waitForWrites(
   client: Querying,

@@ -3,9 +3,9 @@
  * read. So the version that If-Match compares, the metadata to merge into and the rank of the model do not change
  * before the commit. A refused patch changes nothing.
  *
- * All statements of a patch leave together. One of them decides whether the patch is allowed, and notes that in the
- * setting `pgquorum.patch`. Those that write do nothing otherwise. Usually the commit leaves with them too, as in
- * transaction.pg.ts.
+ * All statements of a patch are sent in one pipeline. One of them decides whether the patch is allowed, and notes that
+ * in the setting `pgquorum.patch`. The writing statements do nothing if it is not allowed. Usually the commit is in the
+ * pipeline too, as in transaction.pg.ts.
  */
 import type pg from 'pg';
 import { confirmedSql } from '../../changelog/door.pg.ts';
@@ -113,7 +113,7 @@ export async function patchOn(given: PatchOptions): Promise<ReadonlyMap<string, 
 }
 
 /**
- * If the commit leaves with the writes, every lost connection leaves the outcome unknown. Operations on CRDT fields
+ * If the commit is sent with the writes, every lost connection leaves the outcome unknown. Operations on CRDT fields
  * without an idempotency key could then not go on to another node.
  */
 const mayCommitAtOnce = ({ request, item }: Patch): boolean =>

@@ -1,6 +1,6 @@
 /**
- * Brings other nodes what one node has of some keys, for writes and reads beyond ONE. Either it waits until the change
- * log has done so (arrivals.pg.ts), or it copies the whole states of the keys: row, version and open conflicts.
+ * Brings one node's writes of some keys to other nodes, for writes and reads beyond ONE. Either it waits until the
+ * change log has done so (arrivals.pg.ts), or it copies the whole states of the keys: row, version and open conflicts.
  *
  * A state is read in one snapshot. It leaves its node only when it is on disk there, and when the node's identity has
  * been confirmed. The reasons are in changelog/wal/reread.pg.ts and changelog/wal/confirmed.pg.ts.
@@ -83,9 +83,9 @@ export class ReplicaStates {
   }
 
   /**
-   * Resolves when the change log has brought the node writes of `source`, and the node has them on disk. Keys that are
-   * not in the result have to be sent. This proves something only if the identity of `source` is
-   * confirmed (`confirmedNumber`): otherwise the node may know another write by the same name.
+   * Resolves when the change log has brought writes of `source` to the node, and the node has them on disk. Keys that
+   * are not in the result have to be sent. This proves something only if the identity of `source` is confirmed
+   * (`confirmedNumber`): otherwise the node may know another write by the same name.
    */
   arrived(node: Node, source: Node, writes: AwaitedWrites, patient?: Patient): Promise<Arrived> {
     return this.#linkTo(node).arrivals.wait(writes, this.latencyOf(source, node), patient);
@@ -195,8 +195,8 @@ export class ReplicaStates {
   }
 
   /**
-   * Reads in a transaction what it has written. The states must not leave the process before the transaction is on
-   * disk. Returns null if the node is not confirmed.
+   * Reads, inside a transaction, what that transaction has written. The states must not leave the process before the
+   * transaction is on disk. Returns null if the node is not confirmed.
    */
   readUncommitted(
     client: pg.PoolClient,
@@ -214,7 +214,7 @@ export class ReplicaStates {
 
   /**
    * Returns the number of the node if its identity is confirmed, otherwise null. A write that it committed before under
-   * this number has a name that no other write has. Requests that ask at the same time share the question.
+   * this number has a name that no other write has. Requests that ask at the same time share the query.
    */
   confirmedNumber(node: Node, { atMs, timeoutMs }: Deadline): Promise<NodeNumber | null> {
     const waiting = this.#confirming.get(node);
@@ -226,7 +226,7 @@ export class ReplicaStates {
       return rows[0]!.confirmed ? rows[0]!.number : null;
     });
     this.#confirming.set(node, asked);
-    // Without a connection, it was never sent.
+    // If no connection was available, the query was never sent.
     asked.catch(isSent);
     return asked;
   }

@@ -153,7 +153,7 @@ export class StateDelivery {
     }
   }
 
-  /** The sessions must be closed already, so that everything fails that is still waiting. */
+  /** The sessions must be closed already, so that all waiting deliveries fail. */
   async close(): Promise<void> {
     await Promise.allSettled(this.#running);
   }

@@ -1,10 +1,10 @@
 /**
  * One node's part of one or more writes, as one transaction. No two of them have a common key.
  *
- * Usually everything leaves at once, the commit included, and the server answers once. What must hold is checked by
- * statements that refuse the commit otherwise. Then, or if something has to be decided before the commit, the
- * transaction runs in steps. If the connection is lost, `progress.commitSent` tells the caller whether the writes may
- * have been committed.
+ * Usually all statements are sent in one pipeline, the commit included, and the server answers once. Some statements
+ * check the preconditions, and refuse the commit if one fails. In that case, or if something has to be decided before
+ * the commit, the transaction runs in steps. If the connection is lost, `progress.commitSent` tells the caller whether
+ * the writes may have been committed.
  */
 import type pg from 'pg';
 import { confirmedSql } from '../../changelog/door.pg.ts';
@@ -64,7 +64,7 @@ export interface TransactionOptions {
   /** How long a statement waits for a lock. Undefined: as long as it has time. */
   readonly lockTimeoutMs?: number;
   /**
-   * Allows the commit to leave with the writes, if the transaction begins before this time on the clock of the node.
+   * Allows the commit to be sent with the writes, if the transaction begins before this time on the clock of the node.
    * Otherwise a node that was frozen would still commit when it continues. Such a late write would win against
    * everything that was written on other nodes meanwhile.
    */
@@ -301,9 +301,9 @@ export interface UpsertOptions extends WriteOptions<WriteItem> {
 }
 
 /**
- * Until when the transaction must begin if its commit leaves with the writes. Null if it must not: somebody reads the
- * rows along with it, or the transaction may take long. Then a caller whose time is over would not know whether
- * the write was done.
+ * The latest time at which the transaction may begin if its commit is sent with the writes. Null if the commit must be
+ * sent separately: the rows are read back with it, or the transaction may take long. In a long one, a caller that times
+ * out would not know whether the write was done.
  */
 const atOnceUntil = ({ readBack: read, beginsBeforeMs }: WriteOptions<KeyItem>): string | null =>
   beginsBeforeMs === undefined || read !== undefined ? null : String(beginsBeforeMs);
@@ -346,7 +346,7 @@ export async function upsertItems(
     writable.map(({ id }) => id),
     written,
   );
-  // A trigger that only skips an update without effect leaves the row, and its version.
+  // A trigger may skip an update that would change nothing. The row and its version then stay.
   if (written.filter(({ own, deleted }) => own || !deleted).length < writable.length)
     throw new PgquorumError(
       'constraint_violated',

@@ -27,7 +27,7 @@ export const edgesIndexSql = `coalesce((${ownEdgesSql} ->> 'index')::float8, 0)`
 export const decidedEdgeSql = (name: string): string => `(${ownEdgesSql} -> 'peers' -> ${name})`;
 
 /**
- * SQL: whether this node has all that concerns it of what an origin had committed at a barrier. `barrier` is a row with
+ * SQL: whether this node has applied all changes that it needs from an origin, up to a barrier. `barrier` is a row with
  * `origin`, `position` and `index`.
  */
 export const hasAppliedSql = (barrier: string): string =>

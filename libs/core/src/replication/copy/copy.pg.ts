@@ -69,7 +69,7 @@ const answerWithinMs = 60_000;
 /** The target counts as empty if it lacks this share of a batch. */
 const lackingShare = 0.75;
 const pageKeysMax = 50_000;
-/** After so many attempts to load a collection that ended at once, the rest of it is merged. */
+/** After this many attempts to load that made no progress, the rest of the collection is merged. */
 const vainFillsMax = 3;
 
 interface Range {
@@ -124,13 +124,13 @@ export class NodeCopy implements AsyncDisposable {
     yield* copyStates((await this.#open(collection)).of(keys), this.#sink, this.#options);
   }
 
-  /** It begins with merges. So a small collection, or a target that has the keys, costs no attempt to load. */
+  /** Begins with merges. So no load is attempted for a small collection, or for a target that has the keys. */
   async *#copy(range: Range, start: StatePlace): AsyncGenerator<CopyStep> {
     const { collection, lastShard, lackedBy } = range;
     for (let place: StatePlace | null = start, vainFills = 0; place !== null;) {
-      /** The size of a batch that the target has lacked. */
+      /** The size of the last batch if the target lacked most of it, or else 0. */
       let lacked = 0;
-      // Under a bandwidth limit the link is what is slow, and batches keep its load even.
+      // Under a bandwidth limit, keep merging: the link is the bottleneck, and batches use it evenly.
       const stops = (): boolean =>
         lacked > 0 && vainFills < vainFillsMax && this.#limiter?.askBytesMax == null;
       const batches = (await this.#open(collection, { lackedBy, stops })).from(place, lastShard);

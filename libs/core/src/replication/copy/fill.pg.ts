@@ -25,7 +25,7 @@ export interface FillOptions {
   readonly session: ApplySession;
   readonly collection: string;
   readonly lastShard: number | undefined;
-  /** The limits of a page. The first should be known to be small in bytes. */
+  /** The number of keys in a page. `first` should be a number that is known to need few bytes. */
   readonly keys: { readonly first: number; readonly max: number };
   readonly copied: boolean;
 }
@@ -39,9 +39,9 @@ export interface FilledPage {
 }
 
 const pageMs = 1500;
-/** If more of a page than this must be merged, all of it is. */
+/** If more than this share of a page must be merged, the whole page is merged. */
 const leftShareMax = 0.25;
-/** After so many pages in a row that were refused, each smaller than the one before, it gives up. */
+/** Loading ends after this many refused pages in a row, each smaller than the one before. */
 const refusalsMax = 3;
 
 /** All statements read a few keys by their indexes. A plan that reads a whole table would do so for each page. */
@@ -144,7 +144,7 @@ class Pages {
     }
   }
 
-  /** The place after so many keys. Null if there are fewer. */
+  /** The place after this many keys. Null if there are fewer. */
   async #endOf(place: StatePlace, keys: number): Promise<StatePlace | null> {
     const { rows } = await this.#options.from.query<StatePlace>(
       `select v.shard, ${keyTextsSql(inVersions(this.#table), 'v.')} as after from (select ${this.#order}

@@ -36,7 +36,7 @@ const versionsOf = ({ collection }: PublishedCollection): string =>
   `pgquorum.${quoteName(`version_${collection}`)}`;
 
 /**
- * SQL: 120 bits of a hash over all that a copy sends of the version `v`, but for the rows, which follow from their
+ * SQL: 120 bits of a hash over all that a copy sends of the version `v`, except the rows, which follow from their
  * versions. If two nodes have the same digest, merging the state of one into the other changes nothing.
  */
 function digestSql(source: PublishedCollection): string {
@@ -50,7 +50,7 @@ function digestSql(source: PublishedCollection): string {
   )::text, 'UTF8')), 'base64'), 20)`;
 }
 
-/** It sends its only statement before it returns. */
+/** Sends its single statement at once, so calls can be pipelined. */
 export async function listKeys(
   client: pg.Client,
   source: PublishedCollection,

@@ -31,7 +31,7 @@ import {
 } from '../apply/transaction/statements.ts';
 
 export interface Load {
-  /** A transaction is open on it, in which the chosen states do not change. A refused load may have aborted it. */
+  /** The source. Its open transaction keeps the chosen states stable. A refused load may abort that transaction. */
   readonly from: pg.Client;
   readonly source: PublishedCollection;
   /** SQL: a condition on the version `v`. None of these keys may have CRDT fields or a conflict record. */
@@ -159,7 +159,7 @@ async function pipe(
   return messages - 1;
 }
 
-/** No primary key refuses a tombstone beside a row without a version. A merge would give that row a version first. */
+/** No primary key stops a tombstone for a row that has no version, so check that. A merge would stamp the row first. */
 async function hidesRow(client: pg.Client, table: TargetTable, { chosen }: Load): Promise<boolean> {
   const { rows } = await client.query(
     `select from ${versionTable(table)} v join ${quoteTable(tableNameOf(table))} t on ${isVersionOfSql(table, 'v', 't')}

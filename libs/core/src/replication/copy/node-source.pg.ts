@@ -40,7 +40,7 @@ export interface BatchLimit {
 
 const usualLimit: BatchLimit = { rows: 500, bytes: 8 * 1024 * 1024 };
 
-/** So many batches are listed at once, and at most so many are read ahead. Together they keep the limit of bytes. */
+/** This many batches are listed at once, and at most this many are read ahead. Together they obey the byte limit. */
 const batchesAhead = 20;
 /** About the bytes of one key in a list, and of one version in a batch. */
 const listedBytes = 100;
@@ -214,7 +214,7 @@ export class NodeSource implements StateSource {
     return Math.min(this.#limit.bytes, Math.max(limitedBytesMin, limited));
   }
 
-  /** Several batches must be under way together. */
+  /** Smaller than the total limit, so that several batches can be in the pipeline together. */
   get #batchBytesMax(): number {
     return Math.min(this.#bytesMax, Math.max(limitedBytesMin, this.#limit.bytes / 4));
   }

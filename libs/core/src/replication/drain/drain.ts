@@ -2,8 +2,8 @@
  * Waits until some nodes have applied what others have committed, with any kind of log. Whatever waits for change logs
  * does it here: cutovers, moves, verification, purging, backups.
  *
- * Invariant: exactly the pairs that the topology joins by an edge count. An edge that is decided, but not open yet, is
- * behind. What a drain reports as applied is on disk.
+ * Invariant: a drain waits for exactly those pairs of nodes that have an edge in the topology. An edge that is decided,
+ * but not open yet, counts as behind. What a drain reports as applied is on disk.
  */
 import { backoffMs } from '../../platform/backoff.ts';
 import { until } from '../../platform/loops.ts';
@@ -13,7 +13,7 @@ import { awaitAll } from '../../postgres/await-all.ts';
 export interface Barrier {
   readonly origin: { readonly name: string; readonly number: number };
   readonly position: string;
-  /** The last decision that has changed the edges of the origin. A node that has not carried it out is behind. */
+  /** The last decision that has changed the edges of the origin. A node that has not executed it is behind. */
   readonly index: number;
 }
 
@@ -59,7 +59,7 @@ export const lagText = ({ origin, target }: Lag): string =>
 
 /** Usually the wait is short. Each unsuccessful check makes the next pause longer. */
 const pollBackoff = { firstMs: 10, maxMs: 200, growth: 1.3 };
-/** An edge is expedited for a second, so a longer wait asks again after so many checks. */
+/** An edge is expedited for a second, so a longer wait expedites it again after this many checks. */
 const expediteEvery = 8;
 
 /**

@@ -176,9 +176,9 @@ async function coveredBy(options: CleanOptions, page: readonly LocalState[]): Pr
 }
 
 /**
- * Call this in the transaction that deletes something. Returns false if this node holds the shard again.
- * It also does while the node may have been restored: its new writes have old dots, which the replicas seem to have
- * seen.
+ * Call this in the transaction that deletes something. Returns false if this node holds the shard again. It also
+ * returns false while the node may have been restored from a backup: its new writes would have old dots, which the
+ * replicas seem to have seen.
  */
 async function holdsNothing(
   client: pg.Client,

@@ -126,7 +126,7 @@ export async function hasAppliedTopic(
           ([stream, end]) => offsetOf(end) > offsetOf(at.get(stream) ?? beforeAll),
         );
         if (!behind || rows.some(({ lost }) => lost)) return true;
-        // The topic is asked when the node stands still, and then rarely.
+        // Query the topic only when the node makes no progress, and even then rarely.
         const place = [...at].join();
         stands.polls = place === stands.at ? stands.polls + 1 : 0;
         stands.at = place;

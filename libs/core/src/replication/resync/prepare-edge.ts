@@ -1,16 +1,16 @@
 /**
  * Gives an edge a position from which to read, before each of its starts, and says what must be copied because of that.
  *
- * Invariant: whatever the origin has of the shards that the target holds is brought by the log, or is recorded as
- * missed. This holds on the target alone, whichever nodes were down and in whichever order they have learned of the
- * edge. Usually an edge opens before its nodes share anything, and then nothing is copied.
+ * Invariant: all data of the origin in the shards that the target holds arrives by the log, or is recorded as missed.
+ * The target ensures this alone, whichever nodes were down and in whichever order they have learned of the edge.
+ * Usually an edge opens before its nodes share anything, and then nothing is copied.
  */
 import type { EdgeKind } from '../../model/names.ts';
 
 export interface EdgeSource {
   /** `new`: the edge has never had a position. `lost`: its position is gone, and a resync has begun. */
   readonly position: 'new' | 'lost' | 'valid';
-  /** As decided, and as the log was read until now. */
+  /** `kind` is the kind that was decided. `readKind` is the kind with which the log was read until now. */
   readonly kind: EdgeKind;
   readonly readKind: EdgeKind;
 }

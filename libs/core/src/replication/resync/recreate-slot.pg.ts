@@ -80,7 +80,7 @@ async function completePublications(client: pg.Client): Promise<void> {
   });
 }
 
-/** Gives it the tables of pgquorum itself. Returns whether it was missing. */
+/** Adds pgquorum's own tables to the publication. Returns whether the publication was missing. */
 async function completePublication(client: pg.Client, name: string): Promise<boolean> {
   const found = await client.query<{ whole: boolean }>(
     'select pubinsert and pubupdate and pubviaroot as whole from pg_publication where pubname = $1',

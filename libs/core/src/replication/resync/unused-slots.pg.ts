@@ -3,7 +3,7 @@ import type { Querying } from '../../postgres/driver/statements.pg.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
 import { decidedEdgeSql } from '../apply/reached.ts';
 
-/** Drops the slots of edges that nobody reads. `condition` is about `m`, a number of the reader. */
+/** Drops the slots of edges that nobody reads. `condition` is SQL about `m`, the reader's row in pgquorum.member. */
 async function dropSlots(client: Querying, condition: string, values: unknown[] = []): Promise<void> {
   const sql = `select pg_drop_replication_slot(c.slot_name) from (
     select r.slot_name from pg_replication_slots r, pgquorum.node n, pgquorum.member m
@@ -18,6 +18,6 @@ async function dropSlots(client: Querying, condition: string, values: unknown[] 
 export const dropClosedSlots = (client: Querying): Promise<void> =>
   dropSlots(client, `${decidedEdgeSql('m.name')} is null and n.edges_index >= 0`);
 
-/** Call it before a reader gets a new slot. If it was restored, it may have forgotten one under an earlier number. */
+/** Call this before a reader gets a new slot. A restored reader may have left a slot under an earlier number. */
 export const dropSlotsOf = (client: Querying, reader: string): Promise<void> =>
   dropSlots(client, 'm.name = $1', [reader]);

@@ -22,8 +22,8 @@ export class ParkedApplier {
   readonly #options: ParkedApplierOptions;
   readonly #fetcher: StateFetcher;
   /**
-   * The answer for each change that was asked for; null if it had no state. Each round reads the parked changes again,
-   * so this lasts while one page is divided and tried.
+   * Maps each change to its fetched state, or to null if none was found. Each round reads the parked changes again, so
+   * an entry lasts only while one page is divided and tried.
    */
   readonly #states = new WeakMap<DataChange, WriteChange | null>();
   /** Maps the id of a parked change to the first and the last time at which no node had its row. */

@@ -50,7 +50,7 @@ const otherWithinMsDefault = 60_000;
  * changes that wait, on their side, for the rows that are deleted here.
  */
 const actingPart = 0.5;
-/** A change whose actions are still to run is tried again after this part of `otherWithinMs` at the latest. */
+/** A change whose foreign key actions are pending is retried after this part of `otherWithinMs` at the latest. */
 const beforeActingPart = 1 / 12;
 const lockTimeoutMs = 1000;
 /** For this part of `otherWithinMs`, a transaction that a constraint refuses stays whole. */
@@ -67,7 +67,7 @@ const laggingSql = `select exists (select from pgquorum.pause)
     having min(coalesce(p.commit_time, '-infinity')) > clock_timestamp() - interval '${laggingMs} milliseconds'
       and max(p.commit_time) < clock_timestamp() + interval '${laggingMs} milliseconds'))) as late`;
 const rowLost = 'the change has left out unchanged values, and no node has its whole row';
-/** What follows this in a message has keys, which do not belong into the log. */
+/** The text after this in a message contains keys, which must not be logged. */
 const bothRows = ': the row with key ';
 const anyParkedSql = '(exists (select from pgquorum.parked) or exists (select from pgquorum.pause))';
 /** Finds a stream that has not reached this commit. */
@@ -191,7 +191,7 @@ class ParkedDrain {
 
   /**
    * Restarts the waiting time: a change that was applied, or that waits for a lock, may be the row that others wait
-   * for, or may make room for it.
+   * for, or may unblock that row.
    */
   private restartIdleTime(): void {
     this.stirs += 1;
@@ -340,7 +340,7 @@ class ParkedDrain {
         this.restartIdleTime();
         return true;
       case 'needs-row':
-        // No node can get the change any more if its origin was removed, and the removal waits for it.
+        // If the origin was removed, no node can get the row any more, and the removal waits for this change.
         if (!this.applier.isAbsent(one, flow.ended ? 0 : this.otherWithinMs)) return true;
         return this.deadLetter(one, { ...obstacle, message: rowLost });
       case 'operator':

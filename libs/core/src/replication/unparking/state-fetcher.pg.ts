@@ -83,7 +83,7 @@ export class StateFetcher implements AsyncDisposable {
     return { states: search.states, absent: missing.filter((change) => !search.undecided.has(change)) };
   }
 
-  /** Returns false if the node was not asked or did not answer. Another node may. */
+  /** Returns false if the node was not asked or did not answer. Another node may have the states. */
   async #ask(peer: Peer, asked: Asked, search: Search): Promise<boolean> {
     if (search.bytesLeft <= 0 || monotonicMs() < (this.#retryAtMs.get(peer.name) ?? 0)) return false;
     try {

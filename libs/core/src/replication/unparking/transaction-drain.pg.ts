@@ -59,14 +59,16 @@ interface Round {
 
 /** A transaction holds the locks of its other rows while it waits for one. */
 const lockTimeoutMs = 300;
-/** After so many pages, other origins and loose changes get their turn. */
+/** After this many pages, the round ends, so that other origins and loose changes are tried too. */
 const pagesOfRound = 10;
 
 export class TransactionDrain {
   readonly #options: TransactionDrainOptions;
   /** The roots that have failed in this pass over the parked transactions. */
   readonly #failed = new Set<number>();
-  /** The changes that were replaced since the page was read. It still has them, but they are no longer parked. */
+  /**
+   * The changes that were replaced since the page was read. The page still lists them, but they are no longer parked.
+   */
   readonly #replaced = new Set<string>();
   #pass = { beganMs: 0, failedMs: 0 };
 
@@ -78,7 +80,7 @@ export class TransactionDrain {
   async round(round: Round): Promise<boolean> {
     const { origin, roundMs, onPending } = this.#options;
     const { beganMs, failedMs } = this.#pass;
-    // A long pass begins again from time to time, because its roots may pass by now. They get half the time at most.
+    // A long pass restarts from time to time, because failed roots may succeed now. They get half the time at most.
     if (monotonicMs() - failedMs > Math.max(roundMs, failedMs - beganMs)) this.#failed.clear();
     if (this.#failed.size === 0) this.#pass = { beganMs: monotonicMs(), failedMs: monotonicMs() };
     for (let pages = 0; pages < pagesOfRound && !round.signal.aborted; pages += 1) {
@@ -158,8 +160,8 @@ export class TransactionDrain {
 
   /**
    * Handles a transaction of which some rows could not be fetched. It stays whole while the nodes that may have them do
-   * not answer. It is taken apart if only some states were fetched, because all of them may not fit into memory, and if
-   * no node has a row.
+   * not answer. It is taken apart in two cases: only some states were fetched (together they may not fit into memory),
+   * or no node has one of the rows.
    */
   async #applyFetched(round: Round, one: ParkedTransaction, needed: readonly NeededRow[]): Promise<boolean> {
     const { applier, wholeMs, onPending } = this.#options;
@@ -174,8 +176,8 @@ export class TransactionDrain {
   }
 
   /**
-   * Tries transactions that a constraint refuses together with those behind them, which may hold the missing write.
-   * After some seconds it takes them apart, or a write that would cure them could never pass.
+   * Retries transactions that a constraint refuses, together with the transactions behind them, which may have the
+   * missing write. After some seconds they are taken apart. Otherwise they could block the write that they need.
    */
   async #cure(round: Round, refused: readonly ParkedTransaction[]): Promise<void> {
     const left: ParkedTransaction[] = [];

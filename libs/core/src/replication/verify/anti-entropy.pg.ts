@@ -64,7 +64,7 @@ const unreachable: PurgeBlocker = { waits: 'membership', detail: 'a node cannot 
 const shardsPerPass = 16;
 /** While its own shards are not due, a node checks this often whether it must take over those of other nodes. */
 const othersEveryMs = 60_000;
-/** A restart or a failover takes less. The writes of a node that is away for longer are copied between the others. */
+/** The writes of a node that is silent for longer are copied between the others. A restart or failover is shorter. */
 const silentMs = 10 * 60_000;
 const connection = { application: 'pgquorum verify', answerWithinMs: 30_000 };
 
@@ -119,14 +119,14 @@ const shardsOf = ({ shards }: CollectionTable): number[] => Array.from({ length:
 
 interface Due {
   readonly table: CollectionTable;
-  /** Also those of other nodes. */
+  /** The due shards, including those that other nodes verify. */
   readonly shards: readonly number[];
   readonly map?: ShardMap | undefined;
 }
 
 /**
- * No connections to all nodes are opened while nothing is due. Only these connections show whether this node must take
- * over shards of others.
+ * Returns the collections with due shards. Connections to all nodes are opened only for these. Only such connections
+ * show whether this node must take over the shards of others.
  */
 async function dueCollections(options: AntiEntropyOptions, client: pg.Client): Promise<Due[]> {
   const due = await allDueShards(client, options.intervalMs);

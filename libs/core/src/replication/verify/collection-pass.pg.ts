@@ -249,8 +249,8 @@ export class CollectionPass implements AsyncDisposable {
   }
 
   /**
-   * Stores for health what `shard` has left different. An earlier difference ends only if this pass would have seen it.
-   * One node is enough to report it, so a node that cannot write does not fail the verification.
+   * Stores the remaining differences of `shard` for health. An earlier difference is cleared only if this pass would
+   * have found it. One node is enough to report a difference, so a node that cannot write does not fail the pass.
    */
   async recordUnrepaired(shard: number): Promise<void> {
     const { collection, deep, logger } = this.#options;
@@ -371,7 +371,7 @@ export class CollectionPass implements AsyncDisposable {
 
   /**
    * These keys lack only writes of unreachable origins. If an origin returns soon, its change log brings them in whole
-   * transactions, which a copy would tear. Returns the keys whose origins have been away for too long to wait.
+   * transactions, whereas a copy would split them. Returns the keys whose origins have been away for too long to wait.
    */
   async #overdue(late: readonly Confirmed[]): Promise<readonly Confirmed[]> {
     const { silentMs } = this.#options;

@@ -93,9 +93,9 @@ export const digestsSql = (table: TargetTable, deep: boolean): string =>
 const smallMax = 5000;
 
 /**
- * One row for the shards of a small collection that have this remainder: one digest of their versions, open conflicts
- * and horizons. The digest is null if the collection needs more than a comparison: it is large, has tombstones, has
- * differed before, or this node does not hold all of it.
+ * Returns one row for those shards of a small collection that belong to `share`: one digest of their versions, open
+ * conflicts and horizons. The digest is null if the collection needs more than a comparison: it is large, has
+ * tombstones, has differed before, or this node does not hold all of it.
  */
 export function summarySql(
   table: CollectionTable,

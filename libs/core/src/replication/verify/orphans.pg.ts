@@ -35,12 +35,12 @@ const writesSql = (table: string, ways: readonly string[]): string =>
       select ${table} union all select h.inhrelid from pg_inherits h join tree on h.inhparent = tree.oid)
     select sum(${ways.map((way) => `pg_stat_get_tuples_${way}(tree.oid)`).join(' + ')}) from tree)`;
 
-/** While there are orphans, the writes that can cure them count too. */
+/** While there are orphans, the writes that can resolve them count too. */
 const writes = `(${writesSql('f.conrelid', ['inserted', 'updated'])}
   + ${writesSql('f.confrelid', ['updated', 'deleted'])})`;
 const cures = `(${writesSql('f.conrelid', ['deleted'])} + ${writesSql('f.confrelid', ['inserted'])})`;
 
-/** A node that holds only some shards lacks parents rightly. A constraint that is not valid promises nothing. */
+/** Skips sharded parents, because a node may hold only some of their shards, and constraints that are not validated. */
 const isCheckedSql = `c.name is not null and f.convalidated
   and not exists (select from pgquorum.shard_map m where m.collection = p.name)`;
 
@@ -122,7 +122,7 @@ async function check(client: pg.ClientBase, due: Due): Promise<number> {
     [due.missing ?? []],
   );
   const { count, missing, lasts, ms } = rows[0]!;
-  // A child may arrive before its parent, by another edge. So what is found for the first time is checked again.
+  // A child may arrive before its parent, by another edge. So orphans count only when a second check finds them.
   const isSure = lasts || count === '0';
   const seen = BigInt(due.writes) + (lasts ? BigInt(due.cures) : 0n);
   await client.query(

@@ -33,7 +33,7 @@ interface Summary {
 
 const connection = { application: 'pgquorum verify', answerWithinMs: 30_000 };
 const collectionsPerStatement = 100;
-/** The statement locks many tables. It gives up before a user who waits for one of them looks for a deadlock. */
+/** The statement locks many tables. It times out before the deadlock check of a user who waits for one of them. */
 const lockTimeoutMs = 100;
 
 export async function compareSmall(

@@ -40,8 +40,8 @@ export async function allDueShards(client: Client, intervalMs: number): Promise<
 }
 
 /**
- * SQL for WorkChecks: whether a shard of any collection is due. With `share`, only those count that this node verifies
- * while all nodes are up.
+ * SQL for WorkChecks: whether a shard of any collection is due. With `share`, it considers only the shards that this
+ * node verifies while all nodes are up.
  */
 export function anyDueSql(intervalMs: number, share: { place: number; of: number } | null): string {
   const isOwn =

@@ -241,14 +241,14 @@ async function stampAll(filling: Filling, withRows: readonly boolean[]): Promise
   const { clients, progress, table } = filling;
   const log = await clients[0]!.query<{ log: string }>('select log from pgquorum.node');
   const isWal = log.rows[0]!.log === 'wal';
-  // A guess is enough: a node refuses a batch if it has one of its rows.
+  // A guess is enough: a node refuses a batch if it already has one of the batch's rows.
   const withOwnRows = await Promise.all(
     clients.map(
       async (client, at) => withRows[at] && (await client.query(unversionedSql(table))).rows.length > 0,
     ),
   );
   for (let { node } = progress.at; node < clients.length; node += 1) {
-    // All rows that it has got since then have versions.
+    // The node had no rows, and those that it has received since have versions.
     if (!withRows[node]) {
       await progress.note({}, { done: Math.floor((progress.total ?? 0) / (2 * clients.length)) });
       continue;

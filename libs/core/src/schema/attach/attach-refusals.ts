@@ -1,6 +1,6 @@
 /**
- * Finds the reasons why a table cannot be attached, each with a way out, and what its owner should know. All reasons
- * are found at once. Pure.
+ * Finds the reasons why a table cannot be attached, each with a remedy, and what its owner should know. All reasons are
+ * found at once. Pure.
  */
 import { isKeyType } from '../../changelog/door.ts';
 import { namesLargeObjects } from '../../collections/key-types.ts';
@@ -174,7 +174,7 @@ function rightNotes(table: ExistingTable, role: string): Note[] {
 /** Postgres allows no primary key on a table that is partitioned by an expression. */
 export const canHaveKey = ({ partitionColumns }: ExistingTable): boolean => !partitionColumns.includes(null);
 
-/** The statement that gives a table a primary key. That of a partitioned table must contain its partition keys. */
+/** The statement that gives a table a primary key. For a partitioned table, it includes the partition keys. */
 export function addKeySql(table: Pick<ExistingTable, 'schema' | 'name' | 'partitionColumns'>): string {
   const others = table.partitionColumns.flatMap((name) => (name === null ? [] : quoteName(name)));
   return (

@@ -103,8 +103,8 @@ const lockTimeoutMs = 3000;
 /** Writers of these tables wait until all of them are done. */
 const batchMax = 20;
 /**
- * A user's transaction may hold one table of a batch and wait for another. The batch gives up before Postgres looks for
- * deadlocks, which it does after a second, so that the user's transaction is not the victim.
+ * A user's transaction may hold one table of a batch and wait for another. The batch gives up before Postgres checks
+ * for deadlocks, which it does after a second, so that the user's transaction is not the victim.
  */
 const batchLockedWithinMs = 700;
 
@@ -121,8 +121,8 @@ export async function attachCollection(options: AttachOptions): Promise<AttachOu
 
 /**
  * The caller has checked the tables, and compared their rows. A batch of them shares one transaction on each node and
- * one decision, so that it waits for far nodes only once. Where the tables of the nodes differ in details, the first
- * node counts.
+ * one decision, so that it waits for far nodes only once. Where the tables of the nodes differ in details, the table of
+ * the first node is the model.
  */
 export async function installTables(
   tables: readonly TableToAttach[],
@@ -462,7 +462,7 @@ async function createTable(
 
 /**
  * If an attach was interrupted, a table that it has created may not have its vector indexes yet. So this takes a table
- * that has them, if there is one. The rows are those of the fullest table.
+ * that has them, if there is one. The row estimate is that of the largest table.
  */
 const modelOf = (tables: readonly ExistingTable[]): ExistingTable => ({
   ...(tables.find(({ indexes }) => indexes.some(isVectorIndex)) ?? tables[0]!),

@@ -49,8 +49,8 @@ export interface BackfillOptions extends Filling {
   /** Nodes that may have the same rows. */
   readonly others: readonly pg.Client[];
   /**
-   * True if rows that all other nodes have may be left out of the change log. False if others than the nodes read the
-   * change log.
+   * True if rows that all other nodes have may be left out of the change log. False if other consumers read the change
+   * log.
    */
   readonly mayKeep: boolean;
   /** True if rows may be left out of the change log, and no other node has rows of its own. */
@@ -66,9 +66,9 @@ interface Stamped {
 
 const givesWay = { settings: { lock_timeout: 200 } };
 const roundPauseMs = 500;
-/** Users who write a row of a batch wait for it. */
+/** The target duration of a batch. Users who write one of its rows wait until it ends. */
 export const batchMs = 500;
-/** A refused batch goes through the change log. After so many in a row, all rows do. */
+/** A refused batch goes through the change log. After this many refusals in a row, all rows do. */
 const refusalsMax = 4;
 
 /** Repeats until a round skips no row. Rows that are written in the meantime get their versions from the triggers. */

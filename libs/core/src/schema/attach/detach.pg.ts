@@ -7,7 +7,8 @@
  * closed, the last changes are drained, and it is detached. Only locks close it, and they end with their sessions: an
  * interrupted detach leaves nothing behind. Once it is decided, nodes that have not committed catch up by themselves.
  *
- * The closed table admits readers. Dropping its triggers does not, so until the commit they only do nothing.
+ * Users can still read the closed table. Dropping its triggers would block them, so until the commit the triggers stay
+ * and do nothing.
  *
  * The losing rows of open conflicts exist only in the conflict records, which are deleted too. So a detach is refused
  * while there are open conflicts, unless the request names a table in which to keep them.
@@ -117,7 +118,10 @@ async function detachIf(
   return true;
 }
 
-/** One message, so readers wait for no round trip. If the table is busy or the node lost, its replicator does this. */
+/**
+ * Sends one message, so that readers are not blocked during a round trip. If the table is busy or the node is lost, the
+ * node's replicator drops the triggers later.
+ */
 async function dropTriggers(client: pg.Client, decided: DecidedCollection): Promise<void> {
   try {
     await client.query(

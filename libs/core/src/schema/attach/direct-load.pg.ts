@@ -42,7 +42,10 @@ export interface DirectLoadOptions {
   readonly others: readonly JobNode[];
 }
 
-/** A batch takes several round trips to each node, and users wait for it. Beyond this, the change log is faster. */
+/**
+ * A batch takes several round trips to each node, and users wait for it. Above this round-trip time, the change log is
+ * faster.
+ */
 const roundTripMsMax = 20;
 
 /** The members stay the same until the batch is committed. A new stream of changes begins only after that. */
@@ -113,7 +116,7 @@ export async function openDirectLoad(
   };
 }
 
-/** SQL: the versions that the open transaction has written. Users who write their rows wait for it. */
+/** SQL: the versions that the open transaction has written. Users who write these rows wait for that transaction. */
 function ownSql(
   { keyTypes }: PublishedCollection,
   table: TargetTable,

@@ -1,6 +1,6 @@
 /**
  * Finds out for a detach or an uninstall whether every node has all rows of a collection. Each check throws a refusal
- * with what is in the way. The sessions are in no transaction, because a barrier needs a heartbeat that commits.
+ * that names the obstacle. The sessions are in no transaction, because a barrier needs a heartbeat that commits.
  */
 import type pg from 'pg';
 import { cutover, lastingFence } from '../../cluster/edges/door.ts';
@@ -143,7 +143,9 @@ export class Drain {
     }
   }
 
-  /** For a caller that does not refuse. A transaction that stays prepared still keeps it from locking the table. */
+  /**
+   * Like `requireSettled`, but never refuses. A transaction that stays prepared still blocks the caller's table lock.
+   */
   async trySettling(withinMs: number): Promise<void> {
     await this.requireSettled(withinMs).catch((cause: unknown) => {
       if (!hasCode(cause, this.#code)) throw cause;

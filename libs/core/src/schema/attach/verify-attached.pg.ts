@@ -21,7 +21,7 @@ import { keyValuesSql } from '../../replication/door.pg.ts';
 
 const pollMs = 100;
 
-/** The keys after one, up to another. Null: from the first, or to the last. */
+/** The keys after `after`, up to and including `last`. Null: no bound on that side. */
 type KeyRange = Readonly<Record<'after' | 'last', readonly string[] | null>>;
 
 /** The versions `v` of a range. */
@@ -91,7 +91,7 @@ export async function verifyAttached(filling: Filling): Promise<void> {
     if (await verifyFrom(filling, node)) return;
 }
 
-/** Returns true if all nodes were seen to have the same, so that no other node has anything more. */
+/** Returns true if all nodes were found to have the same versions and rows, so that no other node has more. */
 async function verifyFrom(filling: Filling, node: number): Promise<boolean> {
   const { job, progress, clients, table, columns, batchRows } = filling;
   const others = [...clients.keys()].filter((other) => other !== node);

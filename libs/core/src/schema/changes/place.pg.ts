@@ -62,7 +62,7 @@ export async function whyNoSchemaChanges(client: pg.Client, node: string): Promi
   );
 }
 
-/** Users wait behind a lock request that waits. */
+/** Users have to wait behind a lock request that waits, so it must not wait long. */
 const lockWithinMs = 1000;
 
 /** Throws `lock_not_available` while a schema change or a long write is in the way. */

@@ -1,6 +1,6 @@
 /**
  * What `pgquorum migrate` does around a command: closes all nodes but the schema node to writes, waits until their
- * writes have arrived everywhere, and then permits the schema changes that take something away.
+ * writes have arrived everywhere, and then permits the schema changes that remove or restrict something.
  *
  * The permit is a row in pgquorum.quiesce on the schema node. It is a lease: the command renews it, and whoever finds
  * it expired or its session gone may delete it. It is kept there and not in the Raft log, because a schema change must
@@ -179,7 +179,10 @@ const filledSql = `select format('%I.%I', n.nspname, r.relname) as "table"
     and not exists (select from pgquorum.collection c where c.relation = r.oid)
     and has_table_privilege(r.oid, 'select') and pg_has_role(r.relowner, 'usage') then pgquorum.has_rows(r.oid) end`;
 
-/** A statement on the schema node cannot ask the other nodes. So it finds their answers in pgquorum.keyless_table. */
+/**
+ * Records in pgquorum.keyless_table which peers have rows in tables that are not collections. A statement on the schema
+ * node needs this, and cannot query the peers itself.
+ */
 async function noteLocalRows(
   id: string,
   { origin, peers, schemas }: { origin: NodeSession; peers: NodeSession[]; schemas: readonly string[] },
@@ -200,7 +203,7 @@ async function noteLocalRows(
   );
 }
 
-/** Returns where each sequence stands on each of these nodes, also those of tables that are no collections. */
+/** Returns the position of each sequence on each of these nodes, also for tables that are not collections. */
 async function readPositions(sessions: readonly NodeSession[]): Promise<unknown[]> {
   const sql = `select format('%I.%I', n.nspname, r.relname) as name, pgquorum.used_number(s)::text as used
     from pgquorum_ddl.replicated_schema p join pg_namespace n on n.nspname = p.name
@@ -286,7 +289,9 @@ const withPermit = <T>(origin: NodeSession, id: string, work: (permit: Permit) =
     }
   });
 
-/** A node that is being dumped could not repeat the changes, and would stay closed until the backup has ended. */
+/**
+ * A node that is being dumped could not replay the schema changes, and would stay closed until the backup has ended.
+ */
 async function excludeBackups({ name, client }: NodeSession, withinMs: number): Promise<void> {
   const isTaken = async (): Promise<boolean> =>
     (await client.query(`select where pg_try_advisory_lock(${locks.snapshots})`)).rowCount === 1;
@@ -300,7 +305,7 @@ const lockQuiesceSql = 'lock table pgquorum.quiesce in share row exclusive mode'
 
 async function close({ name, client }: NodeSession, id: string, waitMs: number): Promise<void> {
   await client.query(`insert into pgquorum.quiesce (id, state) values ($1, 'closed')`, [id]);
-  // A sequence is not transactional. So it is set only after the row is committed, by which a replicator finds it.
+  // A sequence is not transactional, and replicators find a closed node by its row. So commit the row first.
   const raiseTo = async (level: 1 | 2): Promise<void> => {
     await client.query(lockQuiesceSql);
     await client.query(
@@ -327,7 +332,7 @@ async function close({ name, client }: NodeSession, id: string, waitMs: number):
 const inReplicatedSql = `in (select c.name from pgquorum.collection c
   join pgquorum_ddl.replicated_schema s on s.name = c.table_schema)`;
 
-/** The sum of a counter does not fit. Only a migration can cure that, and a replay then fetches the row. */
+/** The sum of a counter overflows its column. Only a migration can fix that, and a replay then fetches the row. */
 const isOverflowSql = `(sqlstate is not distinct from '${sqlState('numeric_value_out_of_range')}' and collection in (
   select c.name from pgquorum.collection c where ${mergesSql('c.definition')}))`;
 
@@ -401,7 +406,7 @@ export async function endAbandonedQuiesce(self: NodeSession, sessions: Sessions<
     `select q.id from pgquorum.quiesce q where state = 'closed'`,
   );
   if (rows.length === 0) return;
-  // The command has brought this up to date. The node's topology may be older.
+  // The command has updated this table. The node's topology may be older.
   const placed = await self.client.query<{ node: string | null }>(
     'select s.schema_node as node from pgquorum_ddl.replicated_schema s limit 1',
   );

@@ -79,7 +79,7 @@ export class SchemaCluster implements AsyncDisposable {
     );
   }
 
-  /** Schema changes travel only by edges. Unlike rows, an edge that opens late would not find them. */
+  /** Opens the edges between all nodes. An edge that opens late copies the rows it missed, but not schema changes. */
   async connectAll(value: SchemaChanges, by: string | undefined): Promise<void> {
     const revision = schemaChangesRevision(this.topology);
     const needed = edgesFor(this.topology, { kind: 'set', name: schemaChangesSetting, revision, value });
@@ -189,7 +189,7 @@ async function takeRole(
     );
 }
 
-/** The nodes of which one has the last schema change. */
+/** Returns sessions on the nodes that may have the last schema change. At least one of them has it. */
 async function mayHaveLast({ names, sessions }: SchemaCluster, from: string | undefined): Promise<Session[]> {
   if (from === undefined || !names.includes(from))
     return sessions.onAll('one of them may have more schema changes');

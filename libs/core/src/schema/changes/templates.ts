@@ -37,8 +37,8 @@ const definition: CollectionDefinition = {
 };
 
 /**
- * A template for `any` type has what any type needs, and pgquorum.fill_template removes the rest. The most common keys
- * have their own, because they need no check of their length.
+ * A template for `any` type has what any type needs, and pgquorum.fill_template removes the rest. The most common key
+ * types have their own templates, because they need no check of their length.
  */
 const keys: readonly (readonly string[])[] = [
   ['bigint'],

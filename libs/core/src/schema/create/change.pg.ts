@@ -213,12 +213,12 @@ type Attempt = ChangingOptions & { readonly opensEdges: boolean };
 /** How long to wait for other changes of collections, and then for the transactions of users. */
 const collectionsLockWithinMs = 10_000;
 const tableWithinMs = 3000;
-/** The wait for other changes grows with the distance, by the round trips of so many of them. */
+/** The wait for the collections lock is extended by the round trips of this many other changes. */
 const changesAhead = 10;
 /** A node whose commit takes longer catches up by itself. */
 const commitWithinMs = 5000;
 
-/** A node answers with this when it gives its collections lock. */
+/** What is read from a node once its collections lock is held. */
 interface Locked {
   readonly isReady: boolean;
   readonly status: MemberStatus | null;
@@ -284,12 +284,12 @@ export class OpenChange {
     for (const next of this.open) await this.onEach((one) => this.#lock(one, wait), [next]);
   }
 
-  /** Begins the transaction, and reads what the node has once `take` has the lock. */
+  /** Begins the transaction, takes the lock with `take`, and reads the state of the node. */
   async #lock(one: Open, take: (client: pg.Client) => Promise<boolean>): Promise<void> {
     const { client, name } = one;
     const { nodes, name: collection } = this.#options;
     const requireWritable = async (): Promise<void> => {
-      // A full disk may have the space for this change, and to drop a collection frees space.
+      // A full disk may have the space for this change, and dropping a collection frees space.
       const why = await readUnwritable(client);
       if (why !== null && why !== 'disk_full') throw cannotWrite(name, why);
     };
@@ -433,8 +433,8 @@ export class OpenChange {
   }
 
   /**
-   * For a caller that makes the changes itself. `statementsOn` gives the rest of them for each node. All are decided
-   * together. Without changes, the statements only run.
+   * For a caller that makes the changes itself. `statementsOn` returns the remaining statements for each node. All
+   * changes are decided together. Without changes, the statements only run.
    */
   async decide(
     changes: readonly (CollectionChange & { readonly name: string })[],
@@ -479,7 +479,7 @@ export class OpenChange {
     this.open = [];
   }
 
-  /** Returns the nodes that have committed. A node that is lost now does not keep the others from it. */
+  /** Returns the nodes that have committed. A node that is lost now does not keep the others from committing. */
   async commit(): Promise<Open[]> {
     const failures: unknown[] = [];
     const committed: Open[] = [];
@@ -501,7 +501,7 @@ export class OpenChange {
     const withinMs = commitWithinMs + (last.length === 0 ? 0 : tableWithinMs);
     const commit = { text: [...last, 'commit'].join(';'), query_timeout: answerTimeoutMs(node, withinMs) };
     try {
-      // With the topology the node knows of the decision, even if its Raft member does not run.
+      // Store the topology too, so that the node knows the decision even if its Raft member is not running.
       await awaitAll([client.query(commit), storeTopology(client, this.#topology, this.#before)]);
       return true;
     } catch (cause) {

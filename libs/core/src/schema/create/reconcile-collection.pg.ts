@@ -77,7 +77,7 @@ export interface CollectionState {
   readonly done: Reconciled;
   readonly here: CollectionRow | null;
   readonly hasItsTable: boolean;
-  /** A detach may have left them, although the collection is gone. */
+  /** A detach may have left the triggers behind, although the collection is gone. */
   readonly hasTriggers: boolean;
   readonly loaded: Loaded | null;
   /** The role of the session. */
@@ -219,7 +219,7 @@ async function redefine(
       `alter publication ${thinPublicationName} drop table ${targetOf(here)}, ${versionTable(table)}`,
       guardFunction(table, role),
     ]);
-    // The node has held every shard, whatever has moved since.
+    // Until now the node has held every shard, even if the map has changed since.
     await awaitAll(
       map.map((entry) => putEntry(client, entry, roleAfter(node, { role: 'replica', epoch: 0 }, entry))),
     );
@@ -265,7 +265,7 @@ const pauseSql = `insert into pgquorum.pause as p (collection, origin, missed, c
   from pgquorum.source s where s.log <> 'capture'
   on conflict (collection, origin, missed) do update set times = p.times + 1`;
 
-/** Does the part of the work that needs answers, and returns the statements of the rest. */
+/** Does the part of the work that needs query results, and returns the remaining statements. */
 async function prepareCreate(
   client: pg.Client,
   decided: Live,
@@ -283,7 +283,7 @@ async function prepareCreate(
   }
   const indexes = when === 'joining' ? [] : wantedIndexes(live, 0).map(({ statement }) => statement);
   const copied = await copyTable(client, decided, context);
-  // If the copy has failed, the rows of the collection wait later, and name the missing column.
+  // The copy has failed. Rows with a column that is missing here will wait, with an error that names the column.
   if (copied === null)
     return { ran: 0, statements: [...createTableStatements(table, definition), ...indexes, ...install] };
   await runAll(client, indexes);
@@ -302,7 +302,7 @@ async function takeLoaded(
     await openLoaded(client, loaded);
     return true;
   }
-  // An empty table would pass for the restored one, and no other node has rows to copy yet.
+  // An empty table would be mistaken for the restored one, and no other node has rows to copy yet.
   if (when === 'now' && live.restore !== undefined)
     throw new PgquorumError('not_ready', `node ${node} no longer has the restored rows of ${name}`);
   if (loaded !== null) await dropLoaded(client, name, loaded);
@@ -414,8 +414,8 @@ const refusedText = (cause: unknown, { textSearch }: CollectionDefinition): unkn
     : cause;
 
 /**
- * Whether the node may have collections. A joining node may not until the others have their slots on it. It gets all
- * collections at that moment (startup/join.pg.ts).
+ * Whether the node may have collections. A joining node may have none until the others have their slots on it. It gets
+ * all collections at that moment (startup/join.pg.ts).
  */
 export async function takesCollections(client: pg.Client): Promise<boolean> {
   const { rows } = await client.query(

@@ -51,7 +51,7 @@ export const lockTimeoutMs = 1000;
 const lockPauseMs = (pauses: number): number => jittered(backoffMs({ firstMs: 200, maxMs: 3000 }, pauses));
 /** How long one run of the job tries to get the locks. After that, the job pauses for a longer time. */
 const lockWithinMs = 120_000;
-/** The same after the decision. A node whose table is still busy then runs the statement later. */
+/** The same limit, after the decision. A node whose table is still busy then runs the statement later. */
 const decidedLockWithinMs = 10_000;
 /** A trial that takes longer is cancelled, and the statement counts as one that reads rows. */
 const trialWithinMs = 1000;
@@ -111,7 +111,7 @@ export const whenTableIsFree = <T>(work: () => Promise<T>, signal: AbortSignal):
     },
   );
 
-/** Returns false if an earlier run has had the statement decided. It keeps no lock when it ends. */
+/** Returns false if the statement was already decided in an earlier run. Holds no lock when it ends. */
 async function alterOnce(place: Place, options: AlterOptions): Promise<boolean> {
   const { open } = place;
   const { job, collection: name } = options;

@@ -29,7 +29,7 @@ export const ddlWork: JobWork<DdlJob> = async (job, { nodes }) => {
   // An earlier run got this far. Nodes that it did not reach run the statement by themselves.
   if (hasStatement(decided, job.id)) return result;
   const [changes, live] = [schemaChangesOf(topology), decided.live?.table];
-  // The topology learns of a table that a migration has made a moment later than the nodes.
+  // If a migration has just created the table, the nodes have it a moment before the topology does.
   if (changes !== null && (live === undefined || (live.attached && changes.schemas.includes(live.schema)))) {
     await runAsMigration({ job, nodes, schemaNode: changes.node, statement });
     return result;

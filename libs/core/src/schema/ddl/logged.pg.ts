@@ -57,7 +57,7 @@ async function writeToLog({ name, client }: OpenNode, options: LoggedOptions): P
   const run = () => whenTableIsFree(() => runOnce(client, options), job.signal);
   const addresses = nodes.map(({ address }) => address);
   const runQuiesced = async () => (await whileQuiesced(addresses, { without: [], waitMs }, run)).result;
-  // The event triggers ask for that only at the end of a statement, which may have read all rows by then.
+  // The event triggers demand a quiesce only at the end of a statement, which may have read all rows by then.
   const mayReadRows = statement.kind === 'alter' && (!statement.additive || statement.onlyValidates);
   try {
     if (mayReadRows && !(await isLogged(client, job))) return await runQuiesced();

@@ -66,7 +66,7 @@ export function withCurrentNodes<T>(
   return withNodes(nodes, signal, onCurrent, 'live');
 }
 
-/** For a job that has done its work on the open nodes. It runs again until it has done it on all. */
+/** Makes the job run again later if some nodes were not reached, until it has done its work on all. */
 export function waitForOthers(nodes: readonly JobNode[], open: readonly OpenNode[]): void {
   const away = nodes.filter(({ name }) => !open.some((one) => one.name === name)).map(({ name }) => name);
   if (away.length > 0)

@@ -1,7 +1,7 @@
 /**
  * Chooses what the asynchronous index holds of each vector: the smallest code by which searches find the nearest rows.
- * That depends on the data, so it is measured. Some rows serve as questions. Their nearest rows by the real metric are
- * looked up in the order of the codes, and their ranks there say how many candidates a search needs.
+ * That depends on the data, so it is measured. Some rows serve as query vectors. Their nearest rows by the real metric
+ * are looked up in the order of the codes, and their ranks there say how many candidates a search needs.
  */
 import type pg from 'pg';
 import {
@@ -36,11 +36,11 @@ const rowsMax = 50_000;
 const recall = 0.98;
 /** The graph misses some codes too, and the table grows until the next measurement. */
 const margin = 1.5;
-/** Ranks beyond this are not told apart. */
+/** All ranks above this count as equal. */
 const rankMax = 1000;
 /**
- * A row is an easy question, because it often has very near neighbours. So a search takes at least as many candidates
- * as real questions need among text embeddings (bench/vector-index.bench.ts).
+ * A row of the table is an easy query vector, because it often has very near neighbours. So a search takes at least as
+ * many candidates as real queries on text embeddings need (bench/vector-index.bench.ts).
  */
 const usualCandidates = (rows: number): number =>
   Math.ceil(Math.max(60, 150 * (rows / 10_000) ** candidatesPower));

@@ -60,7 +60,7 @@ export interface Indexed {
   readonly definition: CollectionDefinition;
   readonly keyLength: number;
   readonly vectors: Generation['vectors'];
-  /** Those of the next generation. They differ only before a switch to another model. */
+  /** The vectors for the next generation. They differ from `vectors` only before a switch to another model. */
   readonly wanted: Generation['vectors'];
   /** False if the owner of the table has changed the column. */
   readonly hasVectors: boolean;
@@ -84,7 +84,7 @@ const needsCountSql = `abs(a.writes - s.writes) > s.rows / 20 + 50`;
 const hasGraphSql = `exists (select from pg_index i
   where i.indexrelid = to_regclass('pgquorum.index_graph_' || s.number || '_code') and i.indisvalid)`;
 
-/** A question for WorkChecks. */
+/** A condition for WorkChecks: whether the indexer has work. */
 export const hasIndexWorkSql = `(exists (
     select from pgquorum.index_generation g where g.collection is null or g.state <> 'ready')
   or exists (select from ${indexedSql} and (c.index_problem is not null or coalesce((
@@ -126,7 +126,7 @@ export async function listRetired(client: pg.Client): Promise<{ number: number; 
   return rows;
 }
 
-/** Runs `work`, and makes the triggers follow. Returns false if somebody else is changing collections. */
+/** Runs `work`, and updates the triggers. Returns false if somebody else is changing collections. */
 const withTriggers = (client: pg.Client, name: string, work: () => Promise<boolean>): Promise<boolean> =>
   transaction(client, async () => {
     if (!(await tryLockCollections(client)) || !(await work())) return false;
@@ -138,7 +138,7 @@ const withTriggers = (client: pg.Client, name: string, work: () => Promise<boole
 const locally = <T>(client: pg.Client, work: () => Promise<T>): Promise<T> =>
   transactionWith(client, { settings: { synchronous_commit: 'off', enable_seqscan: 'off' } }, work);
 
-/** Until it is filled, the generation has no room in its tail. Its graph has no index yet, so writers pay little. */
+/** While it is being filled, writers skip its tail and insert into its graph. That is cheap: there is no index yet. */
 export async function beginGeneration(
   client: pg.Client,
   { name, wanted: vectors, source, writes }: Indexed,
@@ -213,7 +213,7 @@ export async function fillBatch(
        returning filled_to as "filledTo", (select count(*) from batch) = ${fillRows} as "isFull"`,
       [JSON.stringify(filledTo)],
     );
-    // With rising keys, no batch might ever be empty.
+    // Stop at the first batch that is not full. If users keep inserting higher keys, no batch is ever empty.
     if (filled.rows[0]?.isFull === true) return { ...generation, filledTo: filled.rows[0].filledTo };
     const waitingMax = waitingMaxOf({ rows, codeBytes: codeBytes(vectors, quantization) });
     await client.query(
@@ -302,7 +302,7 @@ export async function linkBatch(
 
 /**
  * Counts the rows and the entries. Returns the generation as it is afterwards. If entries are missing, rows were
- * written behind the triggers. The generation then loses its source, and is replaced.
+ * written while the triggers were off. The generation then loses its source, and is replaced.
  */
 export async function recount(
   client: pg.Client,
@@ -346,7 +346,7 @@ export async function remeasure(
   return !isSame;
 }
 
-/** In a larger table, only so many pages are counted. */
+/** In a larger table, only this many pages are counted. */
 const countedPages = 10_000;
 
 const countRows = (
@@ -368,7 +368,7 @@ async function countIn(client: pg.Client, table: string, column: string): Promis
 }
 
 /**
- * Whether the collection is large enough for a generation. The indexer goes by the statistics, which are lost in a
+ * Whether the collection is large enough for a generation. The indexer relies on the statistics, which are lost in a
  * crash. So this renews them if they are wrong.
  */
 export async function checkLarge(client: pg.Client, name: string): Promise<boolean> {

@@ -45,9 +45,9 @@ import {
 } from './generations.pg.ts';
 import { indexedRowsMin, planTail, type Tail } from './tail-plan.ts';
 
-/** Users have to wait behind a lock request that waits. This is also shorter than the search for deadlocks. */
+/** Users have to wait behind a lock request that waits. This is also below deadlock_timeout. */
 const lockWithinMs = 100;
-/** One collection fills or links for this time, and then the next one has its turn. */
+/** How long one collection may fill or link before the indexer moves on to the next one. */
 const turn = { everyMs: 0, withinMs: 500 };
 const searchedForMs = 60_000;
 const afterFailures = { firstMs: 10_000, maxMs: 1_800_000 };
@@ -120,7 +120,7 @@ class Indexer implements AsyncDisposable {
   readonly #ended = new AbortController();
   #build: Build | null = null;
   #client!: pg.Client;
-  /** Until a round has met no lock, the sizes of the tables are checked too. */
+  /** Until one round has ended without a lock conflict, the sizes of the tables are checked too. */
   #isFirst = true;
   #metLock = false;
 
@@ -134,7 +134,7 @@ class Indexer implements AsyncDisposable {
     return this.#isFirst || this.#build !== null;
   }
 
-  /** Gives each collection a turn. Returns true if one can go on at once. */
+  /** Does one step for each collection. Returns true if a collection has more work at once. */
   async round(client: pg.Client): Promise<boolean> {
     this.#client = client;
     const all = await listIndexed(client);
@@ -199,9 +199,9 @@ class Indexer implements AsyncDisposable {
   }
 
   /**
-   * An error of one collection does not hold up the others. Returns null after one. An unfinished generation is then
-   * retired, because it may be what fills the disk. So are those in `used`, unless the error will pass: writers would
-   * soon fail on them too.
+   * Runs `work`, and returns null after an error, so that one collection does not hold up the others. An unfinished
+   * generation is then retired, because it may be what fills the disk. The generations in `used` are retired too,
+   * unless the error is temporary: writers would soon fail on them as well.
    */
   async #guarded<T>(indexed: Indexed, used: readonly State[], work: () => Promise<T>): Promise<T | null> {
     const { name, problem, generations, source } = indexed;
@@ -211,7 +211,7 @@ class Indexer implements AsyncDisposable {
       if (!isStatementError(cause)) throw cause;
       this.#metLock ||= isLockConflict(cause);
       if (isLockConflict(cause)) return null;
-      // The collection may have been dropped or changed during its turn.
+      // The collection may have been dropped or changed during this step.
       if ((await listIndexed(this.#client)).find((one) => one.name === name)?.source !== source) return null;
       const { message } = cause as Error;
       if (this.#mayBegin(indexed)) {
@@ -284,7 +284,7 @@ class Indexer implements AsyncDisposable {
     const { name, generations } = indexed;
     const { number, quantization, rows } = generation;
     if (generation.hasGraph && !isFor(generation, indexed.vectors)) {
-      // It serves after the switch to its model. Until then, other collections may build.
+      // This generation serves only after the switch to its model. Until then, other collections may build.
       if (this.#build?.number === number && this.#build.outcome !== undefined) this.#build = null;
       return false;
     }

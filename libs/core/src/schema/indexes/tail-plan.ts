@@ -7,12 +7,12 @@
 
 /** A smaller collection has no generation. Comparing all its rows takes no longer than a search through a graph. */
 export const indexedRowsMin = 500;
-/** Up to so many entries, a tail may grow beyond its usual bound, because a build soon replaces it. */
+/** Up to this many entries, a tail may grow beyond its usual bound, because a build soon replaces it. */
 const smallRows = 200_000;
 const loadRowsPerS = 100;
 /**
- * From this rate on, linking lets writers go first. It is low, because linking slows them down. On a small machine they
- * would never reach a higher one.
+ * Above this write rate, linking yields to writers. The rate is low because linking slows writers down: on a small
+ * machine they would never reach a higher one.
  */
 const burstRowsPerS = 20;
 const linkPerBuild = 4;
@@ -27,7 +27,7 @@ export interface Tail {
   readonly rows: number;
   readonly entries: number;
   readonly codeBytes: number;
-  /** So many entries fit into the memory of a build. It adds the others as slowly as linking does. */
+  /** This many entries fit into the memory of a build. The build adds further entries as slowly as linking does. */
   readonly buildEntriesMax: number;
   /** How fast entries were appended a moment ago. */
   readonly rowsPerS: number;
@@ -42,13 +42,13 @@ export interface TailPlan {
   readonly rebuilds: boolean;
   /** A load is under way, which nothing should slow down. */
   readonly isLoading: boolean;
-  /** While so many entries wait, writers insert into the graph. */
+  /** While this many entries wait in the tail, writers insert directly into the graph. */
   readonly waitingMax: number;
 }
 
 const usualMax = (bytes: number): number => Math.max(1000, Math.round(tailBytes / (bytes + 100)));
 
-/** The bound of a tail that no load is filling. */
+/** The size limit of the tail when no bulk load is running. */
 export const waitingMaxOf = ({ rows, codeBytes: bytes }: Pick<Tail, 'rows' | 'codeBytes'>): number =>
   Math.max(usualMax(bytes), rows < smallRows ? Math.min(smallRows, 10 * rows) : 0);
 

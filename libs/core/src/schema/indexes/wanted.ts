@@ -40,7 +40,7 @@ export interface ReplacedIndex {
   /** Creates the new index under `nextName`. */
   readonly statement: string;
   readonly nextName: string;
-  /** The comment of the new index until it takes the name. A later attempt recognizes its own build by it. */
+  /** The comment of the new index until it takes the name. A later attempt recognizes its own build by this comment. */
   readonly label: string;
 }
 
@@ -59,8 +59,8 @@ export interface Defined {
 }
 
 /**
- * The indexes that the definition asks for on a node with so many vectors. There are none for an attached table, whose
- * indexes belong to its owner.
+ * The indexes that the definition asks for on a node with this number of vectors. There are none for an attached table,
+ * whose indexes belong to its owner.
  */
 export const wantedIndexes = (
   collection: Defined,

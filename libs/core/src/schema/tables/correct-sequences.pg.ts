@@ -1,6 +1,7 @@
 /**
- * Sets sequences apart again after somebody has changed one by hand (`select setval(…, max(id))` after an import), and
- * moves them beyond imported rows. Otherwise the next numbers could be those of another node, or of a row that exists.
+ * Gives each node its own numbers again after somebody has changed a sequence by hand (`select setval(…, max(id))`
+ * after an import), and moves the sequences beyond imported rows. Otherwise the next numbers could be those of another
+ * node, or of a row that exists.
  */
 import type pg from 'pg';
 

@@ -16,7 +16,7 @@ import { runAll } from './own-tables.pg.ts';
 const watchedIn = ({ embedded }: CollectionTable): string | undefined =>
   embedded && JSON.stringify([embedded.text, embedded.columns.map(({ name }) => name)]);
 
-/** For the transaction that changes the definition. The node then scans the table for rows that wait. */
+/** For the transaction that changes the definition. The node then scans the table for rows that need an embedding. */
 export async function followEmbedder(
   client: pg.Client,
   {

@@ -69,7 +69,7 @@ export interface ExistingTable extends TableName {
   readonly partitionKey: string | null;
   /** The columns in the partition keys of all levels. Null stands for an expression. */
   readonly partitionColumns: readonly (string | null)[];
-  /** Those of all levels, each after its parent. */
+  /** The partitions of all levels, each after its parent. */
   readonly partitions: readonly Partition[];
   readonly replicaIdentity: string;
   readonly hidesRows: boolean;
@@ -121,7 +121,7 @@ export interface NodeTable {
   readonly table: ExistingTable | null;
 }
 
-/** Returns the differences because of which the rows of one node's table would not fit into that of another. */
+/** Returns the differences that would keep the rows of one node's table from fitting into the table of another. */
 export function tableDifferences(a: ExistingTable, b: ExistingTable): string[] {
   const differences: string[] = [];
   for (const column of a.columns) {
@@ -168,5 +168,5 @@ function columnDifferences(a: ExistingColumn, b: ExistingColumn): string[] {
   return differences;
 }
 
-/** A small table gets few shards. Each has rows in the catalog of every node, and is verified by itself. */
+/** A small table gets few shards. Each shard costs catalog rows on every node, and is verified separately. */
 export const small = { rowsMax: 100_000, shards: 4 };

@@ -41,8 +41,8 @@ export async function keepLosers(
 }
 
 /**
- * Returns the columns of the table, and then the columns that only losing rows have. Somebody has dropped these, or the
- * whole table.
+ * Returns the columns of the table, and then the columns that only losing rows have. Those exist if somebody has
+ * dropped columns, or the whole table.
  */
 async function loserColumns(client: pg.Client, table: CollectionTable): Promise<LoserColumn[]> {
   const { rows: own } = await client.query<TableColumn>(columnsSql, [table.schema, table.table]);

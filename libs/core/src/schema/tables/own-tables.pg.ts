@@ -36,7 +36,10 @@ export async function tableLike(like: pg.Client, table: CollectionTable): Promis
   return createLikeStatements({ table: bare, sequences: new Map(), roles: [] });
 }
 
-/** Returns everything else, in an order in which it can be created. Must run in a transaction. */
+/**
+ * Returns the constraints, indexes and foreign keys, in an order in which they can be created. Must run in a
+ * transaction.
+ */
 export async function additionsOf(
   peer: pg.Client,
   collections: readonly CollectionRow[],
@@ -93,7 +96,7 @@ async function inspect(client: pg.Client, table: CollectionTable): Promise<Exist
   throw new PgquorumError('schema_drift', `the table of collection ${table.collection} no longer exists`);
 }
 
-/** Returns false, and does nothing, if the table has it already. */
+/** Returns false, and does nothing, if the table has the addition already. */
 export async function createAddition(
   client: pg.Client,
   { kind, table, name, statement }: Addition,
@@ -116,8 +119,8 @@ export async function runAll(client: pg.Client, statements: readonly string[]): 
 }
 
 /**
- * Tries to create all this on a database that is to join, and returns what fails. `client` must be in a transaction
- * that is rolled back afterwards. `like` must be in a transaction on the node that has the tables.
+ * Tries to create the tables and their additions on a database that is to join, and returns what fails. `client` must
+ * be in a transaction that is rolled back afterwards. `like` must be in a transaction on the node that has the tables.
  */
 export async function tryTables(
   client: pg.Client,

@@ -1,11 +1,13 @@
 /**
- * A sequence whose increment is above one keeps it. Hibernate and others use the numbers between two calls, and refuse
- * to start if the increment is not that of their mapping. So the nodes draw from ranges of 100 million numbers, and
- * Postgres keeps each one inside its own. A node that has used most of its range goes on twenty ranges later.
+ * A sequence whose increment is above one keeps that increment. Hibernate and others use the numbers between two calls,
+ * and refuse to start if the increment is not that of their mapping. So the nodes draw from ranges of 100 million
+ * numbers, and Postgres keeps each node inside its range. A node that has used most of its range continues twenty
+ * ranges later.
  *
- * The catalog has all that must be known: the start is in the node's range, and the maximum ends in 98,999,997.
- * The minimum is up to 19 below the range, and so names the place of the very first node. The nth node of the cluster's
- * life has the nth place after it. pgquorum.skip_numbers and pgquorum.step_sequences have the rule in SQL. Pure.
+ * The catalog has all that must be known: the start is in the node's range, and the maximum ends in 98,999,997. The
+ * minimum is up to 19 below the range, and so names the place of the very first node. The nth node that the cluster has
+ * ever had gets the nth place after that one. pgquorum.skip_numbers and pgquorum.step_sequences have the rule in SQL.
+ * Pure.
  */
 import { places, remainder, type NodeSequence } from './sequence-steps.ts';
 
@@ -22,7 +24,7 @@ export interface Range {
 }
 
 const size = 100_000_000n;
-/** The numbers that one call stands for, before or after it, never reach into another range. */
+/** A gap between ranges, so that the block of numbers that one `nextval` reserves never reaches into another range. */
 const gap = 1_000_003n;
 const incrementMax = 500_000n;
 const typeMax: Readonly<Record<string, bigint>> = { integer: 2n ** 31n - 1n, bigint: 2n ** 63n - 1n };
@@ -33,7 +35,7 @@ const rangeOf = (number: bigint): bigint => (number < 0n ? 0n : number / size);
 export const isRanged = ({ increment, max }: Pick<BoundedSequence, 'increment' | 'max'>): boolean =>
   increment > 1n && max === endOf(rangeOf(max));
 
-/** A sequence with this maximum still takes ranges, and has none yet. */
+/** The maximum that says: this sequence takes ranges, but has none yet. */
 export const openEnd = (type: string): bigint => endOf(rangeOf(typeMax[type]!) - 1n);
 
 /** `isStepped`: an increment of twenty is the step of pgquorum. Steps that a user has chosen stay too. */
@@ -48,8 +50,8 @@ export function takesRanges(nodes: readonly BoundedSequence[], isStepped: boolea
 }
 
 /**
- * For each node, whether it has a range that no node before it has. That of a new sequence has no end yet on the schema
- * node. After a restore no node has an end, and none keeps its range.
+ * For each node, whether it has a range that no node before it has. On the schema node, the range of a new sequence has
+ * no end yet. After a restore no range has an end, and no node keeps its range.
  */
 export function keepRanges(nodes: readonly BoundedSequence[], isJoining: boolean): boolean[] {
   const isKnown = isJoining || nodes.some((one) => isRanged(one) && one.max === endOf(rangeOf(one.start)));

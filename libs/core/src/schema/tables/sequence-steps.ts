@@ -13,7 +13,7 @@ export interface NodeSequence {
 
 export interface Steps {
   readonly step: bigint;
-  /** For each node, what is left when its numbers are divided by the step. */
+  /** For each node, the remainder of its numbers modulo the step. */
   readonly remainders: readonly bigint[];
 }
 
@@ -27,7 +27,7 @@ export interface StepOptions {
   readonly nodesEver?: number | undefined;
 }
 
-/** So many nodes can have numbers at one time, and an `integer` lasts for 107 million numbers of each. */
+/** This many nodes can draw numbers at the same time. An `integer` then has 107 million numbers for each node. */
 export const places = 20n;
 
 export const remainder = (value: bigint, step: bigint): bigint => ((value % step) + step) % step;
@@ -55,7 +55,7 @@ function measure(nodes: readonly NodeSequence[], isStepped: boolean): { step: bi
   return { step, width: unit < step ? unit : 1n };
 }
 
-/** Nodes keep the numbers that they have, the first one above all. Returns null if there is no place for a node. */
+/** Nodes keep their remainders, and the earlier node wins a tie. Returns null if there is no place for a node. */
 export function stepsFor(
   nodes: readonly NodeSequence[],
   { isStepped = false, nodesEver = 0 }: StepOptions = {},

@@ -164,7 +164,7 @@ async function withWork(open: readonly Place[], tables: readonly TableWork[]): P
   return tables.filter((_, at) => found[at]!.includes(true));
 }
 
-/** The work of a table can be repeated from any earlier place. So the places of all are stored only now and then. */
+/** The work on a table can be repeated from any earlier position. So the positions are stored only at this interval. */
 const checkpointEveryMs = 1000;
 
 async function copyRows(

@@ -1,6 +1,6 @@
 /**
- * The tables of schemas, and why one of them is no collection. A schema counts as attached while one of its collections
- * has `withSchema` in its definition. Pure.
+ * The tables of schemas, and why one of them is not a collection. A schema counts as attached while one of its
+ * collections has `withSchema` in its definition. Pure.
  */
 import type { TableName } from '../../postgres/identifier.ts';
 
@@ -26,7 +26,7 @@ export const localReasonTexts: Readonly<Record<LocalReason, string>> = {
 export interface ListedTable extends TableName {
   /** `schema.table`, quoted where SQL needs it. */
   readonly table: string;
-  /** Why it is local if it is no collection. */
+  /** Why the table is local, if it is not a collection. */
   readonly reason: LocalReason;
 }
 
@@ -50,13 +50,13 @@ const attachedSchemasSql = `array(with attached as (
   select a.name from attached a union select s.nspname from pg_namespace s
   where s.oid > (select min(a.oid) from attached a) and s.nspname !~ '^(pg_|pgquorum(_ddl)?$)')`;
 
-/** SQL: the tables of these schemas that are no collections, as one JSON value. */
+/** SQL: the tables of these schemas that are not collections, as one JSON value. */
 export const localTablesSql = `(select coalesce(json_agg(json_build_object('table', t."table", 'reason', t.reason)),
   '[]') from (${listedTablesSql(attachedSchemasSql)}) t where not exists (
     select from pgquorum.collection c where c.table_schema = t.schema and c.table_name = t.name))`;
 
 export interface LocalTable extends Pick<ListedTable, 'table' | 'reason'> {
-  /** Those that have it, among the nodes that answer. */
+  /** The nodes that have the table, among those that answer. */
   readonly nodes: readonly string[];
 }
 

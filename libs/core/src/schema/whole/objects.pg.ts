@@ -180,7 +180,7 @@ const vectorIndex = new RegExp(
   String.raw`^CREATE INDEX ${namePart} ON (${namePart}\.${namePart}) USING (?:hnsw|ivfflat) [^\n]*;\n$`,
 );
 
-/** Returns the indexes that can wait for the rows, each with its table. One that has a comment cannot. */
+/** Returns the indexes that can wait for the rows, each with its table. An index with a comment cannot wait. */
 function vectorIndexes({ lack: { missing }, replicated }: Creation): Map<Missing, string> {
   const tables = new Set(replicated.map(quoteTable));
   return new Map(

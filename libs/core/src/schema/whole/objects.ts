@@ -12,7 +12,7 @@ export interface Role {
   /** Quoted as pg_dump does it. */
   readonly quoted: string;
   readonly isSuper: boolean;
-  /** Whether it is one, or can become one. */
+  /** Whether it is a superuser, or can become one. */
   readonly reachesSuper: boolean;
   readonly canLogIn: boolean;
   /** Whether pgquorum's role has its rights. */
@@ -45,7 +45,7 @@ export interface Database {
 }
 
 export interface Missing extends TocEntry {
-  /** The role on the node that gets it. Null if a superuser owns the original. */
+  /** The role that creates the object on the target node. Null if a superuser owns the original. */
   readonly maker: string | null;
 }
 
@@ -53,7 +53,7 @@ export interface Lack {
   readonly node: string;
   /** In an order in which they can be created. */
   readonly missing: readonly Missing[];
-  /** The owners need these for their statements. Those that they lack on the source too are revoked again. */
+  /** The owners need these grants for their statements. A grant that the source lacks too is revoked afterwards. */
   readonly grants: readonly { readonly role: string; readonly schema: string; readonly stays: boolean }[];
   /** Statements for a superuser. */
   readonly script: readonly string[];
@@ -71,7 +71,7 @@ const isOurs = ({ kind, create }: TocEntry): boolean =>
 const isAbout = (kind: string, entry: TocEntry): boolean =>
   ['ACL', 'COMMENT'].includes(entry.kind) && entry.tag.startsWith(`${kind} `);
 
-/** Returns the entries of the schemas with all that they need, and the ids of those that something needs. */
+/** Returns the entries of the schemas with their dependencies, and the ids of the entries that others depend on. */
 function chosen({ entries }: Database, schemas: readonly string[]) {
   const usable = entries.filter((one) => one.create && !isOurs(one) && !isAbout('EXTENSION', one));
   const byId = new Map(usable.map((one) => [one.id, one]));
@@ -115,7 +115,7 @@ function compare(wanted: readonly TocEntry[], target: Database) {
 
 function makerOf(entry: TocEntry, source: Database, target: Database): string | null {
   if (entry.kind === 'EXTENSION') return target.role;
-  // A cast has no owner. That of its function or type creates it.
+  // A cast has no owner. The owner of its function or type creates it.
   const owner = entry.owner || source.entries.find((one) => entry.needs.includes(one.id) && one.owner)?.owner;
   if (!owner || owner === source.role) return target.role;
   // Only for a schema: a function or a view would run with the rights of pgquorum.
@@ -205,7 +205,7 @@ function rolesPart(
   const granting = missing.filter(({ kind }) => ['ACL', 'DEFAULT ACL', 'POLICY'].includes(kind));
   const isNamed = ({ quoted }: Role): boolean =>
     granting.some(({ create }) => new RegExp(`(TO|FROM|,) ${escaped(quoted)}[ ,;]`).test(create!));
-  // The dump lacks the tables that pgquorum may not read yet. Their roles belong into the same script.
+  // The dump lacks the tables that pgquorum may not read yet. Their roles belong in the same script.
   const isBlind = source.hidden.some(({ schema }) => schemas.includes(schema));
   const script: string[] = [];
   const refusals: Refusal[] = [];

@@ -44,7 +44,7 @@ export interface PlanOptions {
   readonly signal?: AbortSignal | undefined;
 }
 
-/** The plan, with all that the job needs to carry it out. */
+/** The plan, with all that the job needs to execute it. */
 export interface Planned {
   readonly plan: SchemaPlan;
   readonly tables: readonly TableWork[];
@@ -254,7 +254,7 @@ function checkRequest(
   if (problems.length > 0) throw new PgquorumError('invalid_request', problems.join('; '));
 }
 
-/** Finds the rights that pgquorum's role lacks for the tables on one node. `at` is the place of that node. */
+/** Finds the rights that pgquorum's role lacks for the tables on one node. `at` is the index of that node. */
 function rightsOn(database: Database, at: number, tables: readonly TableWork[], request: SchemaRequest) {
   const role = quoteName(database.role);
   const script: string[] = [];

@@ -1,4 +1,7 @@
-/** Sets the sequences of attached schemas apart by steps or ranges, above all drawn numbers. Can be repeated. */
+/**
+ * Gives each node its own numbers of the sequences in attached schemas, by steps or by ranges. The new numbers are
+ * above all that were drawn. Can be repeated.
+ */
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { columnsFrom } from '../../postgres/columns.pg.ts';
 import { quoteText, type TableName } from '../../postgres/identifier.ts';
@@ -10,7 +13,7 @@ import { boundsSql, keepRanges, rangesFor, takesRanges, type Range } from '../ta
 import { looksStepped, places as placesMax, remainder, stepsFor } from '../tables/sequence-steps.ts';
 
 export interface SequencesOptions {
-  /** The first one has all sequences. */
+  /** The first node has all sequences. */
   readonly places: readonly Place[];
   readonly schemas: readonly string[];
   /** The sequence of a column counts only if its table is one of these. */
@@ -174,7 +177,7 @@ export async function separateSequences(options: SequencesOptions): Promise<void
   for (const [at, { node, client }] of places.entries()) {
     const stepped = all.filter(({ isRanged, changes }) => !isRanged && changes[at]);
     const highest = await highestOf(places, stepped);
-    // Each has its own transaction, so that a writer waits for only one lock.
+    // Each sequence has its own transaction, so that a writer waits for only one lock.
     const statements = [
       ...stepped.map((one, which) => stepSql(one, at, highest[which]!)),
       ...ranged.flatMap((one, which) => (one.changes[at] ? rangeSql(one, ranges[which]![at]!) : [])),

@@ -165,7 +165,7 @@ function whyLocal(one: Surveyed, { request, replicatesDdl }: TablesContext): str
   return isDoubled(one, request) ? 'no primary key, and rows on several nodes' : null;
 }
 
-/** If such a table got a key, equal rows would get different ones, and be there twice afterwards. */
+/** If such a table got a key, equal rows on two nodes would get different keys, and exist twice afterwards. */
 const isDoubled = ({ nodes }: Surveyed, { merge }: SchemaRequest): boolean =>
   nodes.filter(({ table }) => table?.hasRows).length > 1 && merge?.startsWith('only:') !== true;
 
@@ -200,7 +200,7 @@ export function inTiers(tables: readonly TableWork[]): { tiers: TableWork[][]; c
   }
 }
 
-/** Says once what the constraints and triggers of all tables mean. */
+/** Returns notes on what the constraints and triggers mean under replication, once for all tables. */
 export function meaningsOf(tables: readonly TableWork[], switchesOff: boolean): string[] {
   const replicated = tables.filter(isReplicated).map(modelOf);
   const names = new Set(replicated.map(quoteTable));

@@ -2,7 +2,8 @@
  * Changes one entry of the shard map, by a command that names the epoch on which it is based.
  *
  * A node refuses writes of a newer epoch until it has adopted the entry, and it cannot do that while a transaction
- * holds the shard. So a change is proposed only after the nodes of the shard have shown that none does for long.
+ * holds the shard. So a change is proposed only after the nodes of the shard have shown that no long transaction holds
+ * it.
  *
  * The transactions of gateways are stopped first, which does not delay plain writes. If the shard gets other replicas,
  * these have applied all such transactions before the change is proposed. So locks and conditions stay strict.
@@ -28,7 +29,7 @@ export interface ChangeEntryOptions {
   readonly signal?: AbortSignal | undefined;
 }
 
-/** How long the new replicas may take to apply the transactions. The time is short while transactions wait. */
+/** How long the new replicas may take to apply the transactions. The limit is short while new ones are blocked. */
 const catchUpMs = { open: 30_000, closed: 3000 };
 const triesMax = 8;
 

@@ -1,6 +1,6 @@
 /**
- * A node is a holder of a shard from the plan of a move to it until a decision releases it. So long it has edges to the
- * replicas, whichever these are by then. Writes that it has taken while it was cut off therefore reach them.
+ * A node is a holder of a shard from when a move to it is planned until a decision releases it. During that time it has
+ * edges to the current replicas. So writes that it has accepted while it was cut off still reach them.
  *
  * Invariant: a node is released only if it refuses writes to the shard, has deleted its rows, and its log is applied.
  * It deletes a row only when all replicas have it (replication/purging/cleaner.pg.ts). A node that has rows again,

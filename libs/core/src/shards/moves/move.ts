@@ -91,7 +91,7 @@ async function plan(options: MoveOptions, topology: Topology, entry: ShardEntry)
     );
   if (entry.next !== null) {
     if (hasBegun(entry, move)) {
-      // The run that planned it may have ended before it had told the nodes.
+      // The run that planned the move may have ended before it had reconciled the nodes.
       await shards.reconcile();
       return entry;
     }

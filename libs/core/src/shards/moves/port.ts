@@ -56,7 +56,9 @@ export interface ShardCluster<R extends ShardReplica = ShardReplica> extends Clu
 }
 
 export interface ShardCopier {
-  /** Merges the states of a shard into the target. Each step is durable there, and `after` continues behind it. */
+  /**
+   * Merges the states of a shard into the target. Each step is durable there, and a later call can resume with `after`.
+   */
   copy(
     place: ShardPlace,
     way: { readonly source: string; readonly target: string; readonly after: KeyTexts | null },

@@ -39,9 +39,9 @@ export interface ShardUpkeepOptions extends MoverSettings {
 
 /** The pause while there is nothing to do. */
 const idleMs = 2000;
-/** Rows that no role announces are looked for this often. They may have come with a copy that was cancelled. */
+/** How often to search for rows of shards for which the node has no role. A cancelled copy may have left them. */
 const strayEveryMs = 60_000;
-/** Each release is a decision, so the shards of this time are released together. */
+/** Each release is a decision, so all shards that are cleaned within this time are released together. */
 const releaseEveryMs = 2000;
 
 /** SQL: the index of the topology, or -1 if the node has something to do anyway, or null if no collection has a map. */
@@ -121,7 +121,7 @@ async function keepUp(
   }
 }
 
-/** Returns the topology of the node without the collections that are not reconciled with it. Null if none is. */
+/** Returns the node's topology with only the collections that are reconciled with it. Null if there are none. */
 async function reconciledTopology(client: pg.Client): Promise<Topology | null> {
   const topology = await readTopology(client);
   const { rows } = await client.query<{ collection: string; revision: number }>(

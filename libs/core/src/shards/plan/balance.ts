@@ -132,7 +132,7 @@ class Balancer {
 
   #replaceFailed(shard: Placed): void {
     for (const from of shard.replicas.filter((name) => this.#nodes.get(name)!.state === 'failed')) {
-      // Fewer than half of the replicas may lack a write that was acknowledged at QUORUM.
+      // If fewer than half of the replicas are up, all of these may lack a write that was acknowledged at QUORUM.
       if (shard.replicas.filter((name) => this.#up.includes(name)).length * 2 < shard.replicas.length) return;
       const others = shard.replicas.filter((name) => name !== from);
       const to = this.#bestTaker(shard, others);
@@ -174,7 +174,7 @@ class Balancer {
     }
   }
 
-  /** The node that lacks most, as near to the shard's set as possible, in a zone with the fewest of these replicas. */
+  /** The node furthest below its share, as near to the shard's set as possible, in a zone with the fewest replicas. */
   #bestTaker(shard: Placed, replicas: readonly string[]): string | undefined {
     return this.#up
       .filter((name) => !shard.replicas.includes(name) && !shard.used.has(name) && distance(shard, name) < 3)
@@ -186,7 +186,7 @@ class Balancer {
       )[0];
   }
 
-  /** Each step is between the two nodes that are farthest apart, and that have a shard which brings them closer. */
+  /** Each step is between the two nodes whose surplus differs most, among the pairs that a shard can make more even. */
   #balance(kind: PlanStep['kind'], shards: readonly Placed[], budget: number): void {
     const { by } = this.#input;
     const pairs = new Set(this.#up.flatMap((from) => this.#up.map((to): Pair => ({ kind, from, to }))));
@@ -326,14 +326,14 @@ class Balancer {
 export const replicasAfter = (replicas: readonly string[], { kind, from, to }: Pair): string[] =>
   kind === 'move' ? replaced(replicas, from, to) : [to, ...replicas.filter((name) => name !== to)];
 
-/** Moves between two sets connect all their nodes. So one pair of sets comes after the other. */
+/** Moves between two sets need edges between all their nodes. So only one pair of sets is handled at a time. */
 function byRoute(a: Placed, b: Placed): number {
   const routeOf = ({ circles, replicas }: Placed): string =>
     `${circles[0].join()} ${replicas.toSorted().join()}`;
   return routeOf(a).localeCompare(routeOf(b), 'en');
 }
 
-/** Chooses the set of each shard: the one that has most of it, unless the sets are uneven. */
+/** Chooses the set of each shard: the set that has most of its replicas, unless the sets are uneven. */
 function circlesOf({ nodes, shards, by, repairsOnly = false }: PlanInput): Map<PlanShard, Circles> {
   const names = nodes.map(({ name }) => name);
   const whole = [{ name: '', nodes: names, weight: 1 }];
@@ -367,7 +367,7 @@ function circlesOf({ nodes, shards, by, repairsOnly = false }: PlanInput): Map<P
 
 function sharesOf({ nodes, by }: PlanInput, shards: readonly Placed[]): Map<string, number> {
   const shares = new Map(nodes.map(({ name }) => [name, 0]));
-  /** What the set has too few nodes for goes to the next circle. */
+  /** If a circle has too few nodes, the remaining replicas go to the next circle. */
   const give = (circles: Circles, amount: number, replicas: number): void => {
     let left = replicas;
     for (const [at, circle] of circles.entries()) {

@@ -43,7 +43,7 @@ export type Goal =
   /** Each shard has as many replicas as its collection asks for. */
   | { readonly kind: 'repair' }
   | { readonly kind: 'move'; readonly move: ShardChange }
-  /** The steps come from balance.ts. They are never planned again, so no more moves than a dry run has shown. */
+  /** The steps come from balance.ts. They are never planned again, so the job makes only the moves of the dry run. */
   | {
       readonly kind: 'rebalance';
       readonly steps: readonly RebalanceStep[];
@@ -196,7 +196,7 @@ function planPlacing(goal: PlacingGoal, { topology, placement }: ClusterFacts): 
         ? goal.kind === 'leave' || joined.some((name) => name === addedBy(entry))
         : !hasBegun(entry, move)),
   );
-  // Moves between two sets connect all their nodes. So one pair of sets comes after the other.
+  // Moves between two sets need edges between all their nodes. So only one pair of sets is handled at a time.
   const [route] = planned.flatMap((one) => (one.move === null ? [] : one.route)).toSorted();
   return {
     updates: inTheWay.map(({ entry }) => rollbackOf(entry)),

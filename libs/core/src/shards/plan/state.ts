@@ -60,7 +60,7 @@ export const isUp = (topology: Topology, name: string): boolean =>
   presentNodes(topology).some((node) => node.name === name && livenessOf(topology, node) === 'up');
 
 export function situationOf(topology: Topology, settings: RebalanceSettings, nowMs: number): Situation {
-  // A new node may still count as silent when it has joined. A plan could give it nothing then, and none would follow.
+  // A new node counts only once it is up. An earlier plan would give it no shards, and no further plan would follow.
   const before = stored(topology, 'rebalance-situation')?.nodes;
   const nodes = presentNodes(topology)
     .filter(({ role, joining }) => role !== 'witness' && joining === null)

@@ -128,6 +128,6 @@ async function plan(
     ...job,
     plan: { ...planned, steps: planned.steps.slice(0, eventStepsMax) },
   };
-  // A stream has the events of one node.
+  // An event stream reads only one node, so all nodes get the event.
   for (const { client } of await sessions.onLive()) await emitEvent(client, 'rebalance', body);
 }

@@ -44,7 +44,7 @@ export class RebalanceSurvey {
     this.#reports = reports;
   }
 
-  /** The topology comes first. So a job that it names is found among the jobs, if its home can be reached. */
+  /** Reads the topology first. So a job that the topology names is found among the jobs, if its home can be reached. */
   static async of(nodes: readonly ClusterNode[]): Promise<RebalanceSurvey> {
     const topology = await newestTopology(nodes);
     return new RebalanceSurvey(topology, await Promise.all(nodes.map(reportOf)));

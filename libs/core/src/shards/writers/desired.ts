@@ -2,7 +2,7 @@
  * Which node should write a shard of a leased collection, and what a node does about that. Pure.
  *
  * The replicas of a shard have an order: the desired writer, if an operator has named one, then the order of placement.
- * Any of them takes a shard that has no writer. One that comes before the writer waits in line for the lease, and the
+ * Any replica takes a shard that has no writer. A replica that ranks before the writer queues for the lease, and the
  * writer hands it over. So a shard returns to its node when that node is back.
  *
  * Transaction leases (collections/writers.ts) follow the same rules. Their order is the oldest replica first.
@@ -138,7 +138,7 @@ export function writerOrder(
 const rankOf = (order: readonly string[], node: string): number =>
   order.includes(node) ? order.indexOf(node) : Infinity;
 
-/** A node leaves a free shard to each node before it for this long. That saves a hand-over if such a node is up. */
+/** Before it takes a free shard, a node waits this long for each node that ranks before it. That avoids a hand-over. */
 const headStartMs = (shards: number): number => Math.max(300, shards);
 
 /**

@@ -1,5 +1,5 @@
 /**
- * How a shard gets the node that holds its lease: its writer, or the node of its transactions.
+ * How the holder of a shard's lease takes over the shard, as its writer or as the node of its transactions.
  *
  * Invariant: a node opens a shard only when it has every write that was acknowledged at QUORUM.
  * - After a hand-over it has them from the writer before it. That one has closed the shard first, and has waited until
@@ -69,8 +69,8 @@ export async function openShards(
 ): Promise<void> {
   const { node, group } = context;
   const taken = held.flatMap(({ shard, lease }) => (lease.generation!.epoch === lease.epoch ? shard : []));
-  // This comes first: a part that is finished meanwhile is then on the other replicas. The earlier holder may also have
-  // failed after a hand-over, or this node may have been away since.
+  // Redo before the merge: a part that is finished meanwhile is then on the other replicas. Redo after a hand-over too,
+  // because the earlier holder may have failed, or this node may have been away since.
   const shards = group.collection === null ? null : held.map(({ shard }) => shard);
   await onNode(context, node, (client) =>
     redoLacking(client, { ...context, collections: group.collections, shards }),

@@ -57,7 +57,7 @@ export interface WriterOptions {
 }
 
 /**
- * The pause between two polls while nothing changes, while shards change their writers, and at least for each shard.
+ * The pause between two polls: while nothing changes, while shards change their writers, and its minimum per shard.
  */
 const pollMs = { idle: 250, busy: 20, perShard: 0.1 };
 /** A hand-over makes writers wait, so one that has failed is not repeated soon. */

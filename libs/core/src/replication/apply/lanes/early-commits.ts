@@ -7,9 +7,9 @@
  *   lost its lock and ends; the next one continues from the position in the database, not from memory.
  * - Whoever relies on a state found here must first wait until it is on disk. Acknowledgements of writes and copies
  *   always do. Reads at QUORUM do so only for recent versions, because older changes, for example of a backlog, are
- *   committed with a flush. The two limits below differ by more than clocks may differ.
+ *   committed with a flush. The two limits below differ by more than the allowed clock skew.
  *
- * On a disk that takes 3 ms per commit, the appliers of three nodes would otherwise leave little of it to users.
+ * Without this, on a disk that takes 3 ms per commit, the appliers of three nodes would leave users little disk time.
  */
 import type { DataChange } from '../../../model/changes/change.ts';
 import { hlcFromMs, hlcMs } from '../../../model/clocks/hlc.ts';

@@ -1,6 +1,6 @@
 /**
  * The session for the statements of an edge that no lane runs: its start, its problems, gaps, and records of requests.
- * It is a member of the edge's lock. It is opened on demand, and closed when it is not used.
+ * It shares the lock of the edge. It is opened on demand, and closed when it is not used.
  */
 import type pg from 'pg';
 import type { NodeAddress } from '../../../platform/config/settings.ts';

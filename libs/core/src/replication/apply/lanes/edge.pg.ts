@@ -125,7 +125,7 @@ class RunningEdge {
   private readonly lanes: Lanes;
   private readonly hard: AbortSignal;
   private readonly ended = new AbortController();
-  /** The gaps of the topic that are recorded. Its partitions pass them at different times. */
+  /** The gaps of the topic that were recorded already. The partitions pass a gap at different times. */
   private readonly topicGaps = new Set<string>();
 
   constructor(options: RunningOptions, start: EdgeStart, reader: ChangeLogReader, hard: AbortSignal) {
@@ -207,8 +207,8 @@ class RunningEdge {
 
   /**
    * Lets the lanes apply what has arrived, and write how far they got. This matters most if the log has broken off: the
-   * origin may be lost for good. Or its server comes back without the end of its WAL, and the origin recognizes that by
-   * this progress (membership/identity/identity.ts).
+   * origin may be lost for good. Or its server may come back without the end of its WAL, and the origin detects that
+   * loss from this progress (membership/identity/identity.ts).
    */
   private async drain(lanes: Promise<void>): Promise<void> {
     this.lanes.drain();

@@ -12,7 +12,7 @@ const forceFlushAfterMs = 1000;
 const everyMs = 100;
 /** On an idle node the WAL writer has flushed everything after this time, so one check is enough. */
 const firstPollMs = 500;
-/** While only heartbeats arrive, the pauses grow to this. The origin keeps a little more WAL for it. */
+/** While only heartbeats arrive, the poll interval grows to this. The origin then keeps a little more WAL. */
 const idlePollMs = 10_000;
 
 export class FlushedPositions {

@@ -1,8 +1,8 @@
 /**
  * Pauses a lane after work that took much longer than the fastest recent work. On a busy machine this lets the lane do
  * more per transaction, and leaves users' writes the processor time that many small transactions would take. There is
- * no pause if all work is slow (a slow machine, a distant target) or if the machine has time to spare: it would only
- * delay changes.
+ * no pause if all work is slow (a slow machine, a distant target) or if the machine has time to spare: a pause would
+ * only delay changes.
  */
 import { monotonicMs } from '../../../platform/runtime.ts';
 
@@ -13,8 +13,8 @@ const pauseFactor = 4;
 /** Work is slow if it took more than this many times the minimum. */
 const slowFactor = 2;
 /**
- * All of the last few must be slow: a single one may have waited for a disk or a lock, which says nothing about the
- * processor.
+ * This many of the latest runs must all be slow. A single one may have waited for a disk or a lock, which says nothing
+ * about the processor.
  */
 const samples = 3;
 /** The minimum grows slowly, because it may stem from a time when the machine was faster. */

@@ -42,8 +42,8 @@ export interface EdgeState {
   readonly progress: EdgeProgress;
   readonly lockedTables: LockedTables;
   /**
-   * False only while no transaction of the origin is parked, so that no run has to ask. Only the edge parks
-   * transactions, and only its head changes this value.
+   * False only while no transaction of the origin is parked, so that runs can skip the query. Only the edge parks
+   * transactions, and only the head run changes this value.
    */
   mayHaveParked: boolean;
 }
@@ -53,7 +53,7 @@ export interface LaneOptions extends LaneSessionOptions {
   readonly edge: EdgeState;
   /** The lock of the edge. Its session writes the progress of an idle edge, so that no lane needs a session. */
   readonly lock: NodeLock;
-  /** How long a run waits in all for bases that other edges may bring. */
+  /** The total time that a run waits for the base versions of deltas, which other edges may bring. */
   readonly baseWaitMs?: number;
   readonly onApplied: (counts: ApplyCounts, durationMs: number) => void;
   readonly onSetAside?: (outcome: 'parked' | 'dead-letter') => void;
@@ -78,7 +78,7 @@ const lockTimeoutMs = 300;
 const retries = 4;
 const baseWaitMsDefault = 250;
 const baseBackoff = { firstMs: 4, maxMs: 64 };
-/** How often a run that waits for its turn checks whether it holds up an earlier one. */
+/** How often a run that waits to commit checks whether it blocks an earlier run. */
 const blockingBackoff = { firstMs: 20, maxMs: 100 };
 const blocksSql =
   'select from unnest($1::int[]) p(pid) where pg_backend_pid() = any(pg_blocking_pids(p.pid))';
@@ -96,7 +96,7 @@ export class Lane {
     this.#connection = new LaneSession(options);
   }
 
-  /** From now on the lane writes progress with each run, and waits for nothing that it can leave to the next start. */
+  /** From now on the lane writes progress with each run, and skips waits for work that the next start can do. */
   drain(): void {
     this.#connection.isDraining = true;
   }
@@ -107,11 +107,11 @@ export class Lane {
 
   /**
    * Applies or parks each transaction of the run, unless the signal aborts. If one attempt applied all of them, returns
-   * how long that took, without the wait for the turn.
+   * how long that took, without the wait for earlier runs to commit.
    */
   async apply(run: Run, signal: AbortSignal): Promise<number | null> {
     if (!run.isHead) {
-      // If the cause of a failure remains, the attempt as the head meets it again and handles it.
+      // If the cause of a failure remains, the run meets it again when it is the head, and handles it then.
       const tookMs = await this.#workAhead(run).catch(() => null);
       if (tookMs !== null) return tookMs;
       run.trouble();
@@ -272,7 +272,7 @@ export class Lane {
     head.waits.hold(transaction);
   }
 
-  /** Applies the changes in one transaction. `isAll`: they are those of the whole run. */
+  /** Applies the changes in one transaction. `isAll`: they are all the changes of the run. */
   async #attempt(head: Head, changes: readonly DataChange[], isAll: boolean): Promise<void> {
     const { edge, onApplied } = this.#options;
     const { progress } = edge;

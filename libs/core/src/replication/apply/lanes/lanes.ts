@@ -36,7 +36,7 @@ export class Lanes {
   readonly #pause = new LanePause();
   readonly #sizer = new BatchSizer();
   readonly #failed = new AbortController();
-  /** Runs that are under way together have one size, or the smaller ones would wait long for their turn. */
+  /** Concurrent runs get the same size. Otherwise the smaller ones would wait long before they may commit. */
   #round = { runsLeft: 0, changesMax: 0 };
   /** The next transactions share a key with a run that is under way. */
   #sharesKeys = false;
@@ -57,7 +57,7 @@ export class Lanes {
     this.#wake?.();
   }
 
-  /** Resolves when the queue has room. */
+  /** Resolves when the queue is below its limits. */
   async waitForCapacity(signal: AbortSignal): Promise<void> {
     const { queue, lanes, batchSize } = this.#options;
     const isFull = (): boolean =>
@@ -116,7 +116,7 @@ export class Lanes {
     this.#failed.signal.throwIfAborted();
   }
 
-  /** Returns true once in each `idleMs` without a change. Heartbeats make sure that this is asked. */
+  /** Returns true once in each `idleMs` without a change. Heartbeats make sure that this is called. */
   #isLongIdle(): boolean {
     const nowMs = monotonicMs();
     const isDue = this.#line.length === 0 && nowMs - this.#idleSinceMs > idleMs;
@@ -145,7 +145,7 @@ export class Lanes {
       progress.reach(queue.takeWatermarks());
       waitMs = progress.dueInMs;
     } else if (queue.changes < limit.changes) {
-      // Those who wait for this edge write nothing meanwhile, so a pause would not make the next run larger.
+      // Callers that wait for this edge write nothing meanwhile, so a pause would not make the next run larger.
       const pauseMs = queue.changes < fullRunChanges && !progress.isExpedited ? this.#pause.leftMs : 0;
       waitMs = Math.max(0, this.#oldestMs + syncIntervalMs - monotonicMs(), pauseMs);
     }

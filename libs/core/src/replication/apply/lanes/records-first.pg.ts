@@ -2,7 +2,7 @@
  * Stores the records of requests that an edge reads, before the lanes get their batches. So a node that has the rows of
  * a transaction from the log also has its record, and no position is confirmed before its records are stored.
  *
- * Batches keep their order. The records that arrive during one statement share the next.
+ * Batches keep their order. The records that arrive during one statement are stored together by the next statement.
  */
 import { insertRecords } from '../../../changelog/door.pg.ts';
 import type { LogBatch } from '../../../model/changes/change.ts';

@@ -1,10 +1,10 @@
 /**
  * A run is a sequence of consecutive transactions of the origin, which one lane applies. The runs of an edge commit in
- * turn. The first one that is not finished is the head.
+ * order. The first one that is not finished is the head.
  *
- * A later run only works ahead: it writes its rows, and waits for its turn before it commits. If it fails, or if an
+ * A later run only works ahead: it writes its rows, and commits only after the earlier runs. If it fails, or if an
  * earlier run meets any obstacle, it rolls back and starts again when it is the head. So only the head retries, divides
- * and parks, and no later run keeps a lock that it needs.
+ * and parks, and no later run keeps a lock that the head needs.
  */
 import { clearTimer, setTimer } from '../../../platform/runtime.ts';
 import { changesOf, keyName } from '../parking/waits.ts';

@@ -57,7 +57,7 @@ interface Incomplete {
 /** States that were fetched may be newer than their transaction. They can still be applied together with it. */
 const isDivided = (reason: RowByRow | undefined): boolean => reason !== undefined && reason !== 'fetched';
 
-/** A topic may have a later delete in place of a write. */
+/** In a topic, a later delete may carry the original write. Returns that write, or else the change itself. */
 export const asWritten = (change: DataChange): DataChange =>
   (change.kind === 'write' ? change.original : undefined) ?? change;
 
@@ -120,8 +120,8 @@ export class TransactionQueue {
   #enter(open: Incomplete, commit: Commit): void {
     const { changes, bytes, rowByRow } = open;
     if (changes.length === 0) return;
-    // The flag also serves consumers, who may get a later delete where nodes get its `original`. A state that was read
-    // from the table has no base.
+    // `fetched` may concern only outside consumers, who get a later delete where nodes get its `original`. So count
+    // only the states that were read from the table: they have no base.
     const counted =
       rowByRow === 'fetched'
         ? changes.filter((one) => one.kind === 'write' && one.base === undefined)

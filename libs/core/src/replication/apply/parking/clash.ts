@@ -1,6 +1,6 @@
 /**
- * Clashes: two rows that different nodes accepted have one unique value. A node that has one of them cannot apply the
- * other, and notes both keys in pgquorum.clash. So up to all nodes report the same clash, each from its side. Pure.
+ * Clashes: two rows that different nodes accepted have the same unique value. A node that has one of them cannot apply
+ * the other, and notes both keys in pgquorum.clash. So every node may report the same clash, each from its side. Pure.
  */
 import type { KeyTexts } from '../../../model/changes/change.ts';
 import { msSql } from '../../../postgres/expressions.ts';
@@ -32,7 +32,7 @@ export interface Clash {
   readonly problem: string | null;
 }
 
-/** A node reports at most so many clashes, the oldest first. */
+/** A node reports at most this many clashes, the oldest first. */
 const clashesMax = 1000;
 
 /** SQL: the id of the clash `x`. It does not depend on which of the rows the node has. */

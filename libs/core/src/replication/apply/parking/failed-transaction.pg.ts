@@ -22,7 +22,7 @@ export function splitTransactions<T extends Ordered>(
   obstacle: Obstacle,
 ): readonly (readonly T[])[] {
   if (obstacle.kind !== 'needs-row') return halves(transactions);
-  // This obstacle names its changes. Their transactions are tried alone, and those between them together.
+  // This obstacle names its changes. Each of their transactions is tried alone. The others are tried in groups.
   const needed = new Set<DataChange>(obstacle.needed.map(({ change }) => change));
   const parts: T[][] = [[]];
   for (const one of transactions)

@@ -16,7 +16,7 @@ import type { ApplySession } from '../target/session.pg.ts';
 import { decodeParked, park, type ParkedChange, type ParkedRow, type ParkedLimit } from './parking.pg.ts';
 import { changesOf, collectionsOf, Waits, type Blocker, type Ordered, type Ties } from './waits.ts';
 
-/** Its order is its number in pgquorum.parked. */
+/** `order` is the number of the transaction in pgquorum.parked. */
 export interface ParkedTransaction extends Ordered {
   readonly rows: readonly ParkedChange[];
 }
@@ -48,7 +48,7 @@ export async function parkHeld<T extends Ordered & { readonly commit: Commit }>(
   await park(session, origin, items);
 }
 
-/** Stores what the parked transactions that are held wait behind now. */
+/** Updates `behind` for the parked transactions that still have to wait. */
 export async function storeBehind(session: ApplySession, { held }: Waits<ParkedTransaction>): Promise<void> {
   if (held.size === 0) return;
   const roots = [...held.values()].map((blocker) => blocker?.root ?? 0);
@@ -119,9 +119,9 @@ const blockersSql = `select b.name, b.transaction::float8 as order, ${isGoneSql(
 export interface WaitsWanted<T> {
   readonly origin: number;
   readonly transactions: readonly T[];
-  /** Whether they are parked themselves. Otherwise they are later than everything that is parked. */
+  /** Whether the transactions are already parked. If not, they are later than everything that is parked. */
   readonly areParked: boolean;
-  /** Collections that are tied to themselves for a reason that the node does not store. */
+  /** Collections whose tables are locked. They are tied to themselves (waits.ts), but the node does not store that. */
   readonly locked?: readonly string[];
 }
 

@@ -16,7 +16,7 @@ export interface Ordered {
 
 export interface Blocker<T> {
   readonly order: number;
-  /** The transaction that has failed, and on which the wait depends. A number names one that is parked already. */
+  /** The failed transaction that causes the wait. If it is already parked, this is its number. */
   readonly root: T | number;
   /** The root is gone, so the blocker is about to be applied. */
   readonly isMoving: boolean;
@@ -35,7 +35,7 @@ export const collectionsOf = (changes: readonly DataChange[]): Set<string> =>
   new Set(changes.map(({ collection }) => collection));
 
 export class Waits<T extends Ordered> {
-  /** The transactions that are not applied, and what each waits behind. Null: it has failed itself. */
+  /** The transactions that are not applied, and what each waits behind. Null means that it has failed itself. */
   readonly held = new Map<T, Blocker<T> | null>();
   /** Maps the name of a key or of a collection to the earliest transaction that writes it and is not applied. */
   readonly #claims = new Map<string, Blocker<T>>();

@@ -1,9 +1,9 @@
 /**
- * Brings a node the schema changes that no change log will bring it, from the table of another node. They run without
- * the rows of their transactions, which a resync copies afterwards.
+ * Runs the schema changes that no change log will deliver to a node. It reads them from the table of another node. They
+ * run without the rows of their transactions, which a resync copies afterwards.
  *
- * A change is left to the edge from the node that made it, as long as there is such an edge: only that one has the rows
- * around it.
+ * If there is an edge from the node that made a schema change, the change is left to that edge: only that edge has the
+ * rows that were written before and after it.
  */
 import type pg from 'pg';
 import { until } from '../../../platform/loops.ts';
@@ -92,7 +92,7 @@ export async function obtain(change: SchemaChangeRow, options: CatchUpOptions): 
   }
 }
 
-/** The last change after which each table was not as it is now. Null if all tables are as the history left them. */
+/** Finds a table that differs from the fingerprint of its last schema change. Returns no row if all tables match. */
 const differingSql = `select to_jsonb(s)::text as json, l.name from (
     select distinct on (f.key) f.key as name, f.value, s.number
     from pgquorum.schema_change s, jsonb_each_text(s.fingerprint) f order by f.key, s.number desc
@@ -100,8 +100,8 @@ const differingSql = `select to_jsonb(s)::text as json, l.name from (
   where l.value is distinct from pgquorum.table_fingerprint(to_regclass(l.name)) limit 1`;
 
 /**
- * A joining node was given the schema of a recent moment. It takes over the history without running it, if its tables
- * are what that history has made.
+ * A joining node was given a recent copy of the schema. It stores the history of schema changes without running them,
+ * if its tables match the result of that history.
  */
 async function adoptHistory(source: pg.Client, { target }: CatchUpOptions): Promise<void> {
   await withConnection(target.address, connection, (client) =>

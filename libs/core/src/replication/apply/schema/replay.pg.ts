@@ -2,8 +2,8 @@
  * Applies the transactions of an edge that have schema changes: rows and statements in the order of the origin, in one
  * transaction with the progress, however large it is. The lanes are idle meanwhile.
  *
- * A node that has repeated a schema change has it in its own log too. An edge from there does not run it, but waits
- * until the target has it. So no row arrives before the schema under which it was written.
+ * A node that has replayed a schema change has it in its own log too. An edge from that node does not run the change,
+ * but waits until the target has it. So no row arrives before the schema under which it was written.
  *
  * If a statement fails, everything is rolled back and the edge stops with the reason. It is started again, so it goes
  * on when the obstacle is gone.
@@ -48,7 +48,7 @@ export interface ReplayOptions extends CatchUpOptions {
 interface OpenTransaction {
   readonly session: ApplySession;
   changes: number;
-  /** Whether it has run a statement that may have computed values from those of the rows. */
+  /** Whether the transaction has run a statement that may have computed new values from existing rows. */
   hasAltered: boolean;
 }
 
@@ -76,12 +76,12 @@ export class SchemaReplay {
     options.signal.addEventListener('abort', this.#abort);
   }
 
-  /** Until then health keeps showing why the edge has stopped, although it reads again. */
+  /** Until this is true, health keeps showing why the edge had stopped, although the edge reads again. */
   async isPastProblem(): Promise<boolean> {
     return this.#stoppedAt === 0 || (await readSchemaNumber(this.#options.control)) >= this.#stoppedAt;
   }
 
-  /** Call this before the log is read. After a lost position, it may lack schema changes. */
+  /** Call this before the log is read. After a lost position, the target may lack schema changes. */
   async start(): Promise<void> {
     if (this.#options.start.source.state === 'resync') await catchUp(this.#options);
   }
@@ -119,7 +119,7 @@ export class SchemaReplay {
     else if (this.#open !== null) this.#awake = keepAwake([this.#open.session.client], awakeEveryMs);
   }
 
-  /** Does not wait for other nodes later, when the transaction holds locks. */
+  /** Catches up with earlier schema changes first, so that the transaction does not wait for them holding locks. */
   async #begin({ number }: SchemaChangeRow): Promise<void> {
     if ((await readSchemaNumber(this.#options.control)) < number - 1)
       await catchUp(this.#options, number - 1);
@@ -188,9 +188,9 @@ export class SchemaReplay {
   }
 
   /**
-   * The target has seen writes that follow a statement before it ran that statement: a copy or a gateway has brought
-   * them. `using price * 100` has then multiplied them a second time. So all such rows get a version from before the
-   * statement, and are written or copied again. The target's own writes stay. Returns true if there were any.
+   * Handles writes that reached the target, by a copy or a gateway, before the schema change that they follow. A change
+   * with `using price * 100` has then multiplied their values a second time. So these rows get a version from before
+   * the change, and are written or copied again. The target's own writes stay. Returns true if any were found.
    */
   async #distrustEarly(session: ApplySession, changes: readonly DataChange[]): Promise<boolean> {
     const { number: origin } = this.#options.origin;

@@ -49,7 +49,7 @@ export const stoppedAt = (problem: string | null): number =>
 
 /** A statement may rewrite a large table. */
 const statementMsMax = 7 * 24 * 3_600_000;
-/** Users wait behind a lock request that waits. */
+/** Short, because users' statements queue behind a waiting lock request. */
 export const lockTimeoutMs = 2000;
 
 /** The session has no replication origin, because third nodes must find the schema changes in the log of this one. */
@@ -78,10 +78,10 @@ export async function runSchemaChange(session: ApplySession, change: SchemaChang
     const values = [JSON.stringify(change), await statementOf(client, change)];
     const run = () => client.query('select pgquorum.run_schema_change($1::jsonb, $2::text)', values);
     await client.query(plansSql('on'));
-    // A new value of a new enum can be used before the commit only if no savepoint was open when they were made.
+    // The values of a new enum can be used before the commit only if they were not created inside a savepoint.
     const failure = change.tag.endsWith(' TYPE') ? await run().then(() => null) : await attempt(client, run);
     if (failure !== null) {
-      // Rows of this transaction have deferred checks pending. The client on the origin has run them too.
+      // Rows of this transaction have deferred checks pending. Run them now, as the client on the origin did.
       if (!hasCondition(failure, 'object_in_use')) throw failure;
       await client.query('set constraints all immediate');
       await run();
@@ -107,7 +107,7 @@ async function statementOf(client: pg.Client, change: SchemaChangeRow): Promise<
   return rows[0] === undefined ? findStatement(change) : rows[0].statement;
 }
 
-/** Throws if the node has another change under this number: the schema node was lost with it, and replaced. */
+/** Throws if the node has a different change under this number. This happens after a lost schema node was replaced. */
 export async function hasSchemaChange(client: Querying, change: SchemaChangeRow): Promise<boolean> {
   const { rows } = await client.query<{ node: string; isSame: boolean }>(
     'select s.node, s.node = $2 and s.query = $3 as "isSame" from pgquorum.schema_change s where s.number = $1',

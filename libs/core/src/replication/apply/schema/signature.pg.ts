@@ -1,6 +1,6 @@
 /**
- * Tells the schema changes that a node has made from those that somebody else has written to a Kafka topic. A forged
- * one would run as the migration role, and its entries for collections as pgquorum's role.
+ * Distinguishes the schema changes that a node has made from those that somebody else has written to a Kafka topic. A
+ * forged one would run as the migration role, and its entries for collections as pgquorum's role.
  *
  * The schema node signs each row with a key of pgquorum.signing_key. The other nodes get the keys beforehand, so they
  * can check a change while its origin is down.
@@ -10,7 +10,7 @@ import { withConnection } from '../../../postgres/connect.pg.ts';
 import type { Querying } from '../../../postgres/driver/statements.pg.ts';
 import { parseSchemaChange, type SchemaChangeRow } from './run.pg.ts';
 
-/** Gives the targets the keys of the source, which makes one if it has none. */
+/** Copies the signing keys of the source to the targets. The source creates a key if it has none. */
 export async function shareSigningKeys(source: Querying, targets: readonly Querying[]): Promise<void> {
   const { rows } = await source.query<{ key: string }>(
     `with made as (
@@ -27,7 +27,7 @@ const isSignedSql = `select from pgquorum.signing_key k,
   jsonb_populate_record(null::pgquorum.schema_change, $1::jsonb) c where c.signature = pgquorum.signature_of(c, k.key)`;
 
 /**
- * Returns null if the change is forged. The target may just lack the key, so only the origin's table decides that.
+ * Returns null if the change is forged. If the target lacks the key, the change is looked up in the origin's table.
  * `control` is a session on the target.
  */
 export async function authentic(

@@ -25,7 +25,7 @@ const silentKinds = new Set(
     .split(/\s+/)
     .map((kind) => `${kind}Stmt`),
 );
-/** Nor does a statement about one of these objects. */
+/** Statements about these objects do not fire an event trigger either. */
 const silentObjects = /^OBJECT_(DATABASE|ROLE|TABLESPACE|EVENT_TRIGGER|PARAMETER_ACL)$/;
 
 function fires({ stmt }: LibPgQuery.RawStmt): boolean {
@@ -35,7 +35,7 @@ function fires({ stmt }: LibPgQuery.RawStmt): boolean {
   return !silentKinds.has(kind) && !silentObjects.test(String(object));
 }
 
-/** The statements of one script follow each other, and each has the whole script. */
+/** Caches the last parsed script: its statements arrive one after the other, each with the text of the whole script. */
 let last: { readonly query: string; readonly statements: readonly string[] } | null = null;
 
 function firingStatements(parser: Parser, query: string): readonly string[] {

@@ -2,7 +2,7 @@
  * Tags the writes of a session with a replication origin, so that the slots of the node leave them out
  * (changelog/wal/origins.pg.ts). Without the tag they are sent to all peers, which discard them.
  *
- * An origin is active in one session only, and a server has room for few. So the origins of a node are numbered, and a
+ * An origin is active in one session only, and a server allows only a few. So the origins of a node are numbered, and a
  * session takes the first that is free. There are never more of them than sessions that were tagged at the same time.
  */
 import type pg from 'pg';
@@ -18,8 +18,8 @@ const originsMax = 1000;
 const resetMs = 2000;
 
 /**
- * The WAL gives a tagged commit the time that this function has set, and not its own. The archive of backups needs that
- * time to tell which transactions came before a moment.
+ * A tagged commit gets the time that this function sets, not the real commit time. The backup archive needs that time
+ * to find the transactions before a given moment.
  */
 const setTime = `pg_replication_origin_xact_setup('0/0', clock_timestamp())`;
 const resetSql = 'select pg_replication_origin_session_reset()';
@@ -66,7 +66,7 @@ export class ReplicationOrigin {
     return this.#isSet;
   }
 
-  /** Call this between transactions. If the server has no room for another origin, the session stays untagged. */
+  /** Call this between transactions. If the server allows no further origin, the session stays untagged. */
   async take(prefix: string, count = originsMax): Promise<void> {
     this.#origins = { prefix, count };
     const results: unknown = await this.#client.query(takeSql(this.#origins));
@@ -74,8 +74,8 @@ export class ReplicationOrigin {
   }
 
   /**
-   * Tags the transactions of `work`, and frees the origin afterwards. It adds no round trip, because nobody waits for
-   * the answer to that. If it does not come in time, the connection is cut, so that no later work hangs on it.
+   * Tags the transactions of `work`, and frees the origin afterwards. This adds no round trip, because nobody waits for
+   * the reset. If its answer does not come in time, the connection is closed, so that no later work hangs on it.
    */
   async during<T>(prefix: string, work: () => Promise<T>): Promise<T> {
     // After a failure nobody knows whether the session is tagged, so it must not be used again.

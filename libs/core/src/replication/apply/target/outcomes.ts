@@ -13,7 +13,7 @@ export interface ApplyCounts {
   vanished: number;
   /**
    * `fast`: in one pipeline. `slow`: lock, read, plan, write. `refused`: the slow path, after the server had refused
-   * the short one. Absent if no transaction was needed.
+   * the fast path. Absent if no transaction was needed.
    */
   path?: 'fast' | 'slow' | 'refused';
 }

@@ -22,7 +22,7 @@ import { TargetCatalog } from './target.pg.ts';
 export interface SessionOptions {
   readonly node: NodeAddress;
   readonly application: string;
-  /** How the names of the replication origins begin, of which one tags this session. Null: no lasting tag. */
+  /** The name prefix of the replication origins that may tag this session. Null: the session has no permanent tag. */
   readonly originName: string | null;
   /** Adds the session to those that share the lock of its work. Throws if that lock is lost. */
   readonly join?: ((client: pg.Client) => Promise<void>) | undefined;
@@ -31,7 +31,7 @@ export interface SessionOptions {
    * any.
    */
   readonly started?: string;
-  /** The server cancels a statement that takes longer. It must do that before this side gives the connection up. */
+  /** The server cancels a statement that takes longer. This must happen before the client gives up the connection. */
   readonly statementMsMax?: number | undefined;
   /** The server ends a transaction that has waited this long for its next statement. */
   readonly idleMsMax?: number;
@@ -194,7 +194,7 @@ export class ApplySession {
   }
 
   /**
-   * Tags only the transactions of `work`. This is for sessions without a lasting tag, of which there may be more than
+   * Tags only the transactions of `work`. This is for sessions without a permanent tag: there may be more of them than
    * the server has origins.
    */
   withReplicationOrigin<T>(work: () => Promise<T>): Promise<T> {

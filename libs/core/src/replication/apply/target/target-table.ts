@@ -45,7 +45,7 @@ export interface TargetTable extends StampedTable {
   readonly columnsFingerprint: string;
   /** Whether rows can be added by `copy`. */
   readonly copyable: boolean;
-  /** Whether the table has unique columns that apply writes: others than its key, or a key that has spellings. */
+  /** Whether apply writes unique columns besides the key, or the key has several spellings of a value (1.0, 1.00). */
   readonly otherUnique: boolean;
   /** The deferrable unique constraints. `same` is SQL: the rows `t` and `o` violate it. */
   readonly deferrable: readonly { readonly name: string; readonly same: string }[];
@@ -72,9 +72,10 @@ export function whenMissing({ identity, notNull, defaultSql }: ColumnFacts): Mis
 }
 
 /**
- * Like `whenMissing`, where schema changes replicate. The origin has added the column after it wrote the row, so the
- * row has there what `add column` gave it, whatever the default is now. The catalog keeps that value until the table is
- * rewritten. If it is not known, the row is fetched again when the origin has the column (drift-recovery.pg.ts).
+ * Like `whenMissing`, for clusters that replicate schema changes. The origin added the column after it wrote the row.
+ * So on the origin the row has the value from `add column`, whatever the default is now. The catalog keeps that value
+ * until the table is rewritten. If it is not known, the row is fetched again when the origin has the column
+ * (drift-recovery.pg.ts).
  */
 export function whenAdded(column: ColumnFacts & Column<'added' | 'named'>, isRewritten: boolean): Missing {
   const byDefault = whenMissing(column);

@@ -83,7 +83,7 @@ export class CollectionWork {
   hasDropped = false;
   /** Rows of versions that had lost earlier and win now. */
   private readonly returning = new Map<KeyWork, RowImage>();
-  /** Winners of which only the columns that came are written. */
+  /** Winners for which only the received columns are written. */
   private readonly deltas = new Map<KeyWork, RowDelta>();
   /** Assignments that give rows temporary unique values before the rows are written. Null if that is not needed. */
   private freeing: string | null = null;
@@ -233,8 +233,8 @@ export class CollectionWork {
   }
 
   /**
-   * Puts whole rows in the place of the deltas that the plans need. With `keeping`, a winner stays a delta: its row
-   * exists until it is updated, and nothing else changes it.
+   * Replaces the deltas that the plans need by whole rows. With `keeping`, a winner stays a delta: its row exists until
+   * it is updated, and nothing else changes it.
    */
   private async fillRows(
     planned: readonly Planned[],
@@ -299,7 +299,7 @@ export class CollectionWork {
     return true;
   }
 
-  /** Deletes and writes the rows of all collections, in the place of `remove`. Returns whether there are any. */
+  /** Deletes and writes the rows of all collections, instead of `remove`. Returns whether there are any. */
   static writeTogether(works: readonly CollectionWork[], sent: Promise<unknown>[]): boolean {
     const tables = works.map((work) => ({
       statements: work.statements,
@@ -380,7 +380,7 @@ export class CollectionWork {
     return !this.local.userTriggers && !this.local.acting;
   }
 
-  /** Whether the other nodes must get a merged row, or the state of a record that they cannot find themselves. */
+  /** Whether the transaction must be published: it writes a merged row, or a record that other nodes cannot derive. */
   private get isPublished(): boolean {
     return (
       this.local.merging !== null &&
@@ -390,7 +390,7 @@ export class CollectionWork {
     );
   }
 
-  /** The records that other nodes have sent. Where columns merge, those of whole states take no part in the plan. */
+  /** The conflict records from other nodes. If columns merge, this includes those that came with whole states. */
   private get received(): ConflictRecord[] {
     const planned = this.local.merging === null ? [] : [...this.keys.values()];
     return [
@@ -401,8 +401,8 @@ export class CollectionWork {
 
   /**
    * Postgres checks a deferrable unique constraint with a trigger, which does not fire in the role of a replica. This
-   * check misses a row that is not committed yet. But that row then reaches the origin of this one, which notes the
-   * clash.
+   * check misses a row that is not committed yet. But that row later reaches the origin of the applied row, and that
+   * node notes the clash.
    */
   private checkDeferrable(sent: Promise<unknown>[]): void {
     const { session, table } = this.statements;
@@ -436,7 +436,7 @@ export class CollectionWork {
     });
   }
 
-  /** A record that came with a copy of its key may be old, and the node that found it has counted it. */
+  /** The ids of records that may be lost writes. Leaves out those that came with a copy: their node counted them. */
   private maybeLost(records: readonly ConflictRecord[]): string[] {
     const isReceived = ({ id, key }: ConflictRecord): boolean =>
       this.keys.get(keyText(key))!.writes.some(({ losers }) => losers.some((one) => one.id === id));

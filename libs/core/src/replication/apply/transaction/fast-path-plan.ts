@@ -94,7 +94,7 @@ const bytesOf = (text: string): string =>
 
 const refusalBackoff = { firstMs: 100, maxMs: 30_000 };
 const refusalsMax = 10;
-/** One refusal is forgotten after each such time without a new one. */
+/** The count of refusals drops by one for each such interval without a refusal. */
 const forgetMs = 10_000;
 
 /**

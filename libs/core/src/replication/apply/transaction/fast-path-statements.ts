@@ -6,7 +6,7 @@
  * whose column `keys` is negative after a refusal.
  *
  * A key without a row cannot be locked, so its version may change while the second statement runs. Versions are
- * therefore written by compare-and-set. That accepts one other writer: a gateway that delivers the same write.
+ * therefore written by compare-and-set. It tolerates only one other writer: a gateway that delivers the same write.
  *
  * The server prepares every part of a statement for each execution, even a part that gets no rows. So a statement has
  * only the parts that its batch needs. Its `shape` says which these are.
@@ -234,7 +234,7 @@ const requestFields: readonly Field<Request>[] = [
 
 /**
  * The requests to remember. Those with the place 0 are remembered in any case. The others are named by the last write
- * of their key, and are remembered only if that is overwritten already.
+ * of their key, and are remembered only if that write is overwritten already.
  */
 function requestsToRemember({ chains, copied }: FastPathWrites): Request[] {
   return [...chains, ...copied].flatMap(({ writes, version }, at) =>

@@ -54,7 +54,7 @@ export interface FastPathRequest {
 const shapesMax = 48;
 /** Rows with arrays or composites need a statement for each number of rows. */
 const listedRowsMax = 8;
-/** For this long after a session has met writes of a gateway that were here already, it expects more of them. */
+/** After a session finds writes that a gateway has already delivered, it expects more of them for this long. */
 const deliveredMs = 60_000;
 
 /** The statements of one collection, ready to be sent. */
@@ -81,7 +81,7 @@ export async function applyOnFastPath(
   try {
     written = await send(session, request, legs);
   } catch (cause) {
-    // After a refusal, the first statements of the slow path leave together with the rollback.
+    // After a refusal, the first statements of the slow path are sent together with the rollback.
     const rolledBack = rollBack(session.client);
     if (!hasCondition(cause, 'commit_refused')) await rolledBack;
     if (isConnectionError(cause) || (sqlStateOf(cause) === null && !(cause instanceof CopyRefused)))
@@ -96,7 +96,7 @@ export async function applyOnFastPath(
   return { written, skipped, conflicts: 0, found: [], vanished: 0, path: 'fast' };
 }
 
-/** A transaction that waits for its turn stays open. */
+/** If earlier transactions must commit first (`turn`), this one stays open until they have. */
 async function send(
   session: ApplySession,
   { turn, writeProgress }: FastPathRequest,
@@ -296,7 +296,7 @@ class Route {
   }
 }
 
-/** Returns null unless one origin made all writes, in the present collection, and each key has a chain. */
+/** Returns null unless one origin made all writes, in the current collection, and each key has a chain. */
 function chainsOf(table: TargetTable, writes: readonly WriteChange[]): Chain[] | null {
   const epoch = BigInt(table.epoch);
   const origin = writes[0]?.version.dot.origin;
@@ -324,7 +324,7 @@ function columnsOf(table: TargetTable, image: TableImage): readonly TargetColumn
 }
 
 /**
- * `copy` fails if a row or a version exists. That is the check for keys without a base. The lock statement has looked
+ * `copy` fails if a row or a version exists. That is the check for keys without a base. The lock statement has checked
  * for their versions, so only a write in between causes that error.
  */
 function copiesOf(table: TargetTable, chains: readonly Chain[]): { text: string; data: CopyData }[] | null {

@@ -21,7 +21,7 @@ export function groupByColumns<T>(items: readonly T[], rowOf: (item: T) => RowDe
   ]);
 }
 
-/** Returns the whole rows. Those beyond the limit of memory are missing in the result. */
+/** Returns the whole rows. Rows beyond the memory limit are left out. */
 export async function completeRows<T extends { readonly key: KeyTexts; readonly row: RowDelta }>(
   statements: CollectionStatements,
   deltas: readonly T[],

@@ -311,8 +311,8 @@ function readVersion(row: unknown[]): LocalVersion {
 }
 
 /**
- * Reads what a node remembers of data that no longer exists: the epoch that tells dropped collections from the present
- * one (collections/epoch.ts), and the horizons of purged versions (model/versioning/purge.ts).
+ * Reads what a node remembers of data that no longer exists: the epoch that distinguishes dropped collections from the
+ * current one (collections/epoch.ts), and the horizons of purged versions (model/versioning/purge.ts).
  */
 export async function readEpoch(session: ApplySession, collection: string): Promise<bigint> {
   const { rows } = await session.run<{ epoch: string }>('epoch', `select ${epochSql('$1')}::text as epoch`, [

@@ -37,9 +37,9 @@ export interface Merging {
   readonly columns: readonly string[];
   /** For the columns of the type numeric: how many digits fit before the point. */
   readonly digits: ReadonlyMap<string, number>;
-  /** The columns that derived writes fill. The state of the columns does not tell whether they have done so. */
+  /** The columns that derived writes fill. The state of the columns does not show whether they were filled. */
   readonly derived?: readonly string[];
-  /** Only a call closes a conflict. */
+  /** If true, only an explicit call closes a conflict. */
   readonly keepsSiblings: boolean;
 }
 
@@ -93,9 +93,9 @@ export function planMerge(
 }
 
 /**
- * The open losers that need no record any more. A later write of the same node has seen a loser without having seen
- * that it lost. If that write sets other columns, nothing else tells of the lost ones. So such a record is only closed
- * by a user's record that has its columns too, or by the trigger of a node that has it.
+ * Returns the open losers that need no record any more. A later write of the same node may have seen a loser without
+ * knowing that it lost. If that write sets other columns, only the record still shows the lost columns. So such a
+ * record is closed only by a user's record that has its columns too, or by the trigger of a node that has the record.
  */
 function replaced(
   open: readonly Version[],
@@ -114,7 +114,7 @@ function replaced(
   return open.filter(isReplaced).map(({ dot }) => dot);
 }
 
-/** The columns of the merged row: those of the widest row that has come. */
+/** The columns of the merged row: those of the widest row that was received. */
 function imageOf({ versions }: PendingMerge, rows: readonly (RowDelta | null)[]): RowDelta | null {
   const came = versions.flatMap(({ row }) => (row.kind === 'incoming' ? (rows[row.at] ?? []) : []));
   return came.reduce<RowDelta | null>((a, b) => (a && a.values.length >= b.values.length ? a : b), null);
@@ -153,7 +153,7 @@ export function withMerge(
   { row, dot, floor }: Drawn & { readonly row: RowDelta | null },
 ): { readonly plan: KeyPlan; readonly write: WriteChange; readonly row: RowDelta | null } {
   const greatest = merge.versions[0]!.version;
-  // Not the present time: a delete or an insert that came after all parts must still win.
+  // Not the current time: a delete or an insert that came after all parts must still win.
   const next = hlcAfter(greatest.hlc);
   const state = { ...merge.state, of: dotText(dot), merged: dotText(dot) };
   const version: Version = {
@@ -181,7 +181,7 @@ export function withMerge(
   };
 }
 
-/** The server would report the same for such a value. The change becomes a dead letter. */
+/** The same error as the server would report for such a value. The change becomes a dead letter. */
 class CounterOverflow extends Error {
   readonly code = sqlState('numeric_value_out_of_range');
 

@@ -49,7 +49,7 @@ export function planWrites(stored: StoredKey, writes: readonly WriteChange[]): W
     return { ...planOf(writes.map(receivedOf)), rows: writes.map(({ row }) => row), needed: [] };
   const { steps, rows } = followBases(stored, writes);
   const isOpen = (at: number): boolean => steps[at] === 'wait' || steps[at] === 'fetch';
-  // The `seen` of an operation covers losers that it does not carry. Merged too early, it would hide them for good.
+  // The `seen` of an operation covers losers that it does not carry. An early merge would hide them permanently.
   const isEarly = (at: number): boolean => writes[at]!.base?.seen !== undefined && isOpen(at);
   // A skipped write is merged too: it changes no row, but it may show that an open loser only repeated its request.
   const isPurged = (at: number): boolean =>

@@ -1,6 +1,6 @@
 /**
  * Makes the rows of one node the valid ones. Each key gets a new version that has seen everything that the node has. An
- * operator asks for this if rows were changed without firing the triggers, and no version tells which row is right. The
+ * operator asks for this if rows were changed without firing the triggers, and no version shows which row is right. The
  * row itself is not written, so users' triggers do not run. The new versions must be published as writes of this node,
  * so this uses a plain session.
  */

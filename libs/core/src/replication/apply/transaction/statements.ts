@@ -487,7 +487,7 @@ const storedState = `case when r.state = 'superseded' and ${isNewSibling} then '
  */
 const isPublished = `((${isNewSibling}) or (r.kind = 'returned' and r.id = any($2::uuid[])))`;
 
-/** Two updates by SQL that add 1 to the same value write equal rows, and one of them is lost all the same. */
+/** Two SQL updates that add 1 to the same value write equal rows, but one of them is still lost. */
 const mayDependOnRowSql = `r.kind = 'update-update' and r.loser_request is null`;
 
 /** Whether the table has the losing row of the record `r`, so that nothing of it is lost. */
@@ -515,14 +515,14 @@ export const upsertConflictsSql = (table: TargetTable): string =>
 export const supersedeSql = `update pgquorum.conflict c set state = 'superseded', state_hlc = $2, state_origin = $3,
   applied = true where c.id = any($1::uuid[]) and c.state = 'open' and not ${outlastsWritesSql('c')}`;
 
-/** Where columns merge, a record may reach a node after the write that closes it. So this is published. */
+/** If columns merge, a record may reach a node after the write that closes it. So this update is published. */
 export const supersedeMergedSql = `update pgquorum.conflict c set state = 'superseded', state_hlc = $2,
   state_origin = $3, applied = false where c.id = any($1::uuid[]) and c.state = 'open'`;
 
 /**
- * The number of this node, and $1 new counters above those in the clocks $2. A node that takes another number finds
- * its unconfirmed writes by their time, so these get the present time at least. Other nodes may get a write as soon as
- * it is visible, so the commit waits for the disk.
+ * Returns the number of this node, and $1 new counters above those in the clocks $2. A node that takes another number
+ * finds its unconfirmed writes by their time, so these get at least the current time. Other nodes may get a write as
+ * soon as it is visible, so the commit waits for the disk.
  */
 export const drawSql = `with me as materialized (
     select i.number, set_config('synchronous_commit', 'on', true),
@@ -570,6 +570,6 @@ export const progressSql = progressOn('');
 /** Runs outside a transaction, so the setting applies to this statement only. */
 export const progressAloneSql = `with later as materialized (select set_config('synchronous_commit', 'off', true))
   ${progressOn('later,')}`;
-/** The same as two statements, for one message. Writes nothing if the subquery has no row. */
+/** The same as two statements in one protocol message. Writes nothing if the subquery has no row. */
 export const progressIfSql = (subquery: string): string =>
   `set local synchronous_commit = off; ${progressOn(`${subquery} required,`)}`;

@@ -63,9 +63,9 @@ export interface ApplyRequest {
    */
   readonly actions?: 'wait' | 'version';
   /**
-   * The changes are whole states, copied from a holder of the shard that has all data to a node that may lack some, or
-   * that is new. They are merged as they are. Without this flag, a version that is under the purge horizon and absent
-   * here counts as purged, and is kept as a `returned` conflict.
+   * The changes are whole states, copied from a complete holder of the shard to a node that is new or may lack data.
+   * They are merged as they are. Without this flag, a version that is under the purge horizon and absent here counts as
+   * purged, and is kept as a `returned` conflict.
    */
   readonly copied?: boolean;
   /**
@@ -356,8 +356,8 @@ async function allLeft(sent: readonly Promise<unknown>[]): Promise<boolean> {
 }
 
 /**
- * Waits for all statements, then throws the first error. No statement of a failed transaction may still be in flight
- * when it is rolled back.
+ * Waits for all statements, then throws the first error. No statement of a failed transaction may still be running when
+ * it is rolled back.
  */
 async function all(work: readonly Promise<unknown>[]): Promise<void> {
   const results = await Promise.allSettled(work);
