@@ -264,6 +264,21 @@ const width: Rule = {
   broken: { path: 'README.md', text: 'x'.repeat(121) },
 };
 
+/** CONTRIBUTING.md has the field's words for these. */
+const privateWords =
+  /\b(beaten|founders?|founding|(short|long) way|continuous verification|carr(y|ies|ied) out)\b/i;
+
+const words: Rule = {
+  name: "things have the field's names",
+  check: (file) =>
+    /^(libs|apps|migrations|docs)\//.test(file.path)
+      ? linesOf(file).flatMap((line, at) =>
+          privateWords.test(line) ? [`${file.path}:${at + 1}: ${line.trim()}`] : [],
+        )
+      : [],
+  broken: { path: 'docs/x.md', text: 'The write is beaten.' },
+};
+
 export const rules: readonly Rule[] = [
   roomRule,
   pure,
@@ -277,6 +292,7 @@ export const rules: readonly Rule[] = [
   asides,
   elsewhere,
   width,
+  words,
   ...loopRules,
   ...bannedRules,
 ];

@@ -258,6 +258,14 @@ describe('documents', () => {
     expect(named.filter(({ found }) => !found)).toEqual([]);
   });
 
+  test('the manual has at most 60,000 words, apart from the generated reference', () => {
+    const written = pages.filter(
+      ({ path }) =>
+        path.startsWith('docs/') && !/reference\/(commands|errors|operations|settings)\.md$/.test(path),
+    );
+    expect(written.flatMap(({ text }) => text.trim().split(/\s+/)).length).toBeLessThanOrEqual(60_000);
+  });
+
   test('each room of the core has a README with its invariants', () => {
     const lacking = rooms.filter(
       (room) => !textOf(`libs/core/src/${room}/README.md`).includes('## Invariants'),
