@@ -272,7 +272,10 @@ function itemOf(row: ReadRow, roles: Roles & { number: number; shape: Shape | un
   };
 }
 
-/** Moves the text from its column to the field of the collection, unless that is inside the column. */
+/**
+ * Moves the text from the file's `column` to the metadata `field` that the collection embeds. Does nothing if that
+ * field is nested inside the column, because the text is then in place already.
+ */
 function withText(values: Values, metadata: Values, { column, field }: NonNullable<Source['text']>): Values {
   const path = field.split('.');
   if (column === 'metadata' || (column === path[0] && path.length > 1) || !(column in values))

@@ -97,7 +97,7 @@ export const verifyRequest = z
   })
   .meta({ id: 'VerifyRequest' });
 
-/** In messages, `allow` is one flag. */
+/** In gRPC messages, `allow` is a single flag. */
 export const allowSequences = {
   field: 'allowSequences',
   as: z.boolean().describe('Allows sequences that would generate the same numbers on several nodes.'),

@@ -1,4 +1,4 @@
-/** In gRPC messages, `allow` is a single flag. */
+/** Schema changes: in which schemas they are replicated, and on which node they are made. */
 import { z } from 'zod';
 import type { SchemaChangesView } from '#core/schema/door.pg.ts';
 import { operations } from '../operation.ts';

@@ -64,7 +64,10 @@ export function pythonFiles(written: ReadonlyMap<string, string>): Map<string, s
   ]);
 }
 
-/** The replacements that turn the asynchronous code into synchronous code. `_runtime.py` has what differs by more. */
+/**
+ * The replacements that turn the asynchronous code into synchronous code. Where these are not enough, `_runtime.py` has
+ * both versions.
+ */
 const rewrites: readonly (readonly [RegExp, string])[] = [
   [/^.*# async only\n|^# `npm run generate`.*\n/gm, ''],
   [/\bAsyncGenerator\[(.+), None\]/g, 'Generator[$1, None, None]'],

@@ -74,7 +74,7 @@ export async function timeOf(given: string): Promise<string> {
   }
 }
 
-/** A dry run takes as long as the restore itself. So it is skipped if no row can be overwritten. */
+/** A dry run takes as long as loading the backup. So it is skipped if no row can be overwritten. */
 async function mayOverwrite(client: PgquorumClient, { as, collections }: RestoreRequest): Promise<boolean> {
   if (as !== undefined) return false;
   return (await client.collections.list()).some(({ name }) => collections?.includes(name) ?? true);

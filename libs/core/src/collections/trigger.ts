@@ -432,9 +432,11 @@ ${redrawCounters(table, event, rules)}${handleOpenConflicts(table, event, { rule
 
 /**
  * Refuses update, delete and truncate on a node that holds only some shards, because they would miss the rows of the
- * other shards. An insert with `on conflict do update` names its keys, so `refuseElsewhere` is enough for it. Its
- * update trigger runs between the guard, which has noted the insert, and its insert trigger. Only the statement's text
- * distinguishes it from a `merge` that inserts.
+ * other shards. A session can declare that it means only the local shards (pgquorum.refuse_part).
+ *
+ * An insert with `on conflict do update` names its keys, so `refuseElsewhere` is enough for it. Its update trigger runs
+ * between the guard, which has noted the insert, and its insert trigger. Only the statement's text distinguishes it
+ * from a `merge` that inserts.
  */
 function refusePart(table: CollectionTable, event: TriggerEvent): string {
   if (table.nonHostWrites === undefined) return '';

@@ -150,7 +150,7 @@ export const classifySqlState = (sqlstate: string): ErrorClass =>
 
 /**
  * The SQLSTATE of a driver's error. Null if the error came from the network or from our own code. Codes such as EPIPE
- * also have five letters, but are no SQLSTATEs.
+ * also have five letters, but are not SQLSTATEs.
  */
 export function sqlStateOf(error: unknown): string | null {
   const code = (error as { code?: unknown } | null)?.code;

@@ -81,7 +81,8 @@ function isAtWork(node: NodeAddress, pid: number): Promise<boolean> {
     const { rows } = await client.query<{ working: boolean }>(isAtWorkSql, [pid]);
     return rows[0]?.working === true;
   }).catch(
-    // An unreachable server cannot answer the statement either, unless it only has no free connection.
+    // If this check fails, assume that the statement gets no answer either, unless the server has merely run out of
+    // connection slots.
     (cause: unknown) =>
       [cause, (cause as Error).cause].some((one) => hasCondition(one, 'too_many_connections')),
   );

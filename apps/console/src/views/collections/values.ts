@@ -89,7 +89,8 @@ export function passageOf(definition: CollectionDefinition, { metadata, columns 
 const passageLengthMax = 320;
 
 /**
- * Splits the part of a passage around the first word of the question. The pieces at odd indexes are the matching words.
+ * Takes an excerpt of the passage around the first word that matches the question, and splits it into pieces. The
+ * pieces at odd indexes are the matching words.
  */
 export function markedPieces(passage: string, question: string): string[] {
   // Short words are mostly articles and the like. The last letters of a long one may be an ending.

@@ -28,7 +28,7 @@ export interface SnapshotsAtOnce extends AsyncDisposable {
   readonly split: SplitTransaction[];
 }
 
-/** How long the gates may stay closed. It is short, because committing transactions wait meanwhile. */
+/** The limit for each wait with the gates closed. It is short, because committing transactions wait meanwhile. */
 const closedWithinMs = 500;
 const gateTries = 5;
 

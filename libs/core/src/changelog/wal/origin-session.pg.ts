@@ -71,7 +71,7 @@ export class OriginSession implements AsyncDisposable {
       if (status === undefined) return await work(await this.own());
       return await status
         .useStatus(async (client) => work(await this.#checkedRun(client)))
-        .catch(async () => work(await this.own())); // retry on the reader's own session
+        .catch(async () => work(await this.own())); // the reader's own session has longer timeouts
     } finally {
       this.#running -= 1;
     }

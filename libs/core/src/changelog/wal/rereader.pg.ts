@@ -237,7 +237,10 @@ class StateQueue {
   }
 }
 
-/** Returns the changes to send for the states that were read. `isFetched`: one is newer than its transaction. */
+/**
+ * Returns the changes to send for the states that were read. `isFetched` is true if one of these changes is a state
+ * that is newer than its transaction.
+ */
 function changesOf(
   found: readonly Found[],
   wanted: readonly Reread[],

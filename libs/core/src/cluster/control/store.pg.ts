@@ -142,7 +142,7 @@ export class TopologyStore implements AsyncDisposable {
     return this.#known;
   }
 
-  /** Returns a topology that contains the command. */
+  /** Waits until the command is decided, and returns a topology in which it is applied. Throws if it is refused. */
   async propose(command: Command, by = itself): Promise<Topology> {
     const rowId = randomId();
     const id = command.kind === 'cancel-join' ? cancelledJoinId(command.attempt) : rowId;

@@ -222,7 +222,8 @@ export class LeaseStore implements AsyncDisposable {
     const { resource, holder, untilMs, signal, onBehalf } = acquiring;
     if (session.presence.links.nodes.length === 2 && this.#options.isOwn !== true) throw twoNodes();
     const waits = timers.now() < untilMs;
-    // Without a wait, a held lease adds nothing to the log. Only the first attempt guesses; later ones read a majority.
+    // A caller that does not wait writes no claim to the log if the lease is held. Only its first attempt guesses
+    // whether the lease is free. Later attempts read a majority.
     const claimsAtOnce = waits || (acquiring.attempts++ === 0 && (await open.reader.seemsFree(resource)));
     const before = claimsAtOnce ? null : await open.reader.get(resource);
     if (before !== null) {

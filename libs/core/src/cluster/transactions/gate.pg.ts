@@ -46,7 +46,7 @@ const closeSql = `update pgquorum.transaction_gate g
   set closed_until = statement_timestamp() + $3 * interval '1 ms' where ${ofGates}
   returning g.closed_until::text as until`;
 
-/** Opens only the gates that this process has closed. A later close by another process has written another time. */
+/** Opens only the gates that this process has closed. If another one closed them later, `closed_until` differs. */
 const openSql = `update pgquorum.transaction_gate g set closed_until = clock_timestamp()
   where ${ofGates} and g.closed_until = $3`;
 

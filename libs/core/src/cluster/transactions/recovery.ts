@@ -101,7 +101,10 @@ class Closer {
   }
 }
 
-/** Whether half of the replicas have the part. Then the next lease holder finds it in any majority, without the log. */
+/**
+ * Whether at least half of the replicas of each shard have the part. Then every majority has it, so the next holder of
+ * the shard's lease does not need the write set.
+ */
 function isOnHalf({ topology }: Page, part: DecidedPart, lacking: readonly string[]): boolean {
   const lead = new Map<string, number>();
   for (const [name, shares] of sharesOf(topology, part))

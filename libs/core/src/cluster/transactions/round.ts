@@ -66,7 +66,7 @@ export class Round {
   readonly #options: RoundOptions;
   /** The node with the newest decisions, if it has any. */
   readonly #source: RoutedNode | undefined;
-  /** An attempt on these nodes has timed out or lost its connection. A redo there would make the round long. */
+  /** Nodes on which an attempt has failed with a temporary error. A redo there would make the round long. */
   readonly #busy = new Set<RoutedNode>();
   /** The events that the nodes do not have yet. */
   readonly #events: TransactionEvent[] = [];

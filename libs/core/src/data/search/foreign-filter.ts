@@ -27,7 +27,7 @@ const hasOnly = (value: unknown, names: readonly string[]): boolean =>
   isPlain(value) && Object.keys(value).every((key) => names.includes(key));
 const isClause = (value: unknown): boolean => (Array.isArray(value) ? value.every(isFields) : isPlain(value));
 
-/** Checks one object of a filter, not at the filters inside its `$and`, `$or` and `$not`. */
+/** Checks one object of a filter, not the filters inside its `$and`, `$or` and `$not`. */
 export function checkNotForeign(filter: Fields, path: string): void {
   const field = Object.keys(filter).find((key) => !key.startsWith('$') && isForeign(key, filter));
   if (field !== undefined) throw refusal(path, field, filter, () => translate(filter));

@@ -96,7 +96,7 @@ const aheadMs = 5000;
 
 /**
  * For a transaction whose gateway cannot tell the outcome, or is gone. Returns null if it has not committed, and makes
- * sure that it never does. If it is prepared, this waits until a replicator has settled it.
+ * sure that it never does. If it is prepared, this waits until a replicator has obtained a decision on it.
  */
 export async function settleOutcome(
   parts: TransactionParts,

@@ -1,5 +1,5 @@
 /**
- * Makes a gateway send its concurrent patches of one row to the same node.
+ * Keeps a gateway from running patches of one row on two nodes at the same time.
  *
  * A patch builds on what a majority has of its row, and on what its own node has. If the gateway turns to another node,
  * for example because the primary is back, its last patches on the first node may not have reached a majority yet. A

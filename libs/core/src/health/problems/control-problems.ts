@@ -261,8 +261,8 @@ function newGeneration({ nodes }: Evidence, group: Group): Finding[] {
 }
 
 /**
- * Leaves out a node that is behind because it has no replicator, or a collection has a problem. Both are reported
- * already.
+ * Finds nodes that have not executed all decisions. Skips those without a replicator, and those on which a collection
+ * has a problem: both are reported elsewhere.
  */
 function behind({ nodes, limits }: Evidence, { running }: Group): Finding[] {
   const newest = newestMember(nodes)?.index ?? 0;

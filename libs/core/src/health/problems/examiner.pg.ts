@@ -170,7 +170,7 @@ async function readDecidedAfter(client: pg.Pool, index: number): Promise<number 
  * pgquorum may have changed the schema. Returns undefined if the database fits.
  */
 async function readUnfit(client: pg.Pool, known: readonly Migration[]): Promise<string | undefined> {
-  // Test the right on slots, which is the same. A test of a replication connection would take a WAL sender each time.
+  // Slots need the same privilege as a replication connection, and testing them does not take a WAL sender.
   const { problem } = await readServer(client, { mayReplicate: await mayRun(client, trials.useSlots) });
   if (problem !== null) return problem;
   try {

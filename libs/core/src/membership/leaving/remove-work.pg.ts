@@ -175,7 +175,7 @@ class Removal implements AsyncDisposable {
     try {
       await this.#run(step);
     } catch (cause) {
-      // Otherwise the next removal would assume that this node leaves together with its own.
+      // Clear the mark `leaving`. Otherwise the removal of another node would assume that this one leaves too.
       if (step === 'move shards' && endsJob(cause, this.#job))
         await placeNodes(this.#nodes, { names: [this.#given.node], from: 'leaving', to: null });
       if (hasCondition(cause, 'undefined_table', 'invalid_schema_name'))

@@ -116,7 +116,8 @@ async function closeAndDrain(
   options: PrepareOptions,
 ): Promise<void> {
   const { client } = own;
-  // Wait before closing the node, so that writers are not refused during a long backlog or a long transaction.
+  // Wait before closing the node, so that writers are not refused while a backlog is applied, if the peers do not read,
+  // or if a transaction never ends.
   options.onStep?.('waiting for open transactions, and for the other nodes to catch up');
   await waitForWriters(own, options);
   await reconcilePublication(client);

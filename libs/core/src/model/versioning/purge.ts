@@ -89,8 +89,9 @@ export interface PurgeRounds {
 
 /**
  * Advances the rounds. A round ends when every holder has merged the counters that were read at its beginning
- * (`asked`). Then the horizon can be raised on all holders to the counters of the previous round. Each holder had
- * merged those counters before it made its later writes, and all holders have merged its earlier writes.
+ * (`asked`). Then the horizon can be raised on all holders to the counters of the previous round (`done`). This is safe
+ * because all holders have merged the writes up to `asked`, and each later write was made by a holder that had already
+ * merged `done`.
  *
  * `reports` contains every holder, with undefined for one that did not answer. If the set of holders has changed, the
  * rounds start again. A round takes at least `graceMs`, so tombstones are kept for at least that time.

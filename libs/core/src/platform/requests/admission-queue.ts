@@ -12,7 +12,7 @@ export interface AdmissionLimits {
   readonly runningMax: number;
   readonly waitingMax: number;
   readonly waitMs: number;
-  /** The share of the running requests that one caller may have. Default: half. */
+  /** The fraction that one caller may take of the places to run that others have not taken. Default: half. */
   readonly share?: number;
 }
 

@@ -159,7 +159,10 @@ async function pipe(
   return messages - 1;
 }
 
-/** No primary key stops a tombstone for a row that has no version, so check that. A merge would stamp the row first. */
+/**
+ * Whether a loaded tombstone has the key of an existing row. No primary key prevents this if the row has no version. A
+ * merge would give that row a version first.
+ */
 async function hidesRow(client: pg.Client, table: TargetTable, { chosen }: Load): Promise<boolean> {
   const { rows } = await client.query(
     `select from ${versionTable(table)} v join ${quoteTable(tableNameOf(table))} t on ${isVersionOfSql(table, 'v', 't')}

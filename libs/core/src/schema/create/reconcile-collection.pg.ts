@@ -283,7 +283,8 @@ async function prepareCreate(
   }
   const indexes = when === 'joining' ? [] : wantedIndexes(live, 0).map(({ statement }) => statement);
   const copied = await copyTable(client, decided, context);
-  // The copy has failed. Rows with a column that is missing here will wait, with an error that names the column.
+  // No table was copied, so create it from the definition. If it lacks a column that users have added elsewhere,
+  // incoming rows will wait, with an error that names the column.
   if (copied === null)
     return { ran: 0, statements: [...createTableStatements(table, definition), ...indexes, ...install] };
   await runAll(client, indexes);

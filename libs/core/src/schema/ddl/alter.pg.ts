@@ -159,7 +159,10 @@ export const hasStatement = ({ live }: DecidedCollection, job: string): boolean 
 const lockSql = ({ table, admitsUsers = false }: AlterOptions): string =>
   `lock table ${table} in ${admitsUsers ? 'share update' : 'access'} exclusive mode`;
 
-/** Sends the statements in one message. Returns the rows of all of them, and throws if the table is not ours. */
+/**
+ * Sends the statements in one message, and returns the rows of all of them. Throws if the table's name no longer refers
+ * to the table of the collection.
+ */
 async function send<R>(
   { client, name }: OpenNode,
   { collection }: AlterOptions,

@@ -138,7 +138,10 @@ const withTriggers = (client: pg.Client, name: string, work: () => Promise<boole
 const locally = <T>(client: pg.Client, work: () => Promise<T>): Promise<T> =>
   transactionWith(client, { settings: { synchronous_commit: 'off', enable_seqscan: 'off' } }, work);
 
-/** While it is being filled, writers skip its tail and insert into its graph. That is cheap: there is no index yet. */
+/**
+ * While the new generation is being filled, writers skip its tail and insert into its graph. That is cheap, because the
+ * graph has no index yet.
+ */
 export async function beginGeneration(
   client: pg.Client,
   { name, wanted: vectors, source, writes }: Indexed,
@@ -387,7 +390,7 @@ export async function checkLarge(client: pg.Client, name: string): Promise<boole
 export interface IndexProgress {
   /** The index fits the definition, and most rows are in its graph. */
   readonly isBuilt: boolean;
-  /** From 0 to 1. */
+  /** The progress of the build, from 0 to 1. */
   readonly share: number;
   readonly problem: string | null;
 }

@@ -372,7 +372,10 @@ class Indexer implements AsyncDisposable {
     };
   }
 
-  /** At the first reading, a tail that has entries counts as busy. */
+  /**
+   * Measures how fast entries are appended, and when the graph was last searched. The first call has no earlier sample,
+   * so it assumes an infinite rate if entries wait in the tail.
+   */
   #useOf({ number, appended, linked, searches }: State): Use {
     const [before, atMs] = [this.#uses.get(number), monotonicMs()];
     if (before !== undefined && atMs - before.atMs < 900) return before;

@@ -61,7 +61,7 @@ export class PostgresShardReplica extends PostgresEdges implements ShardReplica 
     await recordMissed(this.client, missed);
   }
 
-  /** A node keeps markers for many minutes. */
+  /** Whether the node has had transactions recently. It keeps their markers for many minutes. */
   async hasTransactions(): Promise<boolean> {
     return (await this.client.query('select from pgquorum.transaction_marker limit 1')).rows.length > 0;
   }

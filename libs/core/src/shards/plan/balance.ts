@@ -174,7 +174,10 @@ class Balancer {
     }
   }
 
-  /** The node furthest below its share, as near to the shard's set as possible, in a zone with the fewest replicas. */
+  /**
+   * Chooses a node in a zone with the fewest of these replicas, as near to the shard's set as possible, and furthest
+   * below its share.
+   */
   #bestTaker(shard: Placed, replicas: readonly string[]): string | undefined {
     return this.#up
       .filter((name) => !shard.replicas.includes(name) && !shard.used.has(name) && distance(shard, name) < 3)

@@ -60,7 +60,8 @@ export const isUp = (topology: Topology, name: string): boolean =>
   presentNodes(topology).some((node) => node.name === name && livenessOf(topology, node) === 'up');
 
 export function situationOf(topology: Topology, settings: RebalanceSettings, nowMs: number): Situation {
-  // A new node counts only once it is up. An earlier plan would give it no shards, and no further plan would follow.
+  // A new node counts only once it is up. A plan made before that would give it no shards, and no other plan would
+  // follow.
   const before = stored(topology, 'rebalance-situation')?.nodes;
   const nodes = presentNodes(topology)
     .filter(({ role, joining }) => role !== 'witness' && joining === null)

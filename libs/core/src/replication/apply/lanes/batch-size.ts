@@ -5,8 +5,7 @@
  *
  * The fixed cost of a transaction does not count, however high it is (a distant node, a slow disk, a synchronous
  * standby): smaller transactions would only be slower there. To separate the fixed cost from the cost per change,
- * transactions of different sizes are needed, so every eighth transaction may be twice as large as the previous one.
- * Pure.
+ * transactions of different sizes are needed, so every eighth limit ignores the time, and is twice the last size. Pure.
  */
 const changesMsMax = 250;
 const changesMin = 16;

@@ -107,7 +107,10 @@ async function statementOf(client: pg.Client, change: SchemaChangeRow): Promise<
   return rows[0] === undefined ? findStatement(change) : rows[0].statement;
 }
 
-/** Throws if the node has a different change under this number. This happens after a lost schema node was replaced. */
+/**
+ * Throws if the node has a different change under this number. This happens if a change was lost together with the
+ * schema node, and the next schema node has used its number again.
+ */
 export async function hasSchemaChange(client: Querying, change: SchemaChangeRow): Promise<boolean> {
   const { rows } = await client.query<{ node: string; isSame: boolean }>(
     'select s.node, s.node = $2 and s.query = $3 as "isSame" from pgquorum.schema_change s where s.number = $1',

@@ -570,6 +570,6 @@ export const progressSql = progressOn('');
 /** Runs outside a transaction, so the setting applies to this statement only. */
 export const progressAloneSql = `with later as materialized (select set_config('synchronous_commit', 'off', true))
   ${progressOn('later,')}`;
-/** The same as two statements in one protocol message. Writes nothing if the subquery has no row. */
+/** The same, but as two statements in one protocol message. Writes nothing if the subquery has no row. */
 export const progressIfSql = (subquery: string): string =>
   `set local synchronous_commit = off; ${progressOn(`${subquery} required,`)}`;
