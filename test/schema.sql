@@ -155,7 +155,7 @@ $$;
 -- Name: FUNCTION applied_position(of_origin bigint, edges_index bigint); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.applied_position(of_origin bigint, edges_index bigint) IS 'This node has read all that concerns it of what the origin committed before this position. Null during a resync. edges_index is the last decision about the edges of the origin.';
+COMMENT ON FUNCTION pgquorum.applied_position(of_origin bigint, edges_index bigint) IS 'This node has read all relevant changes that the origin committed before this position. Null during a resync. edges_index is the last decision about the edges of the origin.';
 
 --
 -- Name: ask_replicas(boolean); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -286,7 +286,7 @@ $$;
 -- Name: FUNCTION await_position(of_origin bigint, wanted bigint, edges_index bigint, within_ms integer, OUT applied bigint, OUT problem text); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.await_position(of_origin bigint, wanted bigint, edges_index bigint, within_ms integer, OUT applied bigint, OUT problem text) IS 'Waits for a position of the origin. Unless there is a problem, this node has all changes before the result.';
+COMMENT ON FUNCTION pgquorum.await_position(of_origin bigint, wanted bigint, edges_index bigint, within_ms integer, OUT applied bigint, OUT problem text) IS 'Waits for a position of the origin. Unless it reports a problem, this node has all changes before the returned position.';
 
 --
 -- Name: await_replicas(text, integer); Type: PROCEDURE; Schema: pgquorum; Owner: -
@@ -399,7 +399,7 @@ $$;
 -- Name: FUNCTION base_type(of_type oid); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.base_type(of_type oid) IS 'The type itself, or for a domain the type under it.';
+COMMENT ON FUNCTION pgquorum.base_type(of_type oid) IS 'The type itself, or the base type of a domain.';
 
 --
 -- Name: collection; Type: TABLE; Schema: pgquorum; Owner: -
@@ -458,7 +458,7 @@ COMMENT ON COLUMN pgquorum.collection.published IS 'The oids by which its tables
 -- Name: COLUMN collection.partitions; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON COLUMN pgquorum.collection.partitions IS 'The result of partitions_of when the versions last followed the partitions of the table. The oid 0 stands for a partition that came and went unnoticed.';
+COMMENT ON COLUMN pgquorum.collection.partitions IS 'The result of partitions_of when the versions were last reconciled with the partitions of the table. The oid 0 stands for a partition that came and went unnoticed.';
 
 --
 -- Name: COLUMN collection.unversioned_at; Type: COMMENT; Schema: pgquorum; Owner: -
@@ -470,7 +470,7 @@ COMMENT ON COLUMN pgquorum.collection.unversioned_at IS 'The last time that rows
 -- Name: COLUMN collection.compared_at; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON COLUMN pgquorum.collection.compared_at IS 'When the last comparison of all rows began that left no difference between the nodes.';
+COMMENT ON COLUMN pgquorum.collection.compared_at IS 'The start of the last comparison of all rows that left no difference between the nodes.';
 
 --
 -- Name: COLUMN collection.index_problem; Type: COMMENT; Schema: pgquorum; Owner: -
@@ -564,7 +564,7 @@ $$;
 -- Name: FUNCTION changes_between(old_row jsonb, new_row jsonb, counters text[]); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.changes_between(old_row jsonb, new_row jsonb, counters text[]) IS 'One pair for columns_after. A trigger uses this slower way until it is renewed for the columns that its table has.';
+COMMENT ON FUNCTION pgquorum.changes_between(old_row jsonb, new_row jsonb, counters text[]) IS 'One pair for columns_after. A trigger uses this slower function until it is renewed for the columns that its table has.';
 
 --
 -- Name: check_holders(text, integer[], bigint[]); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -723,7 +723,7 @@ $$;
 -- Name: FUNCTION check_settled(of_collection text, wanted integer[], is_only_writer boolean); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.check_settled(of_collection text, wanted integer[], is_only_writer boolean) IS 'For a transaction, before it uses shards whose transactions may have run on another node. Raises an error if an earlier transaction is committed, but neither its rows nor its locks may be here.';
+COMMENT ON FUNCTION pgquorum.check_settled(of_collection text, wanted integer[], is_only_writer boolean) IS 'For a transaction, before it uses shards whose transactions may have run on another node. Raises an error if an earlier transaction is committed, and this node may have neither its rows nor its locks.';
 
 --
 -- Name: check_shards(text, integer[], bigint[]); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -1082,7 +1082,7 @@ $$;
 -- Name: FUNCTION conflict_event(); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.conflict_event() IS 'Makes an event for each new conflict record, and each state that it reaches.';
+COMMENT ON FUNCTION pgquorum.conflict_event() IS 'Emits an event for each new conflict record, and each state that it reaches.';
 
 --
 -- Name: correct_sequence(pg_sequence, jsonb, boolean); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -1129,7 +1129,7 @@ $_$;
 -- Name: FUNCTION correct_sequence(s pg_sequence, columns jsonb, has_new_rows boolean, OUT stood_at bigint, OUT goes_on_at bigint); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.correct_sequence(s pg_sequence, columns jsonb, has_new_rows boolean, OUT stood_at bigint, OUT goes_on_at bigint) IS 'Moves a sequence that stands at a number of another node to the next one of this node. If one of the columns has one of its next 100 numbers already, moves it beyond all numbers of this node in that column.';
+COMMENT ON FUNCTION pgquorum.correct_sequence(s pg_sequence, columns jsonb, has_new_rows boolean, OUT stood_at bigint, OUT goes_on_at bigint) IS 'If a sequence is at a number of another node, advances it to the next number of this node. If a column already contains one of its next 100 numbers, advances it beyond all numbers of this node in that column.';
 
 --
 -- Name: correct_sequences(); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -1520,7 +1520,7 @@ $$;
 -- Name: FUNCTION crdt_cut(target jsonb, path text[]); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.crdt_cut(target jsonb, path text[]) IS 'Removes the value at a path, and the objects that this leaves empty below the first step: so equal states are equal JSON.';
+COMMENT ON FUNCTION pgquorum.crdt_cut(target jsonb, path text[]) IS 'Removes the value at a path. Also removes the objects below the first level that become empty, so that equal states are equal JSON.';
 
 --
 -- Name: crdt_element(jsonb); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -1704,7 +1704,7 @@ $_$;
 -- Name: FUNCTION crdt_plain(value jsonb); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.crdt_plain(value jsonb) IS 'A JSON value with its numbers in their shortest form. Refuses numbers that are no double: they would change on their way through other nodes.';
+COMMENT ON FUNCTION pgquorum.crdt_plain(value jsonb) IS 'A JSON value with its numbers in their shortest form. Refuses numbers that a double cannot hold, because replication would change them.';
 
 --
 -- Name: crdt_put(jsonb, text[], jsonb); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -1955,7 +1955,7 @@ COMMENT ON TABLE pgquorum.schema_change IS 'The schema changes that have run on 
 -- Name: COLUMN schema_change.node; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON COLUMN pgquorum.schema_change.node IS 'Where the application has run it.';
+COMMENT ON COLUMN pgquorum.schema_change.node IS 'The node on which the application has run the statement.';
 
 --
 -- Name: COLUMN schema_change.query; Type: COMMENT; Schema: pgquorum; Owner: -
@@ -1967,7 +1967,7 @@ COMMENT ON COLUMN pgquorum.schema_change.query IS 'The query string with all its
 -- Name: COLUMN schema_change.ordinal; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON COLUMN pgquorum.schema_change.ordinal IS 'Which of the statements in the query it is. Only those count that fire event triggers.';
+COMMENT ON COLUMN pgquorum.schema_change.ordinal IS 'The position of the statement in the query. Only statements that fire event triggers count.';
 
 --
 -- Name: COLUMN schema_change.collections; Type: COMMENT; Schema: pgquorum; Owner: -
@@ -2168,7 +2168,7 @@ $_$;
 -- Name: FUNCTION describe_collection(of_table regclass, name text, definition jsonb); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.describe_collection(of_table regclass, name text, definition jsonb) IS 'An entry of pgquorum.schema_change.collections for a table as it is now. Chooses a free name if it gets none.';
+COMMENT ON FUNCTION pgquorum.describe_collection(of_table regclass, name text, definition jsonb) IS 'An entry of pgquorum.schema_change.collections for a table as it is now. Chooses a free name if none is given.';
 
 --
 -- Name: indexed_vectors(jsonb); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -2321,7 +2321,7 @@ $$;
 -- Name: FUNCTION event_horizon(); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.event_horizon() IS 'No event can still appear with a lower xid. A prepared transaction that has written no event holds none back.';
+COMMENT ON FUNCTION pgquorum.event_horizon() IS 'No new event can appear with a lower xid. A prepared transaction that has written no event does not hold this back.';
 
 --
 -- Name: fence(text, bigint); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -2343,7 +2343,7 @@ $$;
 -- Name: FUNCTION fence(resource text, epoch bigint); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.fence(resource text, epoch bigint) IS 'Call this in a transaction that needs a lease. It raises an error unless the lease is held with this epoch, and so does the commit. It asks only this node.';
+COMMENT ON FUNCTION pgquorum.fence(resource text, epoch bigint) IS 'Call this in a transaction that needs a lease. It raises an error unless the lease is held with this epoch. The commit checks this again. Both checks read only this node.';
 
 --
 -- Name: fence_all(text[], bigint[]); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -2506,7 +2506,7 @@ $$;
 -- Name: FUNCTION finish_schema_change(change pgquorum.schema_change, is_origin boolean); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.finish_schema_change(change pgquorum.schema_change, is_origin boolean) IS 'Writes the row of a schema change, and then gives versions to the rows of the tables that it has made collections.';
+COMMENT ON FUNCTION pgquorum.finish_schema_change(change pgquorum.schema_change, is_origin boolean) IS 'Writes the row of a schema change, and then gives versions to the rows of the tables that it has turned into collections.';
 
 --
 -- Name: follow_collection(jsonb); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -2579,7 +2579,7 @@ $$;
 -- Name: FUNCTION follow_partitions(here pgquorum.collection); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.follow_partitions(here pgquorum.collection) IS 'Makes the triggers and the versions of a collection follow the partitions that its table has now.';
+COMMENT ON FUNCTION pgquorum.follow_partitions(here pgquorum.collection) IS 'Reconciles the triggers and the versions of a collection with the current partitions of its table.';
 
 --
 -- Name: follow_rename(pgquorum.collection, jsonb); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -2736,7 +2736,7 @@ $$;
 -- Name: FUNCTION follow_table(of_table oid, event jsonb); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.follow_table(of_table oid, event jsonb) IS 'Checks what a statement has done to one table, and makes our objects follow. Returns the entries.';
+COMMENT ON FUNCTION pgquorum.follow_table(of_table oid, event jsonb) IS 'Checks what a statement has done to one table, and reconciles our objects with it. Returns the entries.';
 
 --
 -- Name: forget_secret(); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -2818,7 +2818,7 @@ $$;
 -- Name: FUNCTION guard_partitions(of_table regclass); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.guard_partitions(of_table regclass) IS 'Like has_own_triggers, for all partitions. The lock keeps new triggers out until the transaction ends.';
+COMMENT ON FUNCTION pgquorum.guard_partitions(of_table regclass) IS 'Like has_own_triggers, for all partitions. The lock blocks new triggers until the transaction ends.';
 
 --
 -- Name: has_copies(oid); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -2985,7 +2985,7 @@ CREATE FUNCTION pgquorum.wanted_vectors(definition jsonb) RETURNS jsonb
 -- Name: FUNCTION wanted_vectors(definition jsonb); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.wanted_vectors(definition jsonb) IS 'Like indexed_vectors, for the next generation. Before a collection switches to a new model, that is its column.';
+COMMENT ON FUNCTION pgquorum.wanted_vectors(definition jsonb) IS 'Like indexed_vectors, for the next generation. Before a collection switches to a new model, it names the column of the new model.';
 
 --
 -- Name: index_source(pgquorum.collection); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -3199,7 +3199,7 @@ $$;
 -- Name: FUNCTION largest_elements(sparse anyelement, count integer); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.largest_elements(sparse anyelement, count integer) IS 'Leaves a sparse vector only as many elements as an HNSW index takes.';
+COMMENT ON FUNCTION pgquorum.largest_elements(sparse anyelement, count integer) IS 'Keeps only as many elements of a sparse vector as an HNSW index accepts.';
 
 --
 -- Name: lease_lock_key(); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -3270,7 +3270,7 @@ CREATE FUNCTION pgquorum.lock_request(request uuid) RETURNS void
 -- Name: FUNCTION lock_request(request uuid); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.lock_request(request uuid) IS 'Locks the idempotency key of a transaction, until that ends.';
+COMMENT ON FUNCTION pgquorum.lock_request(request uuid) IS 'Locks the idempotency key of a transaction until the transaction ends.';
 
 --
 -- Name: shard_role; Type: TABLE; Schema: pgquorum; Owner: -
@@ -3374,7 +3374,7 @@ $$;
 -- Name: FUNCTION made_schemas(event jsonb); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.made_schemas(event jsonb) IS 'The value of pgquorum.schema_change.schemas. A schema change may drop only a schema that another one has created.';
+COMMENT ON FUNCTION pgquorum.made_schemas(event jsonb) IS 'The value of pgquorum.schema_change.schemas. A schema change may drop only a schema that another schema change has created.';
 
 --
 -- Name: mark_transaction(uuid, text, double precision, smallint, text[]); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -3690,7 +3690,7 @@ COMMENT ON TABLE pgquorum.lease_request IS 'The leases that SQL sessions of this
 -- Name: COLUMN lease_request.id; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON COLUMN pgquorum.lease_request.id IS 'The key of the advisory lock. The row goes when the session lets go.';
+COMMENT ON COLUMN pgquorum.lease_request.id IS 'The key of the advisory lock. The row is deleted when the session releases the lock.';
 
 --
 -- Name: COLUMN lease_request.detail; Type: COMMENT; Schema: pgquorum; Owner: -
@@ -3740,25 +3740,25 @@ COMMENT ON COLUMN pgquorum.topology.member IS 'Its number in the Raft group.';
 -- Name: COLUMN topology.index; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON COLUMN pgquorum.topology.index IS 'The place in the log of the last command in pgquorum.topology_part.';
+COMMENT ON COLUMN pgquorum.topology.index IS 'The index in the Raft log of the last command in pgquorum.topology_part.';
 
 --
 -- Name: COLUMN topology.placed; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON COLUMN pgquorum.topology.placed IS 'The members, edges and shard maps here follow this index.';
+COMMENT ON COLUMN pgquorum.topology.placed IS 'The members, edges and shard maps of this node are reconciled up to this index.';
 
 --
 -- Name: COLUMN topology.reconciled; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON COLUMN pgquorum.topology.reconciled IS 'A replicator has found everything up to this index done here.';
+COMMENT ON COLUMN pgquorum.topology.reconciled IS 'A replicator has confirmed that all decisions up to this index are reconciled here.';
 
 --
 -- Name: COLUMN topology.lease_index; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON COLUMN pgquorum.topology.lease_index IS 'The place in the log of the last command in pgquorum.lease.';
+COMMENT ON COLUMN pgquorum.topology.lease_index IS 'The index in the Raft log of the last command in pgquorum.lease.';
 
 --
 -- Name: COLUMN topology.lease_generations; Type: COMMENT; Schema: pgquorum; Owner: -
@@ -3770,7 +3770,7 @@ COMMENT ON COLUMN pgquorum.topology.lease_generations IS 'Counts the takeovers o
 -- Name: COLUMN topology.transaction_index; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON COLUMN pgquorum.topology.transaction_index IS 'The place in the log of the last command in pgquorum.transaction_decision.';
+COMMENT ON COLUMN pgquorum.topology.transaction_index IS 'The index in the Raft log of the last command in pgquorum.transaction_decision.';
 
 --
 -- Name: COLUMN topology.current_since; Type: COMMENT; Schema: pgquorum; Owner: -
@@ -3894,7 +3894,7 @@ $$;
 -- Name: FUNCTION pause_event(); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.pause_event() IS 'Makes an event when a collection is paused, for another reason, or no longer.';
+COMMENT ON FUNCTION pgquorum.pause_event() IS 'Emits an event when a collection is paused or resumed, or when the reason changes.';
 
 --
 -- Name: pause_since(timestamp with time zone); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -3912,7 +3912,7 @@ $$;
 -- Name: FUNCTION pause_since(began timestamp with time zone); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.pause_since(began timestamp with time zone) IS 'Sleeps between two checks of a wait that began then.';
+COMMENT ON FUNCTION pgquorum.pause_since(began timestamp with time zone) IS 'Sleeps between two checks of a wait that began at this time.';
 
 --
 -- Name: place_moved_triggers(); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -3932,7 +3932,7 @@ $$;
 -- Name: FUNCTION place_moved_triggers(); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.place_moved_triggers() IS 'Makes our triggers follow partitions. False if none has moved.';
+COMMENT ON FUNCTION pgquorum.place_moved_triggers() IS 'Reconciles our triggers with the partitions. False if no partition has moved.';
 
 --
 -- Name: place_partition_triggers(oid); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -3974,7 +3974,7 @@ $$;
 -- Name: FUNCTION place_partition_triggers(of_table oid); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.place_partition_triggers(of_table oid) IS 'Gives the triggers of a collection''s table to its partitions, and takes them from former ones.';
+COMMENT ON FUNCTION pgquorum.place_partition_triggers(of_table oid) IS 'Creates the triggers of a collection''s table on its partitions, and drops them from former partitions.';
 
 --
 -- Name: place_wait_triggers(); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -4099,7 +4099,7 @@ CREATE FUNCTION pgquorum.range_of(s pg_sequence) RETURNS numeric
 -- Name: FUNCTION range_of(s pg_sequence); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.range_of(s pg_sequence) IS 'The range from which this node draws. Null if it has steps.';
+COMMENT ON FUNCTION pgquorum.range_of(s pg_sequence) IS 'The range from which this node draws. Null if the sequence uses steps instead of ranges.';
 
 --
 -- Name: received(jsonb); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -4482,7 +4482,7 @@ $$;
 -- Name: FUNCTION refuse_hidden(collection text); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.refuse_hidden(collection text) IS 'The triggers look as the table''s owner whether a row is there. Row-level security that is forced on the table applies to the owner too.';
+COMMENT ON FUNCTION pgquorum.refuse_hidden(collection text) IS 'The triggers check as the table''s owner whether a row exists. Row-level security that is forced on the table applies to the owner too.';
 
 --
 -- Name: refuse_model(text, smallint, smallint); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -4504,7 +4504,7 @@ $$;
 -- Name: FUNCTION refuse_model(key text, named smallint, present smallint); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.refuse_model(key text, named smallint, present smallint) IS 'A write names an embedding model that is older than the model of the row. Places are those in conflicts.models of the collection.';
+COMMENT ON FUNCTION pgquorum.refuse_model(key text, named smallint, present smallint) IS 'A write names an embedding model that is older than the model of the row. The ranks are the positions in conflicts.models of the collection.';
 
 --
 -- Name: refuse_old_writer(text, integer); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -4593,7 +4593,7 @@ $$;
 -- Name: FUNCTION refuse_part(of_collection text, what text); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.refuse_part(of_collection text, what text) IS 'Raises an error if this node holds only some shards of the collection, unless the session means just these.';
+COMMENT ON FUNCTION pgquorum.refuse_part(of_collection text, what text) IS 'Raises an error if this node holds only some shards of the collection, unless the session has declared that it means only these shards.';
 
 --
 -- Name: refuse_read_only(text); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -4915,7 +4915,7 @@ $$;
 -- Name: FUNCTION repartitioned(); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.repartitioned() IS 'The collections whose versions have yet to follow their partitions.';
+COMMENT ON FUNCTION pgquorum.repartitioned() IS 'The collections whose versions are not yet reconciled with their partitions.';
 
 --
 -- Name: repartitioned_by_migration(); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -5110,7 +5110,7 @@ $$;
 -- Name: FUNCTION restore_triggers(change pgquorum.schema_change, of_table oid); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.restore_triggers(change pgquorum.schema_change, of_table oid) IS 'DISABLE TRIGGER USER and ENABLE TRIGGER USER mean the triggers of the application. This undoes them for ours.';
+COMMENT ON FUNCTION pgquorum.restore_triggers(change pgquorum.schema_change, of_table oid) IS 'DISABLE TRIGGER USER and ENABLE TRIGGER USER are meant for the triggers of the application. This undoes their effect on our triggers.';
 
 --
 -- Name: run_as_migration_role(pgquorum.schema_change, text); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -5216,7 +5216,7 @@ CREATE FUNCTION pgquorum.version_key_name(name text) RETURNS text
 -- Name: FUNCTION version_key_name(name text); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.version_key_name(name text) IS 'The name of a key column in the version table, which has these columns itself (libs/core/src/collections/key-sql.ts).';
+COMMENT ON FUNCTION pgquorum.version_key_name(name text) IS 'The name of a key column in the version table, which also has columns of its own (libs/core/src/collections/key-sql.ts).';
 
 --
 -- Name: same_key_sql(pgquorum.collection, text, boolean); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -5489,7 +5489,7 @@ $$;
 -- Name: FUNCTION send_sequences(moved oid[]); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.send_sequences(moved oid[]) IS 'Makes all nodes go on above the numbers at which these sequences stand here. The caller has the collections lock.';
+COMMENT ON FUNCTION pgquorum.send_sequences(moved oid[]) IS 'Makes all nodes continue above the values that these sequences have here. The caller has the collections lock.';
 
 --
 -- Name: sendable(bytea); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -5794,7 +5794,7 @@ CREATE FUNCTION pgquorum.shard_lock_key(of_collection text, of_shard integer) RE
 -- Name: FUNCTION shard_lock_key(of_collection text, of_shard integer); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.shard_lock_key(of_collection text, of_shard integer) IS 'The key of the advisory lock of this shard. A collection has 16 at most: the server has room for a limited number of locks.';
+COMMENT ON FUNCTION pgquorum.shard_lock_key(of_collection text, of_shard integer) IS 'The key of the advisory lock of this shard. A collection has at most 16 keys, because the server''s lock table is limited.';
 
 --
 -- Name: shard_of(text, integer, jsonb); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -5830,7 +5830,7 @@ $$;
 -- Name: FUNCTION share_lock(lock_key bigint); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.share_lock(lock_key bigint) IS 'For writers: waits while a change of pgquorum has this lock alone, or waits for it.';
+COMMENT ON FUNCTION pgquorum.share_lock(lock_key bigint) IS 'For writers: waits while a session of pgquorum holds or has requested this lock in exclusive mode.';
 
 --
 -- Name: shortest_decimal(double precision); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -5928,7 +5928,7 @@ $$;
 -- Name: FUNCTION skip_numbers(s pg_sequence, used numeric, last_number numeric); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.skip_numbers(s pg_sequence, used numeric, last_number numeric) IS 'Makes a sequence go on above a number, with numbers of this node. If it has none there, the sequence ends.';
+COMMENT ON FUNCTION pgquorum.skip_numbers(s pg_sequence, used numeric, last_number numeric) IS 'Advances a sequence to a number of this node above the given one. If there is none, the sequence is exhausted.';
 
 --
 -- Name: step_sequences(jsonb); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -6009,7 +6009,7 @@ $$;
 -- Name: FUNCTION stepped_sequences(); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.stepped_sequences() IS 'The sequences of which each node has its own numbers: those of the columns of collections, and the free ones of attached schemas. last_number is the last one that fits the sequence, its columns and a number of JavaScript.';
+COMMENT ON FUNCTION pgquorum.stepped_sequences() IS 'The sequences in which each node has its own numbers: those of the columns of collections, and the free ones of attached schemas. last_number is the last one that fits the sequence, its columns and a number of JavaScript.';
 
 --
 -- Name: table_activity(pgquorum.collection); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -6113,7 +6113,7 @@ $$;
 -- Name: FUNCTION take_lock(lock_key bigint, within_ms integer); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.take_lock(lock_key bigint, within_ms integer) IS 'Waits for those that share this advisory lock, and makes later ones wait. False if that takes too long.';
+COMMENT ON FUNCTION pgquorum.take_lock(lock_key bigint, within_ms integer) IS 'Takes this advisory lock exclusively: waits for its holders, and blocks later ones. False if that takes too long.';
 
 --
 -- Name: take_shard_lock(bigint); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -6155,7 +6155,7 @@ CREATE TABLE pgquorum.install_template (
 -- Name: TABLE install_template; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON TABLE pgquorum.install_template IS 'The statements that make a table with such a key a collection (libs/core/src/schema/changes/templates.ts). Those for no key remove one.';
+COMMENT ON TABLE pgquorum.install_template IS 'The statements that turn a table with such a key into a collection (libs/core/src/schema/changes/templates.ts). The template without a key removes a collection.';
 
 --
 -- Name: template_for(jsonb); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -6221,7 +6221,7 @@ $$;
 -- Name: FUNCTION throttle_event(); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.throttle_event() IS 'Makes an event when this node learns of new bandwidth limits.';
+COMMENT ON FUNCTION pgquorum.throttle_event() IS 'Emits an event when this node learns of new bandwidth limits.';
 
 --
 -- Name: ties_of(oid); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -6519,7 +6519,7 @@ $$;
 -- Name: FUNCTION wait_for_writes(statement text, ids text[], origins smallint[], counters bigint[], requests uuid[], until timestamp with time zone, OUT has_any boolean, OUT others jsonb); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.wait_for_writes(statement text, ids text[], origins smallint[], counters bigint[], requests uuid[], until timestamp with time zone, OUT has_any boolean, OUT others jsonb) IS 'Waits while the prepared statement with this name says that this node lacks one of these writes. Returns what else it has said last.';
+COMMENT ON FUNCTION pgquorum.wait_for_writes(statement text, ids text[], origins smallint[], counters bigint[], requests uuid[], until timestamp with time zone, OUT has_any boolean, OUT others jsonb) IS 'Waits while the prepared statement with this name reports that this node lacks one of these writes. Returns the other columns of its last result.';
 
 --
 -- Name: wait_while_closed(); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -6671,7 +6671,7 @@ $$;
 -- Name: FUNCTION why_quiesce(of_table oid, event jsonb); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.why_quiesce(of_table oid, event jsonb) IS 'Why a row that another node has written before this change might not fit the table after it. Null if it only adds.';
+COMMENT ON FUNCTION pgquorum.why_quiesce(of_table oid, event jsonb) IS 'Why a row that another node has written before this change might not fit the table after it. Null if the change only adds.';
 
 --
 -- Name: why_unapplied(bigint); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -6741,7 +6741,7 @@ $$;
 -- Name: FUNCTION why_unfit(of_table regclass); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.why_unfit(of_table regclass) IS 'Why a table cannot be replicated, and the way out. Or null.';
+COMMENT ON FUNCTION pgquorum.why_unfit(of_table regclass) IS 'Why a table cannot be replicated, and how to fix it. Null if it can be replicated.';
 
 --
 -- Name: why_unfit_partition(oid); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -6764,7 +6764,7 @@ $$;
 -- Name: FUNCTION why_unfit_partition(of_table oid); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.why_unfit_partition(of_table oid) IS 'Why a partition cannot be replicated, and the way out.';
+COMMENT ON FUNCTION pgquorum.why_unfit_partition(of_table oid) IS 'Why a partition cannot be replicated, and how to fix it.';
 
 --
 -- Name: write_again(regclass); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -6877,7 +6877,7 @@ $$;
 -- Name: FUNCTION write_shards(of_collection text, wanted integer[]); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.write_shards(of_collection text, wanted integer[]) IS 'Called by the triggers of leased collections. Raises an error unless this node writes all these shards, and so does the commit. Returns the epoch for the new versions of each shard.';
+COMMENT ON FUNCTION pgquorum.write_shards(of_collection text, wanted integer[]) IS 'Called by the triggers of leased collections. Raises an error unless this node writes all these shards. The commit checks this again. Returns the epoch for the new versions of each shard.';
 
 --
 -- Name: write_token(); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -6923,7 +6923,7 @@ CREATE FUNCTION pgquorum.writer_lock_key(of_collection text) RETURNS bigint
 -- Name: FUNCTION writer_lock_key(of_collection text); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.writer_lock_key(of_collection text) IS 'The key of the advisory lock that writers of a leased collection share. A hand-over takes it alone.';
+COMMENT ON FUNCTION pgquorum.writer_lock_key(of_collection text) IS 'The key of the advisory lock that writers of a leased collection share. A hand-over takes it exclusively.';
 
 --
 -- Name: archive; Type: TABLE; Schema: pgquorum; Owner: -
@@ -6979,7 +6979,7 @@ COMMENT ON COLUMN pgquorum.archive.fingerprints IS 'Texts that change when these
 -- Name: COLUMN archive."position"; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON COLUMN pgquorum.archive."position" IS 'The target has all commits up to here. The slot is never further.';
+COMMENT ON COLUMN pgquorum.archive."position" IS 'The target has all commits up to here. The slot is never advanced beyond it.';
 
 --
 -- Name: COLUMN archive.last_position; Type: COMMENT; Schema: pgquorum; Owner: -
@@ -7027,7 +7027,7 @@ COMMENT ON COLUMN pgquorum.archive.error IS 'The last failure, until a file is w
 -- Name: COLUMN archive.received; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON COLUMN pgquorum.archive.received IS 'pgquorum.heartbeat.received, as the target has it last.';
+COMMENT ON COLUMN pgquorum.archive.received IS 'The last value of pgquorum.heartbeat.received that the target has.';
 
 --
 -- Name: change_anchor; Type: TABLE; Schema: pgquorum; Owner: -
@@ -7197,7 +7197,7 @@ CREATE SEQUENCE pgquorum.closed
 -- Name: SEQUENCE closed; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON SEQUENCE pgquorum.closed IS '0: this node is open. 1: only transactions that have written go on. 2: it is closed. Unlike a row, this is the same in every snapshot.';
+COMMENT ON SEQUENCE pgquorum.closed IS '0: this node is open. 1: only transactions that have written may continue. 2: it is closed. Unlike a row, this is the same in every snapshot.';
 
 --
 -- Name: commit_gate; Type: TABLE; Schema: pgquorum; Owner: -
@@ -7210,7 +7210,7 @@ CREATE TABLE pgquorum.commit_gate (
 -- Name: TABLE commit_gate; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON TABLE pgquorum.commit_gate IS 'Always empty. A transaction shares its lock while it commits. A backup takes it alone while it takes its snapshots.';
+COMMENT ON TABLE pgquorum.commit_gate IS 'Always empty. A transaction holds a shared lock on it while it commits. A backup locks it exclusively while it takes its snapshots.';
 
 --
 -- Name: conflict; Type: TABLE; Schema: pgquorum; Owner: -
@@ -7471,13 +7471,13 @@ COMMENT ON COLUMN pgquorum.job.checkpoint IS 'Where the next runner continues. O
 -- Name: COLUMN job.error; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON COLUMN pgquorum.job.error IS 'Code and detail of the error that ended the job, or that it will try to pass.';
+COMMENT ON COLUMN pgquorum.job.error IS 'Code and detail of the error that ended the job, or of the error after which it will retry.';
 
 --
 -- Name: COLUMN job.failures; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON COLUMN pgquorum.job.failures IS 'Failures in a row that may pass by themselves. A new checkpoint sets this and failing_since back.';
+COMMENT ON COLUMN pgquorum.job.failures IS 'Consecutive failures that may be temporary. A new checkpoint resets this and failing_since.';
 
 --
 -- Name: COLUMN job.deaths; Type: COMMENT; Schema: pgquorum; Owner: -
@@ -7489,7 +7489,7 @@ COMMENT ON COLUMN pgquorum.job.deaths IS 'How many runners have crashed since th
 -- Name: COLUMN job.due_at; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON COLUMN pgquorum.job.due_at IS 'The job does not run before: the pause after a failure.';
+COMMENT ON COLUMN pgquorum.job.due_at IS 'The job does not run before this time. It is the end of the pause after a failure.';
 
 --
 -- Name: topology_part; Type: TABLE; Schema: pgquorum; Owner: -
@@ -7724,7 +7724,7 @@ CREATE SEQUENCE pgquorum.floor
 -- Name: SEQUENCE floor; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON SEQUENCE pgquorum.floor IS 'The highest purge horizon that there ever was, an hlc; 1 = nothing was ever purged. Only a write whose time is not later reads pgquorum.node.floors. It may also be that of a transaction that was rolled back.';
+COMMENT ON SEQUENCE pgquorum.floor IS 'The highest purge horizon so far, an hlc; 1 = nothing was ever purged. A write reads pgquorum.node.floors only if its time is not later than this. The value may come from a transaction that was rolled back.';
 
 --
 -- Name: former_table; Type: TABLE; Schema: pgquorum; Owner: -
@@ -7774,7 +7774,7 @@ ALTER TABLE ONLY pgquorum.gateway_message ALTER COLUMN body SET STORAGE EXTERNAL
 -- Name: TABLE gateway_message; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON TABLE pgquorum.gateway_message IS 'Requests that a gateway passes on to the gateway that has begun their transaction, and the answers. The receiver deletes them. They may get lost.';
+COMMENT ON TABLE pgquorum.gateway_message IS 'Requests that a gateway forwards to the gateway that has begun their transaction, and the answers. The receiver deletes them. They may get lost.';
 
 --
 -- Name: gateway_request; Type: TABLE; Schema: pgquorum; Owner: -
@@ -7830,7 +7830,7 @@ CREATE TABLE pgquorum.horizon (
 -- Name: TABLE horizon; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON TABLE pgquorum.horizon IS 'The purge horizon of each shard. A write that its clock has seen, of a key without a version here, was purged.';
+COMMENT ON TABLE pgquorum.horizon IS 'The purge horizon of each shard. If this clock covers a write and its key has no version here, the write was purged.';
 
 --
 -- Name: COLUMN horizon.hlc; Type: COMMENT; Schema: pgquorum; Owner: -
@@ -7901,13 +7901,13 @@ COMMENT ON COLUMN pgquorum.node.former IS 'The number that the node had before. 
 -- Name: COLUMN node.continues; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON COLUMN pgquorum.node.continues IS 'Set together with former, if the node was promoted and has lost nothing. It then needs no resync.';
+COMMENT ON COLUMN pgquorum.node.continues IS 'Set together with former if the node was promoted and has lost nothing. It then needs no resync.';
 
 --
 -- Name: COLUMN node.started; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON COLUMN pgquorum.node.started IS 'The start of the server that is confirmed: a replicator has found that this is the database that the other nodes remember.';
+COMMENT ON COLUMN pgquorum.node.started IS 'The last confirmed start of the server. A replicator confirms a start when it has checked that this is the database that the other nodes remember.';
 
 --
 -- Name: COLUMN node.identity_problem; Type: COMMENT; Schema: pgquorum; Owner: -
@@ -7937,13 +7937,13 @@ COMMENT ON COLUMN pgquorum.node.floors IS 'Collection name to the highest purge 
 -- Name: COLUMN node.members_index; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON COLUMN pgquorum.node.members_index IS 'The last decision about nodes that pgquorum.member follows.';
+COMMENT ON COLUMN pgquorum.node.members_index IS 'The last decision about nodes that is applied to pgquorum.member.';
 
 --
 -- Name: COLUMN node.edges_index; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON COLUMN pgquorum.node.edges_index IS 'The last decision about edges that pgquorum.source follows.';
+COMMENT ON COLUMN pgquorum.node.edges_index IS 'The last decision about edges that is applied to pgquorum.source.';
 
 --
 -- Name: number_cache; Type: SEQUENCE; Schema: pgquorum; Owner: -
@@ -7960,7 +7960,7 @@ CREATE SEQUENCE pgquorum.number_cache
 -- Name: SEQUENCE number_cache; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON SEQUENCE pgquorum.number_cache IS 'The number for writes in the low 16 bits. Above it the low 47 bits of the start of the server for which it holds, in microseconds since 1970. 0 = empty: ask pgquorum.identity.';
+COMMENT ON SEQUENCE pgquorum.number_cache IS 'The low 16 bits are the number for writes. The bits above are the low 47 bits of the server start for which it is valid, in microseconds since 1970. 0 = empty: use pgquorum.identity.';
 
 --
 -- Name: identity; Type: VIEW; Schema: pgquorum; Owner: -
@@ -8167,7 +8167,7 @@ CREATE TABLE pgquorum.key_lock (
 -- Name: TABLE key_lock; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON TABLE pgquorum.key_lock IS 'Always empty. A transaction that inserts and deletes a row makes others wait that insert the same row.';
+COMMENT ON TABLE pgquorum.key_lock IS 'Always empty. A transaction inserts and deletes a row, which blocks other transactions that insert the same row.';
 
 --
 -- Name: keyless_table; Type: TABLE; Schema: pgquorum; Owner: -
@@ -8213,7 +8213,7 @@ COMMENT ON TABLE pgquorum.lease IS 'The leases of the cluster. A free resource h
 -- Name: COLUMN lease.epoch; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON COLUMN pgquorum.lease.epoch IS 'The place in the Raft log of the command that granted the lease.';
+COMMENT ON COLUMN pgquorum.lease.epoch IS 'The index in the Raft log of the command that granted the lease.';
 
 --
 -- Name: COLUMN lease.details; Type: COMMENT; Schema: pgquorum; Owner: -
@@ -8277,7 +8277,7 @@ CREATE TABLE pgquorum.lost_write (
 -- Name: TABLE lost_write; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON TABLE pgquorum.lost_write IS 'In leased collections: writes of a row by the origin with these counters have lost against another writer. Kept as long as requests, so that a repeated request is not told that such a write was done. Not replicated.';
+COMMENT ON TABLE pgquorum.lost_write IS 'In leased collections: writes of a row by the origin with these counters have lost against another writer. Kept as long as requests, so that a repeated request does not report such a write as done. Not replicated.';
 
 --
 -- Name: member; Type: TABLE; Schema: pgquorum; Owner: -
@@ -8322,7 +8322,7 @@ COMMENT ON COLUMN pgquorum.member.change IS 'leaving: the node is being removed.
 -- Name: COLUMN member.lost_at; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON COLUMN pgquorum.member.lost_at IS 'Since when no database can tell which transactions were committed under this number: the node was removed, or it has lost commits that other nodes have.';
+COMMENT ON COLUMN pgquorum.member.lost_at IS 'Set when the node was removed, or has lost commits that other nodes have. Since then, no database knows which transactions were committed under this number.';
 
 --
 -- Name: member_lock; Type: TABLE; Schema: pgquorum; Owner: -
@@ -8336,7 +8336,7 @@ CREATE TABLE pgquorum.member_lock (
 -- Name: TABLE member_lock; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON TABLE pgquorum.member_lock IS 'Always empty. Transactions that rely on the list of members lock it for share, and changes of the list exclusively.';
+COMMENT ON TABLE pgquorum.member_lock IS 'Always empty. Transactions that rely on the list of members take a shared lock on it. Changes of the list take an exclusive lock.';
 
 --
 -- Name: migration; Type: TABLE; Schema: pgquorum; Owner: -
@@ -8606,7 +8606,7 @@ CREATE TABLE pgquorum.pulse (
 -- Name: TABLE pulse; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON TABLE pgquorum.pulse IS 'Where the WAL and the counters of this node were at heartbeats of the last hour: at each of the last minute, and once or twice in each minute before. Turns the position of a peer into a time.';
+COMMENT ON TABLE pgquorum.pulse IS 'The WAL position and the counters of this node at heartbeats of the last hour: all heartbeats of the last minute, and one or two per minute before that. Converts the position of a peer to a time.';
 
 --
 -- Name: quiesce; Type: TABLE; Schema: pgquorum; Owner: -
@@ -8629,13 +8629,13 @@ CREATE TABLE pgquorum.quiesce (
 -- Name: TABLE quiesce; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON TABLE pgquorum.quiesce IS 'The runs of "pgquorum migrate". The schema node has closing and then quiesced. The other nodes have closed.';
+COMMENT ON TABLE pgquorum.quiesce IS 'The runs of "pgquorum migrate". On the schema node the state is closing, and then quiesced. On the other nodes it is closed.';
 
 --
 -- Name: COLUMN quiesce.holder; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON COLUMN pgquorum.quiesce.holder IS 'On the schema node: the server process of the command, which renews this.';
+COMMENT ON COLUMN pgquorum.quiesce.holder IS 'On the schema node: the server process of the command, which renews this row.';
 
 --
 -- Name: COLUMN quiesce.absent; Type: COMMENT; Schema: pgquorum; Owner: -
@@ -8729,7 +8729,7 @@ COMMENT ON COLUMN pgquorum.raft.nonce IS 'Each write draws a new one. A replicat
 -- Name: COLUMN raft.waits_for; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON COLUMN pgquorum.raft.waits_for IS 'Why the member took no part when it last waited after a start.';
+COMMENT ON COLUMN pgquorum.raft.waits_for IS 'Why the member last had to wait after a start before it could take part.';
 
 --
 -- Name: COLUMN raft.resume_asked; Type: COMMENT; Schema: pgquorum; Owner: -
@@ -8747,7 +8747,7 @@ COMMENT ON COLUMN pgquorum.raft.base_index IS 'Older entries are only in the sna
 -- Name: COLUMN raft.starts; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON COLUMN pgquorum.raft.starts IS 'Which starts of other members this one knows. What they had promised before does not count any more.';
+COMMENT ON COLUMN pgquorum.raft.starts IS 'The restarts of other members that this member knows. Their promises from before a restart no longer count.';
 
 --
 -- Name: COLUMN raft.floor_index; Type: COMMENT; Schema: pgquorum; Owner: -
@@ -8795,7 +8795,7 @@ COMMENT ON TABLE pgquorum.raft_message IS 'Raft messages to this node. Their sen
 -- Name: COLUMN raft_message.is_answered; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON COLUMN pgquorum.raft_message.is_answered IS 'False: the sender of this heartbeat fetches the answer here. True: the answer is the same as the last one.';
+COMMENT ON COLUMN pgquorum.raft_message.is_answered IS 'False: the sender of this heartbeat fetches the answer here. True: the answer is the same as the previous one.';
 
 --
 -- Name: reconciled; Type: TABLE; Schema: pgquorum; Owner: -
@@ -8814,7 +8814,7 @@ CREATE TABLE pgquorum.reconciled (
 -- Name: TABLE reconciled; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON TABLE pgquorum.reconciled IS 'How far each collection on this node follows the topology. The row stays after a drop.';
+COMMENT ON TABLE pgquorum.reconciled IS 'How far each collection on this node is reconciled with the topology. The row stays after a drop.';
 
 --
 -- Name: COLUMN reconciled.epoch; Type: COMMENT; Schema: pgquorum; Owner: -
@@ -8879,7 +8879,7 @@ COMMENT ON COLUMN pgquorum.reference_check.writes IS 'The writes that the statis
 -- Name: COLUMN reference_check.missing; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON COLUMN pgquorum.reference_check.missing IS 'Hashes of some of the missing parents. Rows count as orphans only if the next check misses one of these again.';
+COMMENT ON COLUMN pgquorum.reference_check.missing IS 'Hashes of some of the missing parents. Rows count as orphans only if one of these is still missing at the next check.';
 
 --
 -- Name: remembered; Type: TABLE; Schema: pgquorum; Owner: -
@@ -8913,7 +8913,7 @@ CREATE TABLE pgquorum.replaced_statement (
 -- Name: TABLE replaced_statement; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON TABLE pgquorum.replaced_statement IS 'An operator writes here what this node runs in place of a schema change that fails. Null runs nothing.';
+COMMENT ON TABLE pgquorum.replaced_statement IS 'An operator writes here the statement that this node runs instead of a schema change that fails. Null runs nothing.';
 
 --
 -- Name: request; Type: TABLE; Schema: pgquorum; Owner: -
@@ -8953,7 +8953,7 @@ COMMENT ON COLUMN pgquorum.request.clock IS 'What the write had seen, in collect
 -- Name: COLUMN request.came_superseded; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON COLUMN pgquorum.request.came_superseded IS 'When the write came to this node, a write that had not seen it was the winner here. Not replicated.';
+COMMENT ON COLUMN pgquorum.request.came_superseded IS 'When the write arrived at this node, the winner here was a write that had not seen it. Not replicated.';
 
 --
 -- Name: request_horizon; Type: SEQUENCE; Schema: pgquorum; Owner: -
@@ -8970,7 +8970,7 @@ CREATE SEQUENCE pgquorum.request_horizon
 -- Name: SEQUENCE request_horizon; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON SEQUENCE pgquorum.request_horizon IS 'An hlc: this node has everything that requests of that time have written, also those that were repeated on another node. Without an idempotency key, nobody asks for them any more.';
+COMMENT ON SEQUENCE pgquorum.request_horizon IS 'An hlc. This node has all writes of requests up to that time, including those that were repeated on another node. Such requests are no longer looked up, unless they have an idempotency key.';
 
 --
 -- Name: request_record; Type: TABLE; Schema: pgquorum; Owner: -
@@ -9002,7 +9002,7 @@ COMMENT ON COLUMN pgquorum.request_record.kind IS 'plan: the keys or the job of 
 -- Name: COLUMN request_record.name; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON COLUMN pgquorum.request_record.name IS 'Tells the records of one request and kind apart.';
+COMMENT ON COLUMN pgquorum.request_record.name IS 'Distinguishes the records of the same request and kind.';
 
 --
 -- Name: COLUMN request_record.applied; Type: COMMENT; Schema: pgquorum; Owner: -
@@ -9114,7 +9114,7 @@ COMMENT ON TABLE pgquorum.sequence_problem IS 'What pgquorum.correct_sequences h
 -- Name: COLUMN sequence_problem.problem; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON COLUMN pgquorum.sequence_problem.problem IS 'Why it cannot be corrected. Null if it is near its end.';
+COMMENT ON COLUMN pgquorum.sequence_problem.problem IS 'Why the sequence cannot be corrected. Null if the problem is that it is near its maximum.';
 
 --
 -- Name: shard_map; Type: TABLE; Schema: pgquorum; Owner: -
@@ -9139,7 +9139,7 @@ COMMENT ON TABLE pgquorum.shard_map IS 'Which nodes hold each shard, for collect
 -- Name: COLUMN shard_map.epoch; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON COLUMN pgquorum.shard_map.epoch IS 'Grows with each change of the entry, to its place in the Raft log.';
+COMMENT ON COLUMN pgquorum.shard_map.epoch IS 'Grows with each change of the entry: it is the index of that change in the Raft log.';
 
 --
 -- Name: COLUMN shard_map.replicas; Type: COMMENT; Schema: pgquorum; Owner: -
@@ -9183,7 +9183,7 @@ COMMENT ON COLUMN pgquorum.shard_writer.collection IS 'A leased collection, or a
 -- Name: COLUMN shard_writer.generation; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON COLUMN pgquorum.shard_writer.generation IS 'The epoch since which the shard was only handed over in order.';
+COMMENT ON COLUMN pgquorum.shard_writer.generation IS 'The writer generation: the epoch since which the shard has only had orderly hand-overs.';
 
 --
 -- Name: COLUMN shard_writer.version_epoch; Type: COMMENT; Schema: pgquorum; Owner: -
@@ -9244,13 +9244,13 @@ COMMENT ON COLUMN pgquorum.source.generation IS 'Identifies the slot or topic, t
 -- Name: COLUMN source.synced; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON COLUMN pgquorum.source.synced IS 'Counts how often reading began at a new position. Whoever finds a position lost names this count, so that a newer position is not given up for it.';
+COMMENT ON COLUMN pgquorum.source.synced IS 'Counts how often reading began at a new position. A process that reports a lost position passes this count, so that a newer position is not discarded.';
 
 --
 -- Name: COLUMN source.gap; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON COLUMN pgquorum.source.gap IS 'With Kafka, names the latest gap of the topic by a position in the WAL of the origin. Empty if there was none. The feed puts it into every message, and a reader that finds another one than it has here begins a resync.';
+COMMENT ON COLUMN pgquorum.source.gap IS 'With Kafka, names the latest gap of the topic by a position in the WAL of the origin. Empty if there was none. The feed puts it into every message, and a reader begins a resync if the message has another gap than this column.';
 
 --
 -- Name: COLUMN source.problem; Type: COMMENT; Schema: pgquorum; Owner: -
@@ -9274,13 +9274,13 @@ COMMENT ON COLUMN pgquorum.source.since IS 'The decision that has opened the edg
 -- Name: COLUMN source.kind; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON COLUMN pgquorum.source.kind IS 'As decided. full: the edge brings all changes. thin: it leaves out those of sharded collections.';
+COMMENT ON COLUMN pgquorum.source.kind IS 'The kind that the topology has decided. full: the edge brings all changes. thin: it leaves out those of sharded collections.';
 
 --
 -- Name: COLUMN source.read_kind; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON COLUMN pgquorum.source.read_kind IS 'As the log is read now. The edge makes it follow the decided kind.';
+COMMENT ON COLUMN pgquorum.source.read_kind IS 'The kind with which the log is read now. The edge reconciles it with the decided kind.';
 
 --
 -- Name: token; Type: TABLE; Schema: pgquorum; Owner: -
@@ -9428,7 +9428,7 @@ COMMENT ON COLUMN pgquorum.topology_node.liveness IS 'What a leader has last dec
 -- Name: COLUMN topology_node.failures; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON COLUMN pgquorum.topology_node.failures IS 'How often it has failed without ten good minutes between.';
+COMMENT ON COLUMN pgquorum.topology_node.failures IS 'How often the node has failed. Ten minutes without a failure reset the count.';
 
 --
 -- Name: topology_setting; Type: VIEW; Schema: pgquorum; Owner: -
@@ -9484,7 +9484,7 @@ CREATE TABLE pgquorum.transaction_gate (
 -- Name: TABLE transaction_gate; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON TABLE pgquorum.transaction_gate IS 'A transaction locks the row of each shard that it uses. So a move can stop new transactions and wait for the others, while plain writes go on.';
+COMMENT ON TABLE pgquorum.transaction_gate IS 'A transaction locks the row of each shard that it uses. So a move can stop new transactions and wait for the others, while plain writes continue.';
 
 --
 -- Name: COLUMN transaction_gate.collection; Type: COMMENT; Schema: pgquorum; Owner: -
@@ -9520,7 +9520,7 @@ COMMENT ON TABLE pgquorum.transaction_marker IS 'Each transaction writes a row h
 -- Name: COLUMN transaction_marker.is_committed; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON COLUMN pgquorum.transaction_marker.is_committed IS 'False: somebody has asked for the outcome first. The row then keeps the transaction from committing here.';
+COMMENT ON COLUMN pgquorum.transaction_marker.is_committed IS 'False: somebody asked for the outcome before the commit. The row then prevents the transaction from committing here.';
 
 --
 -- Name: COLUMN transaction_marker.answer; Type: COMMENT; Schema: pgquorum; Owner: -
@@ -9701,7 +9701,7 @@ CREATE SEQUENCE pgquorum.unconfirmed_us
 -- Name: SEQUENCE unconfirmed_us; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON SEQUENCE pgquorum.unconfirmed_us IS 'The first start of the server with writes that are not confirmed, in microseconds since 1970. There are none when it is 0, or the start that is confirmed.';
+COMMENT ON SEQUENCE pgquorum.unconfirmed_us IS 'The first start of the server with unconfirmed writes, in microseconds since 1970. If it is 0 or the confirmed start, there are no such writes.';
 
 --
 -- Name: unfolded; Type: TABLE; Schema: pgquorum; Owner: -
