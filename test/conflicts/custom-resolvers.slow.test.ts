@@ -89,11 +89,17 @@ describe('a resolver that fails', () => {
           case 'range': return { row: { embedding: [1e300, 1, 2] } };
           case 'rubbish': return 'whatever';
           case 'key': return { row: { id: 'other' } };
+          case 'skipped': return { row: { metadata: { skip: true } } };
           case 'nul': return { row: { metadata: { text: '\\0' } } };
         }
       }`,
     );
     await createResolved(cluster, 'failing', 'module:fails.mjs');
+    await cluster.everywhere(
+      `create function public.skip() returns trigger language plpgsql as 'begin return null; end';
+       create trigger skip before update on failing for each row when (new.metadata ? 'skip')
+         execute function public.skip()`,
+    );
     await cluster.everywhere(
       `create or replace function public.failing(ours jsonb, theirs jsonb, context jsonb) returns jsonb
         language plpgsql as $$
@@ -121,6 +127,7 @@ describe('a resolver that fails', () => {
     ['failing', 'range', 'cannot be written'],
     ['failing', 'rubbish', 'returned a string'],
     ['failing', 'key', 'part of the key'],
+    ['failing', 'skipped', 'a trigger of the table prevents the write'],
     ['failing', 'nul', 'cannot be written'],
     ['failing_sql', 'throws', 'failed: no way'],
     ['failing_sql', 'hangs', 'took longer than 400 ms'],

@@ -8,7 +8,7 @@ import { keyText } from '../../model/changes/change.ts';
 import { isLockConflict, isStatementError } from '../../postgres/classify.ts';
 import { transactionWith } from '../../postgres/transaction.pg.ts';
 import type { CollectionTable } from '../../collections/definition.ts';
-import { PgquorumError } from '../../platform/errors/error.ts';
+import { PgquorumError, hasCode } from '../../platform/errors/error.ts';
 import { compareVersions, type Version } from '../../model/versioning/version.ts';
 import { LockedKey, type LockedVersion, type RowTexts } from './locked-key.pg.ts';
 import {
@@ -198,6 +198,7 @@ async function unlessLocked<T>(client: pg.ClientBase, work: () => Promise<T>): P
  */
 function failureText(cause: unknown): string | null {
   if (cause instanceof ResolverFailure) return cause.message;
-  if (cause instanceof PgquorumError) return cause.code.startsWith('conflict_') ? cause.detail : null;
+  if (cause instanceof PgquorumError)
+    return hasCode(cause, 'not_resolvable', 'conflict_not_found') ? cause.detail : null;
   return isStatementError(cause) ? `its result cannot be written: ${(cause as Error).message}` : null;
 }
