@@ -182,16 +182,25 @@ function keyFields(change: WriteChange, image: TableImage, keyColumns: readonly 
 
 const dayMs = 86_400_000;
 
-function keyJson(type: string, text: string): string {
+export function keyJson(type: string, text: string): string {
   if (/^(int[248]|oid)$/.test(type)) return text;
   if (/^float[48]$/.test(type) && Number.isFinite(Number(text))) return text;
   if (type === 'bool') return String(text === 't' || text === 'true');
-  if (type === 'date') return String(Date.parse(`${text}T00:00:00Z`) / dayMs);
+  if (type === 'date') return String(daysOf(text));
   if (type === 'timestamptz') return JSON.stringify(text.replace(' ', 'T').replace('+00', 'Z'));
   if (type === 'timestamp') return microsOf(text);
   if (type === 'bytea')
     return JSON.stringify(Buffer.from(text.replace(/^\\x/, ''), 'hex').toString('base64'));
   return JSON.stringify(text);
+}
+
+/** The days since 1970. Postgres has more years than `Date`, but the calendar repeats every 400 years. */
+function daysOf(date: string): number {
+  const [, digits, month, day, era] = /^(\d+)-(\d\d)-(\d\d)( BC)?$/.exec(date) ?? [];
+  if (digits === undefined) return date === 'infinity' ? 0x7fffffff : -0x80000000;
+  const year = era === undefined ? Number(digits) : 1 - Number(digits);
+  const cycles = Math.floor((year - 2000) / 400);
+  return Date.UTC(year - 400 * cycles, Number(month) - 1, Number(day)) / dayMs + 146_097 * cycles;
 }
 
 /** Infinity, and years before 1 or after 9999, are sent as text. */
