@@ -30,7 +30,7 @@ const examples: Record<ErrorKind, readonly unknown[]> = {
     new PgquorumError('node_unreachable', 'node a: Connection terminated unexpectedly'),
   ],
   unwritable: [...withCodes('25006 53100'), new PgquorumError('node_cannot_serve', 'node a cannot write')],
-  'node-unfit': withCodes('28000 28P01 3D000 53000 53200 53400 PQ013'),
+  'node-unfit': withCodes('28000 28P01 3D000 53000 53200 53400 PQ012 PQ013'),
   'lock-timeout': withCodes('55P03'),
   deadlock: withCodes('40001 40P01'),
   'stale-map': [...withCodes('PQ020 PQ022'), new PgquorumError('stale_shard_map', 'another epoch')],

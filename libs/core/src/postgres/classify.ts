@@ -42,6 +42,7 @@ const kindOfCondition: Partial<Record<Condition, ErrorKind>> = {
   disk_full: 'unwritable',
   any_invalid_authorization: 'node-unfit',
   invalid_catalog_name: 'node-unfit',
+  no_spare_number: 'node-unfit',
   node_removed: 'node-unfit',
   any_insufficient_resources: 'node-unfit',
   lock_not_available: 'lock-timeout',

@@ -86,6 +86,7 @@ const conditions = {
   idempotency_key_reused: ['PQ008', 'operator'],
   model_unknown: ['PQ010', 'operator'],
   model_outdated: ['PQ011', 'operator'],
+  no_spare_number: ['PQ012', 'operator'],
   node_removed: ['PQ013', 'operator'],
   table_changed: ['PQ014', 'operator'],
   collection_read_only: ['PQ015', 'operator'],
