@@ -1,8 +1,8 @@
 /**
  * Checks a request against its declaration, and makes the input of the method. Every transport comes through here.
  *
- * Parameters of the path and headers are passed on as texts. They name things, such as a job or a version, and the
- * method that looks up the thing knows the right error: a malformed id of a job is `job_not_found`.
+ * Parameters of the path and headers are passed on as texts. They are not checked here, because the method that looks
+ * them up knows the right error: for example, a malformed id of a job is `job_not_found`.
  */
 import { z } from 'zod';
 import { PgquorumError } from '#core/platform/errors/error.ts';
@@ -70,7 +70,10 @@ export function checkedByCollection<T extends z.ZodType>(field: T): T {
   return field;
 }
 
-/** zod creates an error for each wrong value, and has no option to stop early. */
+/**
+ * The most values in one field. This limit is needed because zod creates an error for each wrong value, and cannot stop
+ * early.
+ */
 const fieldValuesMax = 20_000;
 
 const checkedParts = new WeakMap<z.ZodObject, z.ZodObject>();

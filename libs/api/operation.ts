@@ -23,16 +23,18 @@ export interface Declaration {
   readonly http: `${'GET' | 'PUT' | 'POST' | 'PATCH' | 'DELETE'} /${string}`;
   /** `<service>/<method>`. Left out if the operation is served by HTTP only. */
   readonly rpc?: `${string}/${string}`;
-  /** For hot paths and streams, whose messages are written by hand. A name may begin with `stream `. */
+  /** The names of hand-written gRPC messages, for hot paths and streams. A name may begin with `stream `. */
   readonly ownMessages?: { readonly request: string; readonly response: string; readonly comment?: string };
   /** The request message has the body in a field of this name, instead of beside the parameters. */
   readonly bodyField?: string;
   /**
-   * `<group>.<method>` in clients. The method is generated, unless it is written by hand. With `itemsOf`, it asks for
-   * the whole list and returns its items.
+   * The operation's name in the clients, as `<group>.<method>`. The method is generated, except with `byHand`. With
+   * `itemsOf`, the method asks for the whole list and returns its items.
    */
   readonly client: string | { readonly itemsOf: string } | { readonly byHand: string } | null;
-  /** Agents get the operation as this tool. `usage` follows the summary, and says what an agent cannot look up. */
+  /**
+   * AI agents get the operation as this MCP tool. `usage` follows the summary, and says what an agent cannot look up.
+   */
   readonly tool?: { readonly name: string; readonly usage?: string };
   /** Whether a second call has no further effect, so that clients may retry. Default: only for GET. */
   readonly repeatable?: boolean;
@@ -40,12 +42,15 @@ export interface Declaration {
   /** The caller needs one of these capabilities. */
   readonly needs: readonly Capability[] | 'any key' | 'no key';
   /**
-   * The capability on one collection is enough. This parameter of the path or the query names the collection. With
-   * `conflict`, the parameter `id` names a conflict record, and the record names the collection. An alias may stand for
-   * the collection, except in calls that change the collection `name` itself.
+   * If set, the caller needs the capability only on one collection. The value is the parameter of the path or the query
+   * that names this collection. With `conflict`, the parameter `id` names a conflict record, and the record names the
+   * collection. An alias may stand for the collection, except in calls with `name` that change the collection itself.
    */
   readonly on?: 'collection' | 'name' | 'conflict';
-  /** The capability on any collection is enough: the id cannot be guessed, or the method checks the rest. */
+  /**
+   * The capability on any one collection is enough. Use this if the id in the request cannot be guessed, or if the
+   * method checks the rights on the actual collection.
+   */
   readonly anywhere?: true;
   /**
    * A caller that acts as a tenant may call this. The method must then use and show only that tenant's rows
@@ -54,7 +59,10 @@ export interface Declaration {
   readonly tenants?: true;
   /** The call is about nodes by name, so it also needs `topology:read`. */
   readonly topology?: true;
-  /** The call changes the rows that pass a filter. So its body must not have a name twice in one object. */
+  /**
+   * The call changes the rows that pass a filter. A field name that occurs twice in one object of its body is refused,
+   * because the filter would lose a condition.
+   */
   readonly writesByFilter?: true;
   /** This is an administrative call. The audit log shows it under this action, with these fields of the request. */
   readonly audit?: {
@@ -62,19 +70,22 @@ export interface Declaration {
     readonly fields: readonly string[];
     /** Only calls that have one of these fields are logged. */
     readonly onlyWith?: readonly string[];
-    /** Picks the parts of a body or a message that get a line each. The call itself then gets none. */
+    /**
+     * Picks the parts of a body or a message that each get a line in the audit log. The call itself then gets no line.
+     */
     readonly each?: (request: Readonly<Record<string, unknown>>) => readonly object[];
   };
   /**
-   * The call lasts as long as the caller wants. It takes no slot of the running requests, so its method must limit it.
+   * The call lasts as long as the caller wants. It bypasses the admission queue, so its method must limit such calls
+   * itself.
    */
   readonly stream?: true;
   /** This administrative call checks the lease that the request names, as writes of vectors do. */
   readonly fenced?: true;
   /**
    * The call belongs to the open transaction that its parameter `transaction` names. Other requests may wait for the
-   * locks of that transaction, so the call does not wait for their slots. If a call that continues it is refused for
-   * any reason, the transaction is rolled back.
+   * locks of that transaction, so the call does not wait behind them in the admission queue. If a call with `continues`
+   * is refused for any reason, the transaction is rolled back.
    */
   readonly inTransaction?: 'continues' | 'ends';
 
@@ -84,7 +95,7 @@ export interface Declaration {
   readonly body?: z.ZodObject;
   /** Default: JSON. */
   readonly bodyType?: string;
-  /** A limit below that of the settings. */
+  /** A limit on the size of the body that is lower than PGQUORUM_BODY_BYTES_MAX. */
   readonly bodyBytesMax?: number;
   /** If not set, the body is required. */
   readonly bodyOptional?: true;
@@ -119,7 +130,10 @@ export function operations<const T extends Record<string, Declaration>>(
   return Object.fromEntries(entries);
 }
 
-/** A write that cannot check a lease refuses one, so that the caller does not think it was checked. */
+/**
+ * Whether the operation refuses a request that names a lease. Writes that cannot check a lease do so, because the
+ * caller would otherwise think that the lease was checked.
+ */
 export const refusesLease = ({ audit, fenced, tag }: Operation): boolean =>
   (audit !== undefined || tag === 'transactions') && fenced !== true;
 

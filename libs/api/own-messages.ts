@@ -69,7 +69,7 @@ export interface ItemMessage {
   readonly crdtJson?: SentJson;
 }
 
-/** Converts to the form of HTTP. `path`: text before the names of fields in errors. */
+/** Converts an item to the JSON form that HTTP requests have. In errors, `path` is put before the names of fields. */
 export const readItem = (
   { id = '', embedding, metadataJson, model, crdtJson }: ItemMessage,
   path = '',
@@ -106,7 +106,7 @@ export function readPatch(message: PatchMessage): object {
   const isGiven = embedding !== undefined && embedding !== null;
   if (isGiven && clearEmbedding) throw invalid('clear_embedding: cannot be set together with an embedding');
   const metadata = readJson('metadata_json', metadataJson);
-  // The entries of a map may come in another order when the same request is sent again.
+  // Sorts the entries, because a protobuf map may have another order when the same request is sent again.
   const operations = Object.entries(crdt ?? {}).toSorted(([a], [b]) => (a < b ? -1 : 1));
   return {
     ...(metadata === undefined ? {} : { metadata }),
@@ -145,7 +145,10 @@ interface OperationMessage extends PatchMessage {
   readonly exists?: boolean;
 }
 
-/** Converts to the form of HTTP. The result is plain JSON, so that it can be hashed, and passed to another gateway. */
+/**
+ * Converts an operation to the JSON form that HTTP requests have. The result is plain JSON, so that it can be hashed,
+ * and passed to another gateway.
+ */
 export function readTransactionOperation(message: OperationMessage): object {
   const { op, collection, id, ifMatch, exists, vectors = [], ids = [] } = message;
   const chosen = given({

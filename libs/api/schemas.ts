@@ -91,7 +91,7 @@ export const uuid = z
 export const filters = {
   text: z.string().refine((text) => !text.includes('\0'), 'must be a string without the character NUL'),
   time: time.refine(isTime, timeRule),
-  /** Another name is refused with `invalid_request`. */
+  /** An invalid name is refused with `invalid_request`. */
   collection: z.string().superRefine(checkCollectionName).meta({ pattern: '^[a-z][a-z0-9_]{0,47}$' }),
 };
 

@@ -29,7 +29,7 @@ export const makeTools = (): Tool[] =>
     };
   });
 
-/** Many agents do not follow references in a schema. */
+/** Replaces each `$ref` with the schema that it names, because many agents do not follow references. */
 function inlined({ $defs, $schema: _, ...schema }: Json): Tool['inputSchema'] {
   const resolve = (_name: string, value: unknown): unknown => {
     if (!isObject(value) || typeof value['$ref'] !== 'string') return value;
@@ -61,7 +61,7 @@ const textOf = (value: unknown): string => (typeof value === 'string' ? value : 
 function segmentOf(name: string, value: unknown): string {
   if (value == null) throw invalid(`${name}: is missing`);
   const text = textOf(value);
-  // With these texts, the path could name another operation.
+  // With an empty segment, `.` or `..`, the path could name another operation.
   if (/^\.{0,2}$/.test(text) || !text.isWellFormed()) throw invalid(`${name}: cannot be a part of a path`);
   return encodeURIComponent(text);
 }

@@ -4,9 +4,9 @@
  * - An object is a message, a list is a repeated field, and a record is a map. Enumerations and times are texts.
  * - Any JSON is a text in a field whose name ends in `_json`.
  * - Null is not sent. In a request, a field with its zero value counts as left out, unless the field is `optional` in
- *   the .proto file. If the field must be given and may be null, it then is null.
+ *   the .proto file. A required field that may be null is read as null if it is left out.
  *
- * `wire` declares exceptions. In a message as the loader gives and takes it, names are camelCase, 64-bit integers are
+ * `wire` declares exceptions. In the message objects of the gRPC library, names are camelCase, 64-bit integers are
  * texts, and absent fields are missing.
  */
 import type { FieldBase, Type } from 'protobufjs';
@@ -32,7 +32,10 @@ export interface Wire<Value = never> {
 
 const exceptions = new WeakMap<z.ZodType, Wire>();
 
-/** Applies wherever this schema object is used. To affect a single field, pass its `.optional()`. */
+/**
+ * Declares an exception to the rules above. It applies wherever this schema object is used. To affect a single field,
+ * pass its `.optional()`.
+ */
 export function wire<T extends z.ZodType, Value = NonNullable<z.output<T>>>(schema: T, how: Wire<Value>): T {
   exceptions.set(schema, how as Wire);
   return schema;

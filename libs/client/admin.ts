@@ -122,7 +122,7 @@ export class Replication extends ReplicationCalls {
   }
 }
 
-/** Options for a call during which the gateway waits. Its default deadline is longer than the wait. */
+/** Options for a call in which the gateway waits up to `timeoutMs`. The default deadline is ten seconds longer. */
 export const waiting = (timeoutMs = 25_000, options: CallOptions = {}): CallOptions => ({
   deadlineMs: timeoutMs + 10_000,
   ...options,

@@ -46,7 +46,7 @@ export interface ChangesOptions {
   readonly from?: string;
   /** Ends the stream when it has returned everything that was committed before the call. */
   readonly until?: 'now';
-  /** Gets each position that comes without a change, such as that of the end. */
+  /** Called with each position that arrives without a change, such as the position at the end of the stream. */
   readonly onPosition?: (position: string) => void;
   readonly signal?: AbortSignal;
 }

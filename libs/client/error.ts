@@ -17,7 +17,7 @@ export type LocalCode =
   | 'connection_failed'
   /** The call's deadline has passed. */
   | 'deadline_exceeded'
-  /** The reason of the signal of a lease that is over. */
+  /** A lease was lost or released. This is the abort reason of `Lease.signal`. */
   | 'lease_lost'
   /** The answer did not come from a gateway. */
   | 'unexpected_answer';

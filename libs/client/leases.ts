@@ -7,7 +7,7 @@ import { pause, randomKey, requestTo, type CallOptions, type Request } from './t
 import type { LeaseInfo, LeaseQuery, LeaseState } from './types.ts';
 
 export interface AcquireOptions extends Omit<CallOptions, 'deadlineMs'> {
-  /** A name for people, and for transfers. Default: a random one for this client. */
+  /** The holder's name, shown to people and used in transfers. Default: a random name for this client. */
   readonly holder?: string;
   /** The lease ends if no renewal arrives for this long. Default: 10 seconds. */
   readonly ttlMs?: number;
@@ -22,7 +22,7 @@ export type Released = { readonly kind: 'released' };
 
 /** One request waits at most this long, because many proxies close a connection that is silent for a minute. */
 const requestWaitsMs = 50_000;
-/** The time that the cluster gets for its decision, beyond the waiting. */
+/** The time that the cluster gets to decide a request, in addition to the time spent in the queue. */
 const decidedWithinMs = 30_000;
 const renewalsPerTtl = 3;
 
@@ -107,7 +107,7 @@ export class Leases extends LeasesCalls {
     return this.#change(requestTo(routes.renewLease, { resource }, { body: { epoch } }), options);
   }
 
-  /** Ends a lease, whoever holds it. If an answer got lost on its way, the outcome of the retry is `lost`. */
+  /** Ends a lease, whoever holds it. If the first answer is lost in the network, the retry returns `lost`. */
   async release(resource: string, epoch: string, options?: CallOptions): Promise<Released | Lost> {
     const request = requestTo(routes.releaseLease, { resource }, { query: { epoch } });
     const outcome = await this.#change(request, options);
@@ -123,7 +123,7 @@ export class Leases extends LeasesCalls {
   async #ask(request: Request, options: CallOptions): Promise<Lease | null> {
     let sentMs = performance.now();
     const info = await this.transport.json<LeaseInfo>(request, options);
-    // The TTL counts from when a request was sent. After a long wait, only a renewal shows how much of it is left.
+    // The client counts the TTL from when it sent the request. After a long wait, renew to get a fresh start time.
     if (performance.now() - sentMs > info.ttlMs / renewalsPerTtl) {
       sentMs = performance.now();
       if ((await this.renew(info.resource, info.epoch, options)).kind === 'lost') return null;
@@ -173,7 +173,7 @@ export class Lease implements AsyncDisposable {
     return this.#over.signal;
   }
 
-  /** A local check that does not ask the cluster. Only the option `lease` makes a write safe. */
+  /** A local check that does not ask the cluster. To make a write safe, pass this lease in its option `lease`. */
   get isHeld(): boolean {
     if (this.#leftMs <= 0) this.#end(`no renewal has succeeded for ${this.ttlMs} ms`, this.#lastFailure);
     return !this.signal.aborted;
@@ -207,7 +207,7 @@ export class Lease implements AsyncDisposable {
     return this.#confirmedMs + this.ttlMs - performance.now();
   }
 
-  /** Ends the lease in time, also while a renewal waits for its answer. */
+  /** Ends the lease locally when its TTL expires, even if a renewal is still waiting for its answer. */
   async #watch(): Promise<void> {
     while (this.isHeld) await pause(Math.max(1, Math.ceil(this.#leftMs)), this.signal);
   }

@@ -22,11 +22,14 @@ import type { ExportedVector, ExportEnd, ImportItem, ImportReport } from './type
 const partLinesMax = 4000;
 const partCharactersMax = 8 * 1024 * 1024;
 /**
- * Parts with texts are smaller: a browser shows no answer until it has sent the whole part, and the gateway reads texts
- * only as fast as it embeds them.
+ * Texts count this many times toward the size of a part, so their parts are smaller. A browser shows no answer until it
+ * has sent the whole part, and the gateway reads texts only as fast as it embeds them.
  */
 const weightOfTexts = 4;
-/** For one part with all its retries, since its last progress. The database may have to build an index meanwhile. */
+/**
+ * The time limit for a part with all its retries, counted from its last progress. It is long, because the database may
+ * have to build an index meanwhile.
+ */
 const partDeadlineMs = 300_000;
 
 interface Part {
@@ -131,7 +134,7 @@ export async function* importItems(
   yield report(true, undefined);
 }
 
-/** Reads the reports of a part. Texts count when they are embedded, because that takes most of the time. */
+/** Reads the progress reports of a part. A text counts as done once it is embedded, which takes most of the time. */
 function progressOf(onProgress: (done: number) => void): (report: string) => boolean {
   let reached = 0;
   return (report) => {
@@ -149,7 +152,8 @@ const parseLines = <T>(text: string): T[] =>
     .map((line) => JSON.parse(line) as T);
 
 /**
- * The status of the answer was sent before anything was written. So only the last line says whether the part succeeded.
+ * Returns the error of a part, or null. The HTTP status is sent before anything is written, so only the last line of
+ * the answer says whether the part succeeded.
  */
 function failureOf(text: string): PgquorumError | null {
   const { done, error } =

@@ -19,7 +19,7 @@ export interface ServerEvent {
   readonly data: string;
 }
 
-/** A gateway sends something at least every ten seconds. */
+/** After this much silence, the connection counts as broken. A gateway sends something at least every ten seconds. */
 const silenceMaxMs = 35_000;
 
 export interface StreamRequest {

@@ -1,8 +1,8 @@
 /**
  * Runs a function in a transaction, and decides what may be repeated. The client and the library share this code.
  *
- * Invariant: the function runs again only if the earlier attempt is known never to commit. That is so before its commit
- * is sent, and after a commit has answered `transaction_aborted`. An operation is never sent twice.
+ * Invariant: the function runs again only if the earlier attempt is known never to commit. That is known if its commit
+ * was never sent, or if the commit has answered `transaction_aborted`. An operation is never sent twice.
  */
 import { pause, pauseMs } from './transport.ts';
 import type {
@@ -31,7 +31,7 @@ export type TransactionOperation = { readonly collection: string } & (
 );
 
 export interface RetryOptions {
-  /** No new attempt begins after this time. A commit is repeated for as long again. Default: 40 seconds. */
+  /** No new attempt begins after this time. A commit is retried for up to this time, too. Default: 40 seconds. */
   readonly retryForMs?: number;
   /** The largest number of retries. Default: as many as the time allows. */
   readonly retries?: number;
@@ -43,7 +43,7 @@ export interface FunctionOptions extends RetryOptions {
   readonly onCommit?: (committed: CommittedTransaction) => void;
 }
 
-/** The client and the library have an error class each. */
+/** Creates and reads errors. This is an interface, because the client and the library have different error classes. */
 export interface Errors {
   make(code: 'invalid_request' | 'write_outcome_unknown', detail: string, more?: Explained): Error;
   /** Null for errors of other classes. Status 0 means that there was no answer. */
@@ -184,11 +184,11 @@ export class Transaction {
   }
 }
 
-/** Longer than a failover takes, and longer than a dead client keeps its locks by default. */
+/** The default time for retries. It is longer than a failover, and than a dead client keeps its locks by default. */
 const retryForMsDefault = 40_000;
 const pauseMsMax = 1000;
 
-/** `busy`: the request has had no effect. `doubt`: it may have had its effect. */
+/** Classifies an error. `busy`: the request has had no effect. `doubt`: it is unknown whether it has had an effect. */
 function kindOf(errors: Errors, error: unknown): 'aborted' | 'busy' | 'doubt' | 'final' {
   const { code, status = 0 } = errors.read(error) ?? {};
   if (code === 'transaction_aborted') return 'aborted';
@@ -221,8 +221,8 @@ async function repeating<T>(
 }
 
 /**
- * Repeats a whole transaction that has an idempotency key. If a commit was in doubt, a later temporary refusal does not
- * replace that error.
+ * Repeats a whole transaction that has an idempotency key. If one attempt ended in doubt, that error is thrown in the
+ * end, rather than a temporary error of a later attempt.
  */
 export async function repeatRun<T>(
   errors: Errors,
@@ -250,7 +250,7 @@ export async function commit(steps: Steps, options: RetryOptions): Promise<Commi
   let doubt: unknown;
   const mayRepeat = (error: unknown): boolean => {
     const kind = errors.read(error)?.status === 500 ? 'doubt' : kindOf(errors, error);
-    // An error of another class comes from a signal that has aborted the request.
+    // An error of a foreign class means that a signal has aborted the request, so the outcome is unknown too.
     if ((kind === 'doubt' || errors.read(error) === null) && !isCommitted(errors, doubt)) doubt = error;
     return kind === 'doubt' || kind === 'busy';
   };
@@ -272,15 +272,15 @@ export async function commit(steps: Steps, options: RetryOptions): Promise<Commi
   }
 }
 
-/** Ignores a failed rollback, so that the caller gets the original error. */
-const abandon = (steps: Steps): Promise<void> => steps.rollback().catch(() => undefined); // it then times out
+/** Rolls back, and ignores a failure so that the caller gets the original error. The transaction then times out. */
+const abandon = (steps: Steps): Promise<void> => steps.rollback().catch(() => undefined);
 
 export function runFunction<T>(
   { errors, begin }: { readonly errors: Errors; readonly begin: () => Promise<Steps> },
   work: (sequence: Sequence) => T | Promise<T>,
   options: FunctionOptions,
 ): Promise<T> {
-  /** Only failures of this transaction count. The function may throw errors of other calls. */
+  /** Set only by failures of this transaction. Errors of other calls in the user's function cause no retry. */
   let mayRetry = false;
   const failed = (error: unknown, kinds: readonly string[]): never => {
     mayRetry = kinds.includes(kindOf(errors, error));

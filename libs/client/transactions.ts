@@ -36,10 +36,10 @@ const errors: Errors = {
     error instanceof PgquorumError ? { code: error.code, status: error.status, fields: error.body } : null,
 };
 
-/** Nobody waits longer for a rollback after a failure. */
+/** The time limit for the rollback after a failure. */
 const rollbackMs = 2000;
 
-/** Throws if JSON would change the meaning of the operation. */
+/** Converts an operation for sending. Throws if serializing it as JSON would change its meaning. */
 export function sentOperation(operation: TransactionOperation): object {
   if ('filter' in operation) checkSentUnchanged('filter', operation.filter);
   if (operation.op === 'upsert') return { ...operation, vectors: operation.vectors.map(withEmbedding) };

@@ -58,8 +58,8 @@ export const requestTo = (
 });
 
 /**
- * Encodes one segment of a path. It refuses three texts that would change the path even if they are encoded. A DELETE
- * could then remove more than intended.
+ * Encodes one segment of a path. Refuses '', '.' and '..', which would change the path even if they are encoded. A
+ * DELETE could then remove more than intended.
  */
 function segment(text: string): string {
   if (text === '' || text === '.' || text === '..')
@@ -80,7 +80,7 @@ export function jsonText(value: unknown): string {
   try {
     return JSON.stringify(value);
   } catch {
-    // A replacer is slow, so only values that need it get one.
+    // The value may contain a bigint. The replacer that handles them is slow, so it is only used as a fallback.
     return jsonWithBigints(value);
   }
 }
@@ -112,7 +112,10 @@ export class Calls {
 const deadlineMsDefault = 30_000;
 const retriesDefault = 4;
 
-/** Whether a stream that ended with this status may continue later. 0: the connection broke. 500: a gateway's fault. */
+/**
+ * Whether a stream that ended with this status is worth resuming. 0 means a broken connection. 500 is not transient: it
+ * means a fault in the gateway.
+ */
 export const isTransient = (status: number): boolean => status === 0 || status === 429 || status > 500;
 
 export class Transport {
@@ -277,7 +280,7 @@ export async function* linesOf(
   }
 }
 
-/** The gateway then asks all nodes for the idempotency key, and not only the one that would write. */
+/** Marks a request as a retry. The gateway then looks up its idempotency key on all nodes, not only on one. */
 const markedAsRetry = (request: Request): Request =>
   request.headers?.['idempotency-key'] === undefined
     ? request
@@ -298,7 +301,7 @@ function mayRepeat({ repeatable, method }: Request, { status, code, cause }: Pgq
   return repeatable && (status === 502 || status === 503 || status === 504);
 }
 
-/** Node.js gives the reason in the error. Browsers do not. */
+/** Whether the request surely never reached the gateway. Only Node.js reports that in the error; browsers do not. */
 const neverReached = (cause: unknown): boolean =>
   /^(ECONNREFUSED|ENOTFOUND|EAI_AGAIN)$/.test(
     String((cause as { cause?: { code?: unknown } } | undefined)?.cause?.code),

@@ -57,7 +57,7 @@ export interface Fenceable {
 export const leaseHeader = (lease: Fenceable['lease']): string | undefined =>
   lease === undefined ? undefined : `${lease.resource};${lease.epoch}`;
 
-/** An integer counts as its text. Answers always have the text. */
+/** The id of a row. An integer is converted to a string, and answers always contain the string. */
 export type Id = string | number | bigint;
 
 export interface WriteOptions extends CallOptions, WriteQuery, Fenceable {
@@ -67,13 +67,13 @@ export interface WriteOptions extends CallOptions, WriteQuery, Fenceable {
    */
   readonly idempotencyKey?: string;
   /**
-   * Pass true if your own key may have been sent before. The gateway then asks all nodes for it, which takes a round
-   * trip to the farthest one. The client marks its own retries by itself.
+   * Pass true if your own key may have been sent before. The gateway then looks the key up on all nodes, which takes a
+   * round trip to the farthest one. The client marks its own retries by itself.
    */
   readonly isRetry?: boolean;
 }
 
-/** Only a key that the client has generated is known to be new. */
+/** The header `Idempotency-Retry`. By default it is `false` only if the client generates the key, which is then new. */
 const retryHeader = ({ idempotencyKey, isRetry }: WriteOptions): string | undefined =>
   idempotencyKey === undefined ? 'false' : isRetry?.toString();
 
@@ -90,7 +90,7 @@ export interface ExportOptions extends Pick<ListRequest, 'filter'> {
   /** Starts after the vector with this id. */
   readonly after?: string;
   readonly include?: readonly ('version' | 'crdt')[];
-  /** The token of a write or an import. The export contains everything that it covers. */
+  /** The token of a write or an import. The export then includes all changes of that write or import. */
   readonly token?: string;
   readonly signal?: AbortSignal;
 }
@@ -98,7 +98,7 @@ export interface ExportOptions extends Pick<ListRequest, 'filter'> {
 const detachDeadlineMs = 120_000;
 
 export class Collections extends CollectionsCalls {
-  /** Not repeated if it changes indexes, because each request starts a job that builds them. */
+  /** Not retried if the request changes indexes, because each request starts a job that builds them. */
   change(name: string, body: CollectionChange, options?: CallOptions): Promise<ChangedCollection> {
     const repeatable = [
       body.index,
@@ -126,8 +126,9 @@ export class Collections extends CollectionsCalls {
   }
 
   /**
-   * Waits for changes that are on their way, and compares all rows. A large table may need a longer `deadlineMs`.
-   * `losers` names a table, as `schema.table`. It is created on each node, for the losing rows of open conflicts.
+   * Detaches the table. First waits for changes that are still being replicated, and compares all rows. A large table
+   * may need a longer `deadlineMs`. `losers` names a table, as `schema.table`, that is created on each node to keep the
+   * losing rows of open conflicts.
    */
   detach(
     name: string,
@@ -147,8 +148,9 @@ export class Collections extends CollectionsCalls {
 }
 
 /**
- * `JSON.stringify` leaves out `undefined`, and writes NaN as null and a set as `{}`. A filter would then match more
- * rows than the caller means, and a patch would remove a field. In a patch, `undefined` changes nothing.
+ * Throws if JSON would change the value. `JSON.stringify` leaves out `undefined`, and writes NaN as null and a set as
+ * `{}`. A filter would then match more rows than the caller means, and a patch would remove a field. `undefined` is
+ * allowed in a patch, where it changes nothing.
  */
 export function checkSentUnchanged(field: 'filter' | 'metadata', given: unknown): void {
   JSON.stringify(given ?? null, (name, value: unknown) => {

@@ -12,7 +12,7 @@ export interface ServerAccount extends ProcessAccount {
   readonly name: string;
 }
 
-/** In this order: `postgres` if the machine has it, else `nobody`. */
+/** The accounts to try, in order of preference. */
 const candidates = ['postgres', 'nobody'];
 
 /** The account for a server. If `existingDataDir` exists, this is its owner. Undefined: the account of this process. */

@@ -1,6 +1,7 @@
 /**
  * The channel between the gateway and `pgquorum up`, which is its parent and supervises the embedded nodes. The gateway
- * sends requests over the IPC channel of the process. It ends when that channel closes, so no request waits forever.
+ * sends requests over the IPC channel of the process. The gateway exits when that channel closes, so no request waits
+ * forever.
  */
 import type { ErrorCode } from '#core/platform/errors/codes.ts';
 import { isPgquorumError, PgquorumError } from '#core/platform/errors/error.ts';

@@ -1,7 +1,7 @@
 /**
- * Chooses the Postgres of a data folder. A new folder takes the first source whose server really starts, and records it
- * in `nodes/postgres.json`. Later starts take the same one, unless the settings name another: builds differ in their
- * versions of pgvector, and a server of another major version cannot read the data at all.
+ * Chooses the Postgres of a data folder. A new folder takes the first source (see find-postgres.ts) whose server really
+ * starts, and records it in `nodes/postgres.json`. Later starts take the same one, unless the settings name another:
+ * builds differ in their versions of pgvector, and a server of another major version cannot read the data at all.
  */
 import { existsSync, readFileSync, readdirSync, renameSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
@@ -24,7 +24,10 @@ export interface ChoiceOptions extends PostgresSettings {
 const nodesFolderOf = (folder: DataFolder): string => join(folder.serverFolder, 'nodes');
 const memoryOf = (folder: DataFolder): string => join(nodesFolderOf(folder), 'postgres.json');
 
-/** A folder without this file was made when the wheel was the first choice. */
+/**
+ * The source that `nodes/postgres.json` records. A folder without that file is from an older release, which used the
+ * Python wheel.
+ */
 const originOf = (folder: DataFolder): Origin =>
   existsSync(memoryOf(folder))
     ? (JSON.parse(readFileSync(memoryOf(folder), 'utf8')) as Origin)
@@ -115,7 +118,7 @@ async function tryOut(installation: Installation, folder: DataFolder): Promise<s
     account: serverAccount(),
     settings: testServerSettings,
   });
-  // A start that was killed may have left its probe.
+  // A start that was killed may have left its probe server running.
   if (existsSync(node.server.dataDir)) await node.server.endLeftover();
   rmSync(nodesFolder, { recursive: true, force: true });
   try {

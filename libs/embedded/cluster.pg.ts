@@ -14,7 +14,10 @@ import { EmbeddedNode, majorOfData } from './node.pg.ts';
 const zones = 3;
 const restartBackoff = { firstMs: 200, maxMs: 10_000 };
 
-/** Assigns the zones round-robin. A folder never gets fewer nodes than before, because they may hold shards. */
+/**
+ * The names and zones of the nodes. Zones are assigned round-robin. A data folder never gets fewer nodes than it had
+ * before, because they may hold shards.
+ */
 function placesIn(nodesFolder: string, count: number | undefined): { name: string; zone: string }[] {
   let known = zones;
   while (majorOfData(nodesFolder, `n${known + 1}`) !== undefined) known += 1;
@@ -114,7 +117,7 @@ export class EmbeddedCluster {
       const done = this.#lastRequest.then(() =>
         request.kind === 'stop' ? this.#stopOnRequest(node) : this.#startOnRequest(node),
       );
-      this.#lastRequest = done.catch(() => undefined); // its caller gets the error
+      this.#lastRequest = done.catch(() => undefined); // the caller of `execute` gets the error
       await done;
     }
     return this.#nodes.map((one) => ({
@@ -176,8 +179,8 @@ export class EmbeddedCluster {
   }
 
   /**
-   * Tries to start the node until it runs or the cluster stops. A failed start also ends the server process, but that
-   * does not start a second loop like this.
+   * Tries to start the node until it runs or the cluster stops. A failed start also counts as an exit of the server,
+   * but does not start a second retry loop.
    */
   async #restart(node: EmbeddedNode): Promise<void> {
     const { signal } = this.#stopping;

@@ -47,11 +47,11 @@ const installers: readonly Installer[] = [
 ];
 
 interface InstallOptions {
-  /** It must exist. */
+  /** This folder must exist. */
   readonly cacheDir: string;
   readonly major: number;
   readonly print: (line: string) => void;
-  /** Ends the installer. Then the function throws, and tries no other one. */
+  /** Aborting kills the installer. The function then throws, and tries no other installer. */
   readonly signal?: AbortSignal | undefined;
 }
 
@@ -95,7 +95,7 @@ async function attempt(
   }
 }
 
-/** Returns false if another start was faster. */
+/** Creates the link to the environment. Returns false if another process has created it first. */
 function publish(environment: string, link: string): boolean {
   try {
     symlinkSync(environment, link);
@@ -104,6 +104,6 @@ function publish(environment: string, link: string): boolean {
     if ((cause as NodeJS.ErrnoException).code !== 'EEXIST') throw cause;
   }
   if (existsSync(join(link, 'bin/postgres'))) return false;
-  rmSync(link, { recursive: true, force: true }); // its environment was removed
+  rmSync(link, { recursive: true, force: true }); // the link points to an environment that was removed
   return publish(environment, link);
 }

@@ -9,7 +9,7 @@ import { join, resolve } from 'node:path';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import { firstClosedFolder, makeTraversableFolder, type ServerAccount } from './account.ts';
 
-/** When root starts the servers, their account may be unable to enter the data folder. Their data is then here. */
+/** When root starts the servers, their account may be unable to enter the data folder. They then use this folder. */
 const systemFolder = '/var/lib/pgquorum';
 
 export interface DataFolder {

@@ -54,15 +54,18 @@ export async function prepareDatabase(options: PrepareOptions): Promise<void> {
   });
 }
 
-/** The applications of an embedded cluster log in as the role of pgquorum, so that is the migration role too. */
+/**
+ * Sets up the replication of schema changes. In an embedded cluster, applications log in with pgquorum's own role, so
+ * that role also runs the migrations.
+ */
 export async function allowSchemaChanges(superUrl: string): Promise<void> {
   const script = schemaChangeScript({ ownRole: runtimeRole, migrationRole: runtimeRole });
   await withClient(withDatabase(superUrl, runtimeDatabase), (client) => client.query(script));
 }
 
 /**
- * Privileges on functions are only valid in one database. The privilege to set the parameter is valid in the whole
- * server.
+ * Grants the replication origin functions. Call this in each database: privileges on functions are per database, while
+ * the privilege to set session_replication_role is per server.
  */
 export async function grantOrigins(client: pg.Client, role: string): Promise<void> {
   const { rows } = await client.query<{ signature: string }>(

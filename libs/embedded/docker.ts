@@ -1,6 +1,6 @@
 /**
- * Postgres from a Docker image. The programs of the image use folders of this machine. So such a node is stored,
- * stopped and repaired like any other.
+ * Postgres from a Docker image. The containers mount folders of this machine, so a node in Docker is stored, stopped
+ * and repaired like any other.
  */
 import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -46,7 +46,7 @@ export async function dockerInstallation(
   };
 }
 
-/** Stops the server in a container and removes that. Returns whether there was one. */
+/** Stops and removes a container. Returns whether it existed. */
 export async function removeContainer(name: string): Promise<boolean> {
   const { code } = await run('docker', ['stop', '--time', '30', name]);
   await run('docker', ['rm', '--force', name]);
@@ -96,7 +96,7 @@ exec docker run --rm --init --env LC_ALL=C --network "\${node:+container:}\${nod
 
 const passwdFiles = new Map<number, string>();
 
-/** initdb requires that its user has a name. So the container gets a list of users with a name for our user. */
+/** initdb requires that its user has a name. So the container gets an /etc/passwd with an entry for our uid. */
 function passwdFile(user: { uid: number; gid: number }): string {
   const known = passwdFiles.get(user.uid);
   if (known !== undefined) return known;

@@ -17,7 +17,7 @@ export interface DirectionFaults {
   bytesPerSecond: number;
   /** Reads data and forwards nothing. */
   swallow: boolean;
-  /** The same for a single connection, starting with the first piece for which this returns true. */
+  /** Like `swallow`, for a single connection, starting with the first piece of data for which this returns true. */
   swallowFrom: ((piece: Buffer) => boolean) | null;
   /**
    * Resets the connection in the middle of the first piece for which this returns true. The first half is forwarded.
@@ -36,7 +36,9 @@ const healthy = (): DirectionFaults => ({
 
 type Direction = 'toServer' | 'toClient';
 
-/** If more bytes are under way, the socket is not read. Like the window of TCP, this grows with the distance. */
+/**
+ * The proxy stops reading a socket while more bytes than this are in transit. Like TCP's window, it grows with delay.
+ */
 function windowBytes({ delayMs, bytesPerSecond }: DirectionFaults): number {
   const inFlight = delayMs === 0 ? 0 : (bytesPerSecond * delayMs) / 1000;
   return 256 * 1024 + Math.min(inFlight, 4 * 1024 * 1024);
@@ -48,7 +50,7 @@ interface Counts {
    * replication stream counts only until it has started, because nobody waits for an answer to its feedback.
    */
   roundTrips: number;
-  /** The bytes do not include the headers of TCP and IP. */
+  /** The byte counts do not include the headers of TCP and IP. */
   bytesToServer: number;
   bytesToClient: number;
 }
@@ -79,7 +81,7 @@ export class FaultProxy implements AsyncDisposable {
   readonly toClient = healthy();
   /** Refuses new connections with a reset. */
   refuse = false;
-  /** A server does not learn that the client has closed a silent connection. `reset` ends such connections. */
+  /** If true, the server is not told when the client closes a silent connection. `reset` ends such connections. */
   hidesClose = false;
   /** The number of connections that were ever opened. */
   opened = 0;
@@ -150,7 +152,7 @@ export class FaultProxy implements AsyncDisposable {
     this.toClient.swallow = true;
   }
 
-  /** Resets all open connections, like a machine that does not know them. */
+  /** Resets all open connections, like a machine that has rebooted. */
   reset(): void {
     for (const connection of this.#connections) end(connection);
   }
@@ -179,7 +181,7 @@ export class FaultProxy implements AsyncDisposable {
     this.#pipe(connection, 'toClient');
   }
 
-  /** Returns how long a piece of this size needs if it is sent now. It waits for the pieces of all connections. */
+  /** Returns how long a piece of this size takes if it is sent now. It queues behind the pieces of all connections. */
   #travelMs(direction: Direction, bytes: number): number {
     const { delayMs, jitterMs, bytesPerSecond } = this[direction];
     const now = performance.now();
@@ -243,7 +245,7 @@ function end({ client, server }: Connection): void {
 }
 
 async function sleepUntil(dueAt: number): Promise<void> {
-  // A timer takes a millisecond at least, which would limit the number of pieces per second.
+  // Sets no timer for a piece that is already due: a timer takes at least 1 ms, which would limit the throughput.
   for (let leftMs = dueAt - performance.now(); leftMs > 0; leftMs = dueAt - performance.now())
     await sleep(Math.ceil(leftMs), undefined, { ref: false });
 }
@@ -269,7 +271,7 @@ class Meter {
     // A request for TLS that the server refuses may come before the first message.
     if (this.#pieces++ < 2) this.#application ??= applicationOf(piece);
     this.#counts.bytesToServer += piece.length;
-    // The answer to a statement also acknowledges it.
+    // Counts a separate TCP acknowledgement only for a replication stream. Otherwise the answer carries it.
     this.#countWire(piece, this.#streams ? 1 : 0);
     if (!this.#streams) this.#awaitsAnswer = true;
     this.#streams ||= piece.toString('latin1', 5, 22).toUpperCase() === 'START_REPLICATION';

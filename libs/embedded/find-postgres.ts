@@ -24,7 +24,10 @@ export const usualMajor = 18;
 export interface PostgresSettings {
   /** If it is set, no other source is tried. */
   readonly pgSource?: PgSource | undefined;
-  /** The only folder of the source `machine`, whatever its version. Without `pgSource`, no other source is tried. */
+  /**
+   * A folder of Postgres programs. The source `machine` then uses only this folder, whatever its version. Without
+   * `pgSource`, no other source is tried.
+   */
   readonly pgBin?: string | undefined;
   /** If it is set, other versions are refused. */
   readonly pgMajor?: number | undefined;
@@ -40,7 +43,7 @@ export interface FindOptions extends PostgresSettings {
   readonly signal?: AbortSignal | undefined;
   /** How long a source may take if there is another one to try. */
   readonly patienceMs?: number;
-  /** A further check of what a source has found, if there is another one to try. It returns why it refuses. */
+  /** An extra check of a found installation, used only if another source remains. Returns why it fails, if it does. */
   readonly tryOut?: (installation: Installation) => Promise<string | undefined>;
 }
 
@@ -56,7 +59,7 @@ export function machineCacheDir(env: NodeJS.ProcessEnv = process.env): string {
     : join(homedir(), '.cache/pgquorum');
 }
 
-/** Each source returns the reason if it has no Postgres. */
+/** The function for each source. It returns an installation, or the reason why it has none. */
 const sources: Readonly<Record<PgSource, (options: FindOptions) => Promise<Installation | string>>> = {
   machine: fromMachine,
   conda: fromConda,

@@ -1,7 +1,7 @@
 /**
  * Makes sure that no test and no trial restore leaves a Postgres server behind, even if its process was killed. A small
- * shell process outlives that process and ends the servers with the data folders that it was given. It notices the end
- * of the process by a pipe that the system closes, or by watching the process.
+ * shell script outlives that process, stops the servers, and removes their data folders. The script notices the end of
+ * the process when a pipe closes, or by polling its pid.
  */
 import { spawn, type ChildProcess } from 'node:child_process';
 

@@ -27,7 +27,7 @@ export interface Needs {
   readonly name?: string;
 }
 
-/** The settings that select an installation again. */
+/** The settings with which the same installation is found again later. */
 export interface Origin {
   readonly pgSource: PgSource;
   readonly pgBin?: string;
@@ -48,16 +48,13 @@ export interface Installation {
   /** The folder of programs, which the account of the servers must be able to reach. Undefined for a Docker image. */
   readonly folder: string | undefined;
   command(program: string, args: readonly string[], needs?: Needs): Command;
-  /**
-   * Ends what an earlier run started under this name before it was killed. Only needed if that is not an ordinary
-   * process of this machine.
-   */
+  /** Removes the container with this name that a killed run has left. Local installations do not need this. */
   removeLeftover?(name: string): Promise<void>;
 }
 
 /**
- * The environment for Postgres programs. They take defaults from the variables PG…, and the language of their messages
- * from the locale. Neither may come from the caller's shell.
+ * The environment for Postgres programs, without the caller's PG… variables and locale. The programs would take
+ * defaults from those variables, and translate their messages.
  */
 export function serverEnvironment(): NodeJS.ProcessEnv {
   const kept = Object.entries(process.env).filter(
@@ -99,7 +96,7 @@ export async function localInstallation(
   };
 }
 
-/** Debian's server package does not contain pg_config, so its usual folders are tried too. */
+/** Reads pgvector's control file. Also tries the usual folders, because Debian's server package has no pg_config. */
 async function readVectorControl(binDir: string, major: number): Promise<string> {
   const root = dirname(binDir);
   const shares = [

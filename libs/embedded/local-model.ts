@@ -1,6 +1,7 @@
 /**
- * The small model that `pgquorum up --local-model` serves for a trial. The program that runs it is larger than all of
- * pgquorum. So it is not a dependency: its first use installs it into the cache of the machine, from its own lock file.
+ * The small embedding model that `pgquorum up --local-model` serves for a trial. Its runtime is larger than all of
+ * pgquorum, so it is not a dependency. On first use, the runtime is installed into the cache of the machine, from its
+ * own package-lock.json.
  */
 import { createHash } from 'node:crypto';
 import { copyFileSync, existsSync, mkdirSync, mkdtempSync, readFileSync, renameSync, rmSync } from 'node:fs';
@@ -18,10 +19,10 @@ const modelFiles = ['config.json', 'tokenizer.json', 'tokenizer_config.json', 'o
 /** The only argument of model-server.ts, as JSON. */
 export interface ModelServerOptions {
   readonly port: number;
-  /** Has the node_modules with the program that runs the model. */
+  /** The folder whose node_modules contain the runtime of the model. */
   readonly runtime: string;
   readonly model: string;
-  /** Has the files of the model. Without it, they are fetched from `hub` into `cacheDir`. */
+  /** The folder with the files of the model. If undefined, they are fetched from `hub` into `cacheDir`. */
   readonly folder: string | undefined;
   readonly hub: string | undefined;
   readonly cacheDir: string;
@@ -52,7 +53,7 @@ export async function prepareLocalModel(options: LocalModelOptions): Promise<Loc
   const port = await portOr(0);
   const [hub, cacheDir] = [process.env['HF_ENDPOINT'] || undefined, join(machineCacheDir(), 'models')];
   const server: ModelServerOptions = { port, runtime, model: localModelName, folder, hub, cacheDir };
-  // Small calls keep the wait of a search short. The second call keeps the model busy while the first is answered.
+  // Small batches keep a search from waiting long. Two concurrent calls keep the model busy between answers.
   const limits = { batchSize: 16, concurrency: 2 };
   return {
     endpoint: { name: 'local', url: `http://127.0.0.1:${port}/v1`, model: localModelName, ...limits },
@@ -61,7 +62,7 @@ export async function prepareLocalModel(options: LocalModelOptions): Promise<Loc
   };
 }
 
-/** Installs into a new folder, and renames that. So no start ever sees half an installation. */
+/** Installs into a temporary folder and then renames it, so that no process ever sees half an installation. */
 async function installRuntime({ print, signal }: LocalModelOptions): Promise<string> {
   const source = join(projectRoot, 'libs/embedded/model-runtime');
   const digest = createHash('sha256')
@@ -93,7 +94,7 @@ async function installRuntime({ print, signal }: LocalModelOptions): Promise<str
         'embedded_failed',
         `npm could not install the program for the local model: ${stderr.trim().split('\n').slice(0, 3).join(' ')}`,
       );
-    // Another start may have been faster.
+    // Another process may have installed it meanwhile.
     if (!existsSync(target)) renameSync(work, target);
     return target;
   } finally {

@@ -23,7 +23,7 @@ async function load(): Promise<Extractor> {
   const transformers = require('@huggingface/transformers') as Transformers;
   const remoteHost = hub?.replace(/\/?$/, '/') ?? transformers.env.remoteHost;
   Object.assign(transformers.env, { cacheDir, remoteHost, allowRemoteModels: folder === undefined });
-  // The databases run on the same cores.
+  // Uses at most half of the cores, because the databases run on the same machine.
   const threads = Math.min(4, Math.ceil(availableParallelism() / 2));
   const options = { dtype: 'q8', session_options: { intraOpNumThreads: threads } };
   return transformers.pipeline('feature-extraction', folder ?? model, options);
@@ -41,7 +41,7 @@ async function answer(request: IncomingMessage, extract: Extractor): Promise<rea
     return refusal(400, 'input must be a text, or a list of texts');
   if (body['model'] !== model) return refusal(404, `the only model here is ${model}`);
   const data = [];
-  // One at a time. In a batch, the quantized model gives a text a vector that depends on the other texts.
+  // Embeds one text at a time. In a batch, the quantized model makes each vector depend on the other texts.
   for (const [index, text] of texts.entries()) {
     const floats = Float32Array.from((await extract(text, { pooling: 'mean', normalize: true })).data);
     const embedding =

@@ -87,7 +87,7 @@ export class EmbeddedNode {
     return this.#secrets?.prepared === true && this.#lastPort > 0;
   }
 
-  /** 0 if it never had a port. */
+  /** The port that the node used last. 0 if it never had one. */
   get #lastPort(): number {
     const memory = join(this.#folder, 'port');
     return existsSync(memory) ? Number(readFileSync(memory, 'utf8')) : 0;

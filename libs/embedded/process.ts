@@ -135,7 +135,7 @@ function pidsInProc(folder: string): number[] {
     try {
       return readlinkSync(`/proc/${pid}/cwd`) === folder;
     } catch {
-      return false; // it has ended, or belongs to another user, so it is not ours
+      return false; // the process has ended, or belongs to another user, so it is not ours
     }
   });
 }

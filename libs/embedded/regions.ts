@@ -16,7 +16,7 @@ interface Located {
 
 export interface LinkShape {
   readonly roundTripMs: number;
-  /** Each direction takes a random time of up to this much longer. */
+  /** A random delay of up to this time is added in each direction. */
   readonly jitterMs?: number;
   /** The limit holds for each link and direction. */
   readonly bytesPerSecond?: number;

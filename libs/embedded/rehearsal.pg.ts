@@ -45,7 +45,7 @@ export interface Rehearsal extends AsyncDisposable {
   readonly appUrl: string;
   /** Why the copy lacks something. Null if it is complete. */
   readonly problem: string | null;
-  /** Runs the statements of a script of a plan as a superuser. */
+  /** Runs, as a superuser, a script that the attach plan requires on this node. */
   administer(node: string, script: string): Promise<void>;
 }
 
@@ -116,7 +116,10 @@ export async function startRehearsal(options: RehearsalOptions): Promise<Rehears
   };
 }
 
-/** The roles of the real server, and what `pgquorum init --role` prepares. Only the owner can log in. */
+/**
+ * SQL that creates the roles of the real server, and does what `pgquorum init --role` does. Of the copied roles, only
+ * the owner of the tables can log in.
+ */
 function setupSql({ roles, owner }: Original, password: string): string {
   const others = roles.filter(({ name }) => name !== runtimeRole && name !== 'postgres');
   const isKnown = (name: string): boolean => others.some((one) => one.name === name);
@@ -129,7 +132,7 @@ function setupSql({ roles, owner }: Original, password: string): string {
     ...(isKnown(owner!.name) ? [`alter role ${role} login password ${quoteText(password)}`] : []),
     ...(owner!.mayCreate ? [`grant create on database ${runtimeDatabase} to ${role}`] : []),
     `grant usage, create on schema public to ${role}`,
-    // A superuser gets no script: the plan refuses its tables, and says why.
+    // If the owner is or can become a superuser, skip this script: the attach plan refuses its tables, and says why.
     ...(owner!.reachesSuper
       ? []
       : [schemaChangeScript({ ownRole: runtimeRole, migrationRole: owner!.name })]),
@@ -139,7 +142,10 @@ function setupSql({ roles, owner }: Original, password: string): string {
 type Copying = RehearsalOptions &
   Pick<Rehearsal, 'folder' | 'pgBin'> & { original: Original; real: Server; to: Server };
 
-/** The records of migrations are always copied, or the tool would run all migrations again. */
+/**
+ * Copies the real database. The rows of migration history tables are always copied; without them, the migration tool
+ * would run all migrations again.
+ */
 async function copy({
   original,
   real,
@@ -162,7 +168,7 @@ async function copy({
   await runProgram(await findProgram('pg_dump', { pgBin, major }), { server: real, args, signal });
   const restore = await findProgram('pg_restore', { pgBin, major });
   const run = (...more: string[]) => runProgram(restore, { server: to, args: [...more, file], signal });
-  // The database may be a node already. Its copy is attached anew.
+  // The real database may already be a node. Leave out pgquorum's triggers, because the copy is attached from scratch.
   const list = join(folder, 'list');
   await writeFile(list, String(await run('--list')).replaceAll(/^.* TRIGGER .* !?pgquorum_\w+ .*$/gm, ''));
   try {
@@ -194,7 +200,7 @@ const risksOf = ({ uniques, foreignKeys, triggersAll, columns }: ExistingTable):
   ),
 ];
 
-/** A rehearsal sees no writes, so only its name suggests that a column is a counter. */
+/** Column names that suggest a counter. A rehearsal sees no writes, so it can only guess from the name. */
 const countedName =
   /balance|count|total|amount|stock|quantity|qty|views|likes|hits|votes|points|credit|^num/i;
 /** A column for the time of the last update suggests that the table gets updates. */

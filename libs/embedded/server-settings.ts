@@ -2,7 +2,7 @@
 
 export type ServerSettings = Readonly<Record<string, string>>;
 
-/** What replication needs on every server. There is one slot per edge. */
+/** The settings that replication needs on every server. Each pair of origin and target uses one slot. */
 const replication: ServerSettings = {
   wal_level: 'logical',
   max_wal_senders: '40',
@@ -46,7 +46,7 @@ export const testServerSettings: ServerSettings = {
   log_lock_waits: 'on',
 };
 
-/** Postgres 18 has a separate setting for origins, with a default of 10. Older versions use the setting for slots. */
+/** Postgres 18 limits replication origins by a setting of its own, 10 by default. Before, max_replication_slots did. */
 export function settingsForMajor(settings: ServerSettings, major: number): ServerSettings {
   return major >= 18 ? { max_active_replication_origins: '40', ...settings } : settings;
 }

@@ -247,8 +247,8 @@ export class PostgresServer {
   }
 
   /**
-   * Uses the same method as pg_ctl. In postmaster.pid, line 1 is the pid (in a container, the pid inside of it), line 4
-   * the port, and line 8 the state.
+   * Waits until the server is ready by reading postmaster.pid, as pg_ctl does. Line 1 is the pid (in a container, the
+   * pid inside of it), line 4 the port, and line 8 the state.
    */
   async #waitUntilReady(
     child: ChildProcess,

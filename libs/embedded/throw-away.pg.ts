@@ -22,7 +22,7 @@ export const throwAwayNodes =
     const installation = await findPostgres({
       pgSource,
       pgBin,
-      // An older Postgres that happens to be on this machine may not understand the dump.
+      // Ask for a recent major version: an older Postgres on this machine may be unable to restore the dump.
       pgMajor: pgMajor ?? (pgSource === undefined ? usualMajor : undefined),
       pgImage,
       cacheDirs: [machineCacheDir()],

@@ -1,4 +1,4 @@
-/** Reads embeddings in the forms in which people have them, in files and in the fields of the console. Pure. */
+/** Parses embeddings in their common formats, from files and from the input fields of the console. Pure. */
 import { isRawNumber, rawNumber } from '#core/platform/requests/lossless-json.ts';
 import { givenFloats, type SparseEmbedding } from '../client/embedding.ts';
 import type { CollectionDefinition, VectorType } from '../client/types.ts';
@@ -16,7 +16,7 @@ export function embeddingOf(value: unknown): ReadEmbedding | null {
   if (value === null || value === undefined) return null;
   if (value instanceof Float32Array) return finite(value);
   if (typeof value === 'string') return embeddingOfText(value.trim());
-  // Models often return a batch of one.
+  // Models often return a single embedding inside an outer list.
   if (Array.isArray(value) && value.length === 1 && Array.isArray(value[0])) return embeddingOf(value[0]);
   if (Array.isArray(value)) return value.length === 0 ? null : floatsOf(value);
   if (!isObject(value)) throw notAnEmbedding();
@@ -76,7 +76,7 @@ function parsed(text: string): unknown {
   }
 }
 
-/** The collection that would hold this embedding. A sparse vector need not say its dimension. */
+/** The vector type and dimension that a collection needs for this embedding. A sparse vector may have no dimension. */
 export function shapeOf(embedding: ReadEmbedding): { vectorType: VectorType; dimension: number | undefined } {
   if (typeof embedding === 'string') return { vectorType: 'bit', dimension: embedding.length };
   if (embedding instanceof Float32Array) return { vectorType: 'vector', dimension: embedding.length };

@@ -36,7 +36,7 @@ export function definitionFor({ name, shape, text }: Source, model: EmbedderRequ
   return { dimension, vectorType: shape?.vectorType ?? 'vector' };
 }
 
-/** Refuses a file before all its rows fail for the same reason. */
+/** Throws if the file does not fit the collection, so that its rows do not all fail one by one for the same reason. */
 export function checkFits(
   { name, shape, sample, text }: Source,
   { vectorType, dimension = 0, embedder }: Pick<CollectionRequest, 'vectorType' | 'dimension' | 'embedder'>,
@@ -69,7 +69,7 @@ export async function isTaken(client: PgquorumClient, collection: string, id: st
 }
 
 export interface SourceOptions extends Omit<ImportOptions, 'from' | 'onProgress'> {
-  /** The last report of the previous file: its counts and its row numbers continue. */
+  /** The last report of the previous file. Counts and row numbers continue from there. */
   readonly before?: FileProgress;
   /** Called about once a second, and with each report. */
   readonly onProgress?: (rows: Pick<FileProgress, 'done' | 'total'>) => void;
@@ -96,7 +96,7 @@ export async function* importSource(
   const fail = (place: string, problem: string): void => {
     if (failures.length < failuresMax) failures.push({ place, problem });
   };
-  /** The places of the items that were sent since the last report, which counted `reported` items. */
+  /** The file and row of each item that was sent since the last report, which counted `reported` items. */
   const places: string[] = [];
   let [reported, unreadable] = [0, 0];
   async function* items(): AsyncGenerator<ImportItem, void> {

@@ -6,7 +6,7 @@ import { FileError, joinBytes, type Row, type Table } from './table.ts';
 
 type Read<T> = (view: DataView, at: number, little: boolean) => T;
 
-/** Not every engine has `getFloat16`. */
+/** Decodes a half-precision float by hand, because not every JavaScript engine has `getFloat16`. */
 const float16: Read<number> = (view, at, little) => {
   const bits = view.getUint16(at, little);
   const [sign, exponent, fraction] = [bits >> 15 ? -1 : 1, (bits >> 10) & 0x1f, (bits & 0x3ff) / 1024];

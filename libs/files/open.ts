@@ -11,7 +11,7 @@ export interface OpenTable extends Table {
 
 type Chunks = AsyncGenerator<Uint8Array, void>;
 
-/** Formats that people try, by their first bytes. */
+/** Unsupported formats that users are likely to try, recognized by their first bytes. */
 const refused: readonly (readonly [start: string, what: string, hint: string])[] = [
   [
     'PK\x03\x04',
@@ -83,7 +83,7 @@ async function readerOf(file: DataFile, chunks: Chunks): Promise<Table> {
   return /\.txt$/i.test(file.name) && !/[,\t]/.test(head) ? readIds(text) : readCsv(text);
 }
 
-/** Not every browser can iterate over a stream. */
+/** Reads the stream with a reader, because not every browser supports `for await` on a stream. */
 async function* chunksOf(stream: ReadableStream<Uint8Array>, onRead?: (bytes: number) => void): Chunks {
   const reader = stream.getReader();
   try {
@@ -92,12 +92,15 @@ async function* chunksOf(stream: ReadableStream<Uint8Array>, onRead?: (bytes: nu
       yield next.value;
     }
   } finally {
-    // This only repeats the error of a stream that has failed.
+    // `cancel` rejects only if the stream has failed, and that error was already thrown.
     await reader.cancel().catch(() => undefined);
   }
 }
 
-/** Node.js would take thousands of chunks ahead of its reader, so a chunk is written only when the last is unpacked. */
+/**
+ * Decompresses gzip. Each chunk is written only when the previous one is unpacked, because Node.js would otherwise read
+ * thousands of chunks ahead.
+ */
 async function* unpacked(chunks: Chunks): Chunks {
   const { readable, writable } = new DecompressionStream('gzip');
   const writer = writable.getWriter();

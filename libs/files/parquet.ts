@@ -1,7 +1,7 @@
 /**
  * Reads Parquet page by page. hyparquet's own functions decode a whole row group, and pandas puts a million rows into
- * one: gigabytes of embeddings. So this file calls hyparquet's functions for pages, which are exported but not
- * documented. That is why its version is pinned.
+ * one group, which can be gigabytes of embeddings. So this file calls hyparquet's functions for pages, which are
+ * exported but not documented. That is why its version is pinned.
  */
 import {
   parquetMetadataAsync,
@@ -100,7 +100,10 @@ async function valuesOf(column: SchemaTree, leaves: readonly Leaf[], count: numb
   return assembleColumn(column, byPath, parsers, 0, count);
 }
 
-/** The rest of a page. Only nested columns have levels, and they have no entries in `data` for nulls. */
+/**
+ * The part of a page that is not read yet. Only nested columns have levels, and they have no entries in `data` for
+ * nulls.
+ */
 interface Page {
   readonly data: Decoded;
   readonly definitions: Uint8Array;
@@ -127,7 +130,7 @@ class Leaf {
       ...chunk,
       pathInSchema: chunk.path_in_schema,
       schemaPath: path,
-      // hyparquet would round decimals to doubles.
+      // Hides the DECIMAL type from hyparquet, which would round decimals to doubles.
       element: element.converted_type === 'DECIMAL' ? { ...element, converted_type: undefined } : element,
       parsers,
       compressors,
@@ -144,7 +147,7 @@ class Leaf {
       const entries = definitions.length || data.length;
       let [entry, value] = [0, 0];
       for (; entry < entries; entry++) {
-        // An entry that repeats nothing begins a row.
+        // An entry with repetition level 0 begins a row.
         if (!repetitions[entry] && left-- === 0) break;
         if (definitions.length === 0 || definitions[entry] === defined) value++;
       }
@@ -194,7 +197,7 @@ class Leaf {
     return undefined;
   }
 
-  /** The length of a header is only known when it has been parsed. */
+  /** Reads the next page header. Its length is known only after parsing, so this retries with more bytes if needed. */
   async #header(): Promise<ReturnType<typeof parquetHeader>> {
     for (let length = headerBytes; ; length *= 16) {
       const end = Math.min(this.#offset + length, this.#end);
@@ -211,7 +214,7 @@ class Leaf {
   }
 }
 
-/** A decimal is stored as an integer, or as the bytes of one, highest first. */
+/** A decimal is stored as an integer, or as the bytes of one, most significant byte first. */
 function decimalOf(stored: unknown, scale: number): unknown {
   if (stored === null) return null;
   const integer =

@@ -17,11 +17,11 @@ import {
 } from './table.ts';
 import { jsonOf } from './text.ts';
 
-/** Columns that are left out here are guessed. */
+/** The columns that the user has chosen. Those that are not set are guessed. */
 export interface Choice {
   /** Null: the ids are row numbers. */
   readonly id?: string | null;
-  /** With `*` at its end, the numbered columns that begin like this: one column for each dimension. */
+  /** The column with the embeddings. `name*` means the numbered columns `name0`, `name1`, …, one for each dimension. */
   readonly embedding?: string;
   /** Instead of `embedding`: the column with the texts, which the collection embeds. */
   readonly text?: string;
@@ -29,7 +29,7 @@ export interface Choice {
   readonly field?: string;
   /** Only these columns become metadata. */
   readonly metadata?: readonly string[];
-  /** Is put before each id. */
+  /** A prefix for each id. */
   readonly idPrefix?: string;
   /** A file with further columns for the same rows, such as the ids of a matrix. */
   readonly side?: DataFile;
@@ -38,7 +38,7 @@ export interface Choice {
 export interface Source extends Pick<OpenTable, 'name' | 'format' | 'total' | 'estimate'> {
   readonly columns: readonly string[];
   readonly id: string | null;
-  /** Exactly one of these two is null. */
+  /** Exactly one of `embedding` and `text` is null. */
   readonly embedding: string | null;
   readonly text: { readonly column: string; readonly field: string } | null;
   /** The shape of the first embedding. It is null if the first rows have no embedding. */
@@ -108,8 +108,9 @@ const unevenFiles = (main: { name: string }, side: { name: string }, counts: str
   );
 
 /**
- * One line too many, such as a header, would give each row the id of its neighbour. That must be known before a row is
- * written, so this reads files that do not state their number of rows. A pipe can be read only once.
+ * Checks that both files have the same number of rows, before any row is written. One line too many, such as a header,
+ * would give each row the id of its neighbour. A file that does not state its number of rows is read to count them.
+ * Pipes are not checked, because they can be read only once.
  */
 async function checkSameRows(main: DataFile, side: DataFile): Promise<void> {
   if (main.size === null || side.size === null) return;
@@ -128,7 +129,7 @@ async function countRows(file: DataFile): Promise<number> {
   return count;
 }
 
-/** Puts the columns of two files side by side. Those of the first file win. */
+/** Puts the columns of two files side by side. If both have a column of the same name, the first file wins. */
 function joined(main: OpenTable, side: OpenTable): OpenTable {
   const uneven = (counts: string): FileError => unevenFiles(main, side, counts);
   async function* rows(): AsyncGenerator<Row, void> {
@@ -158,7 +159,7 @@ function joined(main: OpenTable, side: OpenTable): OpenTable {
 }
 
 interface Roles extends Pick<Source, 'columns' | 'id' | 'embedding' | 'text'> {
-  /** The columns of an embedding that has one for each dimension. Else empty. */
+  /** If the embedding is spread over one column for each dimension, these columns. Otherwise empty. */
   readonly spread: readonly string[];
   readonly isMetadata: (column: string) => boolean;
   readonly idPrefix: string;
@@ -195,7 +196,10 @@ function rolesOf(name: string, sample: readonly ReadRow[], choice: Choice): Role
   return { columns, id, embedding, text, spread, isMetadata, idPrefix: choice.idPrefix ?? '' };
 }
 
-/** The column that has the collection's field. Otherwise the one with the most words, if it has sentences. */
+/**
+ * Guesses the column with the texts: the one that contains the field that the collection embeds. Otherwise the column
+ * with the most words, if it has at least three per row, or else a column named `text`.
+ */
 function textsIn(columns: readonly string[], sample: readonly ReadRow[], field?: string): string | undefined {
   const [head] = field?.split('.') ?? [];
   const holder = head === undefined ? undefined : [head, 'metadata'].find((one) => columns.includes(one));
@@ -208,7 +212,10 @@ function textsIn(columns: readonly string[], sample: readonly ReadRow[], field?:
   return holder ?? (wordsIn(most!) >= 3 * sample.length ? most : columns.find((one) => one === 'text'));
 }
 
-/** Names such as `doc_id` are not guessed. They often repeat, and their rows would replace each other. */
+/**
+ * Guesses the column with the ids. Columns such as `doc_id` are not chosen: their values often repeat, and rows with
+ * the same id would replace each other.
+ */
 function idIn(columns: readonly string[], sample: readonly ReadRow[]): string | null {
   for (const name of ['id', '_id', 'uuid']) {
     const found = columns.find((column) => column.toLowerCase() === name);

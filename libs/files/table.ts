@@ -33,7 +33,10 @@ export type Row = ReadRow | { readonly at: number; readonly problem: string };
 export interface ReadRow {
   readonly at: number;
   readonly values: Values;
-  /** The text of a cell, if its type was guessed. The id 1.10 is not the id 1.1, and the bits 1010 are no number. */
+  /**
+   * The original text of a cell whose type was guessed. It is needed where a number would lose information: the id 1.10
+   * differs from the id 1.1, and 1010 may be a bit string.
+   */
   readonly written?: (column: string) => string | undefined;
   readonly problem?: undefined;
 }
@@ -56,7 +59,7 @@ export class FileError extends Error {
   }
 }
 
-/** The columns are known, but not which of them to use. The console then offers them. */
+/** The file was read, but it is unclear which columns to use. The console then lets the user choose among `columns`. */
 export class ColumnError extends FileError {
   readonly columns: readonly string[];
 

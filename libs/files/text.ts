@@ -143,7 +143,7 @@ async function* recordsOf(text: Text, delimiter: string): AsyncGenerator<string[
 }
 
 const number = /^-?(0|[1-9]\d*)(\.\d+)?([eE][+-]?\d+)?$/;
-/** Each returns undefined for a cell of another type. */
+/** Parsers for numbers, booleans and JSON. Each returns undefined for a cell of another type. */
 const cellTypes: readonly ((cell: string) => unknown)[] = [
   (cell) => (number.test(cell) ? numberOf(cell) : undefined),
   (cell) => (/^true$/i.test(cell) ? true : /^false$/i.test(cell) ? false : undefined),
@@ -151,8 +151,8 @@ const cellTypes: readonly ((cell: string) => unknown)[] = [
 ];
 
 /**
- * A column has a type if all its first cells have it. So the postal code 10115 stays a text if another one is 01067. An
- * empty cell has no value.
+ * Returns the parser for a column. A column gets a type only if all cells in the sample have that type. So the postal
+ * code 10115 stays a text if another one is 01067. An empty cell has no value.
  */
 function cellReader(sample: readonly string[]): (cell: string) => unknown {
   const filled = sample.filter((cell) => cell !== '');

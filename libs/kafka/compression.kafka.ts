@@ -9,7 +9,10 @@ const missing = [
   [CompressionTypes.ZSTD, 'zstd'],
 ] as const;
 
-/** All clients of the process share the codecs of kafkajs, so one that the program has added stays. */
+/**
+ * All clients of the process share the codecs of kafkajs, so a codec that the program has already added is not
+ * replaced.
+ */
 export function addCodecs(): void {
   for (const [type, name] of missing) {
     // The library is large, and is loaded only when a message needs it.

@@ -1,6 +1,7 @@
 /**
  * Consumes all topics of a cluster, and calls the handlers of a program. kafkajs subscribes only to topics that exist,
- * so a member of the group (member.kafka.ts) lasts until the topics change or Kafka fails, and another one follows it.
+ * so a member of the group (member.kafka.ts) runs until the list of topics changes or Kafka fails. Then a new member
+ * replaces it.
  *
  * Invariant: a version is stored, and an offset is committed, only after the handler has returned.
  */
@@ -42,13 +43,16 @@ export interface ConsumeOptions<Row = VectorRow> {
    */
   readonly onGap?: (gap: Gap) => unknown;
   readonly onConflict?: (conflict: ConflictMessage) => unknown;
-  /** Gets each change with CRDT fields, whatever its version: their operations do not change the version. */
+  /**
+   * Gets each change with CRDT fields, whatever its version, because operations on CRDT fields do not change the
+   * version.
+   */
   readonly onCrdt?: (change: RowChange<Row>) => unknown;
   /** Default: `new MemoryVersions()`. */
   readonly versions?: VersionStore;
   /** Ends the consumer after the handler that is running. */
   readonly signal?: AbortSignal;
-  /** How often it polls for the topics of new nodes. Default: 5000. */
+  /** How often the consumer polls for the topics of new nodes. Default: 5000. */
   readonly topicsEveryMs?: number;
   /** More settings of kafkajs's consumer. */
   readonly consumer?: Omit<ConsumerConfig, 'groupId' | 'partitionAssigners' | 'allowAutoTopicCreation'>;
@@ -70,9 +74,9 @@ export class GapError extends Error {
 const retryBackoff = { firstMs: 250, maxMs: 10_000 };
 
 /**
- * Resolves when the signal has ended it. Rejects with the error of a handler or of the store, with a `GapError` or a
- * `MessageError`, or if the brokers refuse the client. The next run of the group then begins with the same message.
- * Other failures of Kafka are logged, and it tries again for as long as it takes.
+ * Resolves when the signal has stopped the consumer. Rejects with the error of a handler or of the store, with a
+ * `GapError` or a `MessageError`, or if the brokers refuse the client. The next run of the group then begins with the
+ * same message. Other failures of Kafka are logged, and the consumer retries without a limit.
  */
 export async function consumeChanges<Row = VectorRow>(options: ConsumeOptions<Row>): Promise<void> {
   const { groupId, cluster = 'default', format, signal = new AbortController().signal } = options;
@@ -99,12 +103,12 @@ export async function consumeChanges<Row = VectorRow>(options: ConsumeOptions<Ro
     kafka
       .logger()
       .error(`the consumer connects again in ${retryInMs} ms`, { groupId, error: failure.message });
-    // An abort ends the loop by its condition.
+    // If the signal aborts, the condition of the loop ends it.
     await sleep(retryInMs, signal).catch(() => undefined);
   }
 }
 
-/** The settings or the rights are wrong, so another attempt cannot help. */
+/** Errors of Kafka that mean wrong settings or missing rights, so that a retry cannot help. */
 const refusals =
   /SASLAuthentication|AUTHORIZATION_FAILED|INVALID_SESSION_TIMEOUT|INCONSISTENT_GROUP_PROTOCOL/;
 

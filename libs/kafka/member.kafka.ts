@@ -1,13 +1,14 @@
 /**
  * One member of a consumer group, for a fixed list of topics. It passes on the messages of its partitions one at a
- * time, and reports whatever is missing between them.
+ * time, and reports a gap if messages are missing.
  *
  * If the offset of a group is not in the topic any more, kafkajs overwrites it and reads on from the beginning. So the
  * partitions are paused after each assignment, until their offsets are checked. Later each offset is compared with the
  * one before.
  *
- * A topic that has lost its end gives the same offsets to other messages. So the id of the last message is committed
- * with the offset, and that message is read again after each assignment, and when the partition has a new leader.
+ * If a topic has lost its newest messages, Kafka gives their offsets to other messages. To detect this, the id of the
+ * last message is committed with the offset, and that message is read again after each assignment, and when the
+ * partition has a new leader.
  */
 import kafkajs, {
   type Admin,
@@ -42,7 +43,10 @@ interface Position extends Partition {
   epoch?: number | undefined;
 }
 
-/** Kafka's offset for a group that has none, and the one that kafkajs commits when it overwrites an offset. */
+/**
+ * Special offsets. Kafka returns -1 for a group without an offset. kafkajs commits -2 when it overwrites an offset that
+ * is no longer in the topic.
+ */
 const noOffset = -1n;
 const overwritten = -2n;
 
@@ -149,7 +153,10 @@ export class Member {
     });
   }
 
-  /** If no message follows those that Kafka has removed, only the group's offset shows the gap. */
+  /**
+   * Whether kafkajs has overwritten an offset of the group. If Kafka has removed unread messages and no new message
+   * follows them, this is the only sign of the gap.
+   */
   async #wasOverwritten(): Promise<boolean> {
     return (await this.#committed([...this.#positions.values()])).some(({ next }) => next < 0n);
   }
@@ -158,7 +165,7 @@ export class Member {
   #assigned(assignment: Readonly<Record<string, number[]>>): void {
     const topics = Object.entries(assignment).map(([topic, partitions]) => ({ topic, partitions }));
     this.#consumer.pause(topics);
-    // A request after the end would connect again, and keep the process alive.
+    // Once the member has ended, send no request: it would connect again, and keep the process alive.
     if (this.#ended.signal.aborted) return;
     const positions = (this.#positions = new Map());
     const assigned = topics.flatMap(({ topic, partitions }) =>
@@ -168,7 +175,8 @@ export class Member {
       for (const position of await this.#committed(assigned)) await this.#begin(position, positions);
       this.hasJoined = true;
     }).catch((error: Error) => {
-      // Another assignment follows a rebalance. Leaving the group would cause one more.
+      // Errors from a rebalance are ignored, because a new assignment follows. Leaving the group would cause another
+      // rebalance.
       if (!isCausedBy(error, /REBALANCE_IN_PROGRESS|ILLEGAL_GENERATION/)) this.#fail(error);
     });
   }
@@ -194,7 +202,8 @@ export class Member {
   }
 
   async #batch(payload: EachBatchPayload): Promise<void> {
-    // A slow handler must not lose its place in the group. The heartbeat after the handler reports a failure.
+    // Sends heartbeats while a slow handler runs, so that the member stays in the group. Their errors are ignored,
+    // because the heartbeat after the handler reports a failure.
     const beat = (): void => void payload.heartbeat().catch(() => undefined);
     const timer = setRepeatingTimer(beat, this.#group.config.heartbeatInterval ?? 3000);
     await this.#inTurn(() => this.#take(payload)).finally(() => clearTimer(timer));
@@ -221,8 +230,8 @@ export class Member {
   }
 
   /**
-   * A new leader may lack messages that the previous leader has sent. Returns whether the last message is fetched again
-   * first.
+   * A new leader of the partition may lack messages that the previous leader has sent. So after a change of leader,
+   * this seeks back by one offset to check the last message again, and returns true.
    */
   #goesBack(position: Position, first: KafkaMessage): boolean {
     const { topic, partition, next, lastId, epoch } = position;

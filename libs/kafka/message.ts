@@ -38,7 +38,7 @@ export interface ChangeVersion {
 }
 
 interface AboutRow {
-  /** The same at every delivery. */
+  /** The id of the change. It stays the same if the message is delivered again. */
   readonly id: string;
   readonly collection: string;
   /** A composite key is the JSON array of its texts. */
@@ -75,7 +75,7 @@ export interface Delete extends Write {
 
 export type RowChange<Row = VectorRow> = Upsert<Row> | Delete;
 
-/** A write or a call has closed a conflict record. */
+/** A write or an API call has closed a conflict record. */
 export interface ConflictMessage extends AboutRow {
   readonly op: 'conflict';
   readonly conflict: {
@@ -96,9 +96,9 @@ export interface ConflictMessage extends AboutRow {
 export interface Gap {
   readonly op: 'gap';
   /**
-   * - `marked`: the node could not publish them, and says so in its topic.
+   * - `marked`: the node could not publish some changes, and says so in its topic.
    * - `removed`: Kafka has removed messages that the group had not read.
-   * - `replaced`: the topic has lost its end, or was deleted.
+   * - `replaced`: the topic has lost its newest messages, or was deleted.
    */
   readonly kind: 'marked' | 'removed' | 'replaced';
   /** Null if it may be any collection. */

@@ -1,4 +1,7 @@
-/** The `order` of the last change of each row, by which a consumer drops repeated and older changes. */
+/**
+ * Stores the `order` (the version as sortable text) of the last change of each row. A consumer uses it to drop repeated
+ * and older changes.
+ */
 
 export interface VersionStore {
   get(collection: string, key: string): Promise<string | null | undefined> | string | null | undefined;

@@ -1,4 +1,4 @@
-/** `pgquorum attach --schema`: prints the plan, and runs the job if nothing is in the way. */
+/** `pgquorum attach --schema`: prints the plan, and runs the job unless the plan has obstacles. */
 import type { AttachSchemaJob } from '#core/schema/door.ts';
 import type { PlannedTable, SchemaPlan } from '../../../libs/client/index.ts';
 import type { Cli } from './cli.ts';
@@ -15,7 +15,7 @@ interface Given {
   readonly allowTrigger: string[] | undefined;
 }
 
-/** These options are about one table. */
+/** The options of `attach` that apply only to a single table. */
 const ofOneTable = [
   'table',
   'as',
@@ -64,7 +64,7 @@ export function planText({ from, tables, nodes, notes }: SchemaPlan, fix: boolea
     .join('\n\n');
 }
 
-/** A table without a schema is in the first one. */
+/** Qualifies each table name that has no schema with the first of `schemas`. */
 export const qualified = (
   tables: readonly string[] | undefined,
   schemas: readonly string[],

@@ -1,7 +1,7 @@
 /**
- * Everything that a running command needs from the frame: the gateway, output, questions and jobs. Commands print only
- * through this class, so that `--json` holds everywhere and no control character reaches a terminal. Results go to
- * standard output, and everything else to standard error.
+ * The services that every command uses: the client for the gateway, output, prompts, and waiting for jobs. Commands
+ * print only through this class, so that `--json` holds everywhere and no control character reaches a terminal. Results
+ * go to standard output, and everything else to standard error.
  */
 import { once } from 'node:events';
 import type { Settings } from '#core/platform/config/settings.ts';
@@ -28,12 +28,12 @@ interface Page<Row> {
   readonly unreachable?: readonly string[];
 }
 
-/** The longest time that a timer can have. */
+/** The longest delay that a timer of Node accepts. */
 const foreverMs = 2 ** 31 - 1;
 
 export class Cli {
   readonly options: FrameOptions;
-  /** Aborts when the time of `--timeout` is over. The client uses it. */
+  /** Aborts when `--timeout` expires. The requests of `client` use this signal. */
   readonly signal: AbortSignal;
   /** The job that the command waits for. */
   jobId: string | undefined;
@@ -51,7 +51,10 @@ export class Cli {
     return (this.#settings ??= readSettings());
   }
 
-  /** `--url`, or PGQUORUM_URL, or the embedded cluster that is running, or a gateway here that has these settings. */
+  /**
+   * The address of the gateway. It is the first of these that exists: `--url`, PGQUORUM_URL, the gateway of the running
+   * embedded cluster, or 127.0.0.1 with the port from the settings.
+   */
   get url(): string {
     const { url, dataDir, tlsCertFile, httpPort } = this.settings;
     const local = `${tlsCertFile === undefined ? 'http' : 'https'}://127.0.0.1:${httpPort}`;
@@ -59,8 +62,8 @@ export class Cli {
   }
 
   /**
-   * Whether the command may connect to the databases: their addresses are known, and the user cannot mean the gateway
-   * of another cluster.
+   * Whether the command may connect to the databases directly. False if their addresses are unknown, or if the user may
+   * have named the gateway of a different cluster.
    */
   get hasDatabases(): boolean {
     const { url, nodes, discovery, dataDir } = this.settings;
@@ -69,7 +72,7 @@ export class Cli {
     return url === undefined && readClusterFile(dataFolderPaths(dataDir).clusterFile) !== undefined;
   }
 
-  /** The frame reports the errors of the client, with a hint and the right exit code. */
+  /** Commands need not catch the errors of this client: main.ts reports them, with a hint and the right exit code. */
   get client(): PgquorumClient {
     return (this.#client ??= this.connect({ signal: this.signal }));
   }
@@ -94,7 +97,7 @@ export class Cli {
     });
   }
 
-  /** The same frame for the gateway of another cluster. */
+  /** Returns a `Cli` with the same options, for the gateway of another cluster. */
   withGateway(url: string, signal: AbortSignal): Cli {
     return new Cli({ ...this.options, url, tenant: undefined }, signal);
   }
@@ -127,7 +130,7 @@ export class Cli {
     return rows.length === 0 ? empty : tableText(rows, columns, widthOfStream(process.stdout));
   }
 
-  /** Prints a page of a list as a table, and says what the page lacks. */
+  /** Prints a page of a list as a table. Also reports unreachable nodes, and whether more pages follow. */
   list<Row>(page: Page<Row>, columns: Columns<Row>, empty: string): void {
     this.print(page, this.table(page.items, columns, empty));
     if (this.options.json) return;
@@ -163,7 +166,7 @@ export class Cli {
     const { createInterface } = await import('node:readline/promises');
     this.note(effect);
     const lines = createInterface({ input: process.stdin, output: process.stderr });
-    // Ctrl-C and Ctrl-D reject the question.
+    // Ctrl-C and Ctrl-D reject the promise, which counts as "no".
     const answer = await lines.question('Go on? [y/N] ', { signal: this.signal }).catch(() => '');
     lines.close();
     if (!/^y(es)?$/i.test(answer.trim()))
@@ -205,8 +208,8 @@ export class Cli {
   }
 
   /**
-   * Calls `react` at the first Ctrl-C. A later one ends the process. npx passes the signal on, so one key press may
-   * arrive twice within a moment.
+   * Calls `react` at the first Ctrl-C. A later Ctrl-C ends the process. Signals within half a second count as one,
+   * because npx forwards the signal, so one key press may arrive twice.
    */
   onInterrupt(react: () => void): Disposable {
     let isFirst = true;

@@ -1,16 +1,16 @@
 /**
  * Sends signals to all processes of a command. The command leads a session and a process group, but its children may
- * leave both: `timeout` and daemons do. On Linux they are found by their session, or by a variable that they inherit.
- * Other systems have no /proc, so only the group gets the signal there.
+ * leave both, as `timeout` and daemons do. On Linux, the children are found in /proc by their session, or by an
+ * environment variable that they inherit. Other systems have no /proc, so only the group gets the signal there.
  */
 import { existsSync, readdirSync, readFileSync } from 'node:fs';
 
 export const runIdVariable = 'LEASE_RUN_ID';
 
 export interface CommandProcesses {
-  /** The id of the first process, which is also that of its group and its session. */
+  /** The pid of the command's first process. It is also the id of the process group and of the session. */
   readonly leader: number;
-  /** The value of `runIdVariable` in its environment. */
+  /** The value of `runIdVariable` in the environment of the command. */
   readonly runId: string;
 }
 
@@ -19,7 +19,8 @@ export function signalProcess(id: number, name: NodeJS.Signals): void {
   try {
     process.kill(id, name);
   } catch (cause) {
-    // It has ended, or belongs to another user. macOS reports EPERM for a group whose processes have all ended.
+    // The process has ended, or belongs to another user. macOS reports EPERM for a group whose processes have all
+    // ended.
     if (!['ESRCH', 'EPERM'].includes((cause as NodeJS.ErrnoException).code ?? '')) throw cause;
   }
 }
@@ -49,7 +50,7 @@ function find({ leader, runId }: CommandProcesses): { readonly pid: number; read
     .filter((name) => /^\d+$/.test(name))
     .flatMap((pid) => {
       const stat = read(`/proc/${pid}/stat`);
-      // The name of the program comes before these fields, in parentheses. It may contain spaces.
+      // In /proc/<pid>/stat, the program name comes before these fields. It is in parentheses and may contain spaces.
       const [, , group, session] = stat.slice(stat.lastIndexOf(')') + 2).split(' ');
       const belongs =
         Number(session) === leader || read(`/proc/${pid}/environ`).includes(`${runIdVariable}=${runId}\0`);

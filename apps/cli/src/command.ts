@@ -7,7 +7,7 @@
 import type { Cli } from './cli.ts';
 import type { Given, Options } from './options.ts';
 
-/** `<a>` is a text, `[a]` may be missing, and `<a...>` or `[a...]` is a list. */
+/** The type of an argument in `use`: `<a>` is a string, `[a]` is optional, and `<a...>` or `[a...]` is a list. */
 type Argument<Word> = Word extends `<${infer Name}...>` | `[${infer Name}...]`
   ? Record<Name, string[]>
   : Word extends `<${infer Name}>`
@@ -20,23 +20,26 @@ type Arguments<Use> = Use extends `${infer First} ${infer Rest}`
   : Argument<Use>;
 
 interface Described {
-  /** The last word of the name, and the arguments: `drop <collection>`. The shell completes `collection` and `node`. */
+  /**
+   * The last word of the command's name, followed by its arguments: `drop <collection>`. Arguments that are named
+   * `collection` or `node` get shell completion.
+   */
   readonly use: string;
   /** One short line for lists of commands, without a full stop: `Drop a collection with its rows`. */
   readonly about: string;
   /** Further sentences for the command's own help. */
   readonly details?: string;
-  /** The name `dryRun` becomes `--dry-run`. */
+  /** The options, by their camelCase names: `dryRun` becomes `--dry-run`. */
   readonly options?: Options;
-  /** Whole lines for the shell. A test parses them. */
+  /** Complete command lines, shown in the help. A test checks that they parse. */
   readonly examples: readonly string[];
-  /** It calls `cli.confirm`, so its help shows `--yes`. */
+  /** Set if the command calls `cli.confirm`. Its help then shows `--yes`. */
   readonly destroys?: boolean;
-  /** Adds `--no-wait`, for `cli.follow`. */
+  /** Set if the command waits for a job with `cli.follow`. It then accepts `--no-wait`. */
   readonly startsJob?: boolean;
   /**
-   * It runs until a signal arrives, and then stops cleanly. It has no `--timeout`, and continues if nobody reads its
-   * output.
+   * Set if the command is a server: it runs until a signal arrives, and then stops cleanly. Such a command has no
+   * `--timeout`, and continues if nobody reads its output.
    */
   readonly serves?: boolean;
   readonly hidden?: boolean;
@@ -56,7 +59,7 @@ export const command = <const Use extends string, Declared extends Options = Rec
   },
 ): Command => declared;
 
-/** A name for several commands. Alone, it runs the command `list` if there is one, and otherwise prints its help. */
+/** Declares a command with subcommands. Without a subcommand, it runs `list` if it has one, or prints its help. */
 export function group(use: string, about: string, commands: readonly Command[]): Command {
   const { options, run } = commands.find((one) => one.use === 'list') ?? {};
   const examples = commands.flatMap((one) => one.examples.slice(0, 1));

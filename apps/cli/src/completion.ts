@@ -49,7 +49,7 @@ async function candidates(catalog: Catalog, before: readonly string[], typed: st
 /** The last word is the one at the cursor. Returns a line for each candidate: the word, a tab, and its meaning. */
 export async function completions(catalog: Catalog, words: readonly string[]): Promise<string> {
   const typed = words.at(-1) ?? '';
-  // A shell gets only plain words, whatever answers at the address of the gateway.
+  // Passes only plain words to the shell: some candidates come from the gateway's address, which is not trusted.
   const fitting = (await candidates(catalog, words.slice(0, -1), typed)).filter(
     ([word]) => word.startsWith(typed) && /^[\w-]+$/.test(word),
   );

@@ -45,7 +45,7 @@ export function failureOf(cause: unknown): Failure {
     return { code, detail, hint: entry.hint, exitCode: exitCodeOf(code), more: extra };
   }
   const detail = cause instanceof Error ? cause.message || cause.name : String(cause);
-  // A missing file has the same code as a missing socket. Only the error of a file has a path.
+  // A missing file and a missing socket both give ENOENT. Only the error for a file has a `path`.
   if (isConnectionError(cause) && !('path' in (cause as Error)))
     return {
       code: 'node_unreachable',
@@ -57,14 +57,14 @@ export function failureOf(cause: unknown): Failure {
   return { code: 'internal', detail, hint, exitCode: exitCodes.failed };
 }
 
-/** Whether no gateway has answered. */
+/** Whether the error means that the gateway has not answered at all. */
 export const isUnanswered = (cause: unknown): boolean =>
   cause instanceof ClientError &&
   (cause.code === 'connection_failed' || (cause.code === 'deadline_exceeded' && isUnanswered(cause.cause)));
 
 const namesShown = 8;
 
-/** Replaces the hints of the API by those that fit a command. `words` are its arguments. */
+/** Replaces the hints of the API by hints for the command line. `words` are the arguments of the command. */
 export async function explained(cause: unknown, cli: Cli, words: readonly string[]): Promise<Failure> {
   const failure = failureOf(cause);
   const { code } = failure;
@@ -93,14 +93,14 @@ export async function explained(cause: unknown, cli: Cli, words: readonly string
   return { ...failure, hint: meant === undefined ? lists : `Did you mean ${meant}? ${lists}` };
 }
 
-/** The innermost error of `fetch` says why: ECONNREFUSED, or what is wrong with a certificate. */
+/** Returns the code of the innermost cause of a `fetch` error, such as ECONNREFUSED or a certificate error. */
 function reasonOf(cause: unknown): string {
   const { cause: inner, code } = cause as { cause?: unknown; code?: unknown };
   if (inner !== undefined) return reasonOf(inner);
   return typeof code === 'string' && !(cause instanceof ClientError) ? ` (${code})` : '';
 }
 
-/** The names that exist, for suggestions. There are none if the gateway does not answer quickly. */
+/** The names of all collections or nodes, for suggestions. Empty if the gateway does not answer quickly. */
 export async function namesOf(kind: 'collection' | 'node', cli: Cli): Promise<string[]> {
   const quickly = { deadlineMs: 5000, retries: 0 };
   try {

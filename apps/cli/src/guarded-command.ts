@@ -1,6 +1,6 @@
 /**
- * Runs a command in a session of its own, for as long as a lease is held. No process of the command outlives the
- * command, or this process. A watchdog (watchdog.ts) ends them, also if this process is frozen.
+ * Runs a command in a session of its own, for as long as a lease is held. All child processes of the command are killed
+ * when the command or this process ends. A watchdog (watchdog.ts) does that, also if this process is frozen.
  */
 import { spawn } from 'node:child_process';
 import { randomUUID } from 'node:crypto';
@@ -11,14 +11,14 @@ import { killAll, runIdVariable, signalProcess, type CommandProcesses } from './
 
 const forwarded = ['SIGHUP', 'SIGINT', 'SIGQUIT', 'SIGTERM', 'SIGUSR2'] as const;
 
-/** A time that all processes of this machine share, and that never goes back. */
+/** A monotonic clock, in milliseconds, that is the same for all processes of this machine. */
 export const machineMs = (): number => Number(process.hrtime.bigint() / 1_000_000n);
 
 /**
- * The shell leaves a guard in the group, and then becomes the command. The guard reads from a pipe that only this
- * process holds. The pipe closes however this process ends, and then the guard kills the group. The guard is no child
- * of the command, which might wait for all its children. It also works if the watchdog has not begun yet, or is killed
- * together with this process.
+ * This script starts a guard (a background subshell) in the process group, and then executes the command. The guard
+ * reads from a pipe that only this process holds. When this process ends, for any reason, the pipe closes and the guard
+ * kills the group. The guard is not a child of the command, because the command might wait for all its children. The
+ * guard also works if the watchdog has not started yet, or is killed together with this process.
  */
 const script = `(trap '' ${forwarded.map((name) => name.slice(3)).join(' ')}
   (read -r line <&3; kill -s KILL 0) &) >/dev/null 2>&1
@@ -31,13 +31,13 @@ export interface Permit {
   readonly remainingMs: number;
 }
 
-/** Resolves with the exit code, as a shell reports it. Resolves with null if the command was ended by the permit. */
+/** Resolves with the exit code, as a shell reports it, or with null if the command was killed when `permit` expired. */
 export async function runGuarded(
   command: readonly string[],
   { env, permit }: { readonly env: NodeJS.ProcessEnv; readonly permit: Permit },
 ): Promise<number | null> {
   const send = (name: NodeJS.Signals): void => void (child.pid && signalProcess(-child.pid, name));
-  // Ctrl-Z would stop only this process, and the command would lose its lease.
+  // Ctrl-Z is ignored: it would suspend only this process, and the command would run on and lose its lease.
   const ignore = (): void => undefined;
   for (const name of forwarded) process.on(name, send);
   process.on('SIGTSTP', ignore);
@@ -66,7 +66,8 @@ export async function runGuarded(
 async function watch(command: CommandProcesses, permit: Permit, exited: Promise<unknown>): Promise<boolean> {
   const deadline = (): string => String(machineMs() + permit.remainingMs);
   const program = fileURLToPath(new URL('watchdog.js', import.meta.url));
-  // Without an environment it has no run id. So it also does its work if this process is part of a guarded command.
+  // The watchdog gets an empty environment, so it inherits no run id. If this process is itself part of a guarded
+  // command, the watchdog is then not killed with that outer command.
   const watchdog = spawn(process.execPath, [program, String(command.leader), command.runId, deadline()], {
     env: {},
     stdio: ['pipe', 'pipe', 'inherit'],
@@ -74,7 +75,7 @@ async function watch(command: CommandProcesses, permit: Permit, exited: Promise<
   });
   let hasExpired = false;
   watchdog.stdout.on('data', () => (hasExpired = true));
-  watchdog.stdin.on('error', () => undefined); // it has ended, which `closed` shows
+  watchdog.stdin.on('error', () => undefined); // the watchdog has ended; `closed` reports that
   const closed = once(watchdog, 'close');
   let timer: NodeJS.Timeout | undefined;
   const renew = (): void => {

@@ -64,7 +64,7 @@ export function commandHelp(parents: readonly string[], command: Command): strin
   ].join('\n');
 }
 
-/** It has only the names of the commands, so that all fit on a screen. */
+/** The help of the whole program. It lists only the names of the commands, so that all fit on a screen. */
 export function programHelp(catalog: Catalog): string {
   const sections = Object.entries(catalog).map(
     ([title, commands]) => [title, shown(commands).map(nameOf).join(', ')] as const,

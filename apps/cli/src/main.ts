@@ -14,8 +14,8 @@ import { colored } from './terminal.ts';
 import { durationText, jsonLine } from './text.ts';
 
 /**
- * scripts/run.mjs starts this program with a channel, which closes if the script is killed. This process must then end
- * too. A command that serves first stops its servers.
+ * Ends this process when its parent does. scripts/run.mjs starts this program with an IPC channel, which closes if the
+ * script is killed. A command that runs servers (`serves`) gets SIGTERM, so that it can stop them first.
  */
 function endWithParent(serves: boolean): void {
   const end = (): void => void process.kill(process.pid, serves ? 'SIGTERM' : 'SIGKILL');
@@ -24,7 +24,7 @@ function endWithParent(serves: boolean): void {
   process.channel?.unref();
 }
 
-/** The first process of a container ignores signals for which it has no listener. */
+/** Process 1 of a container ignores signals that have no listener, so this adds listeners that exit. */
 function endOnSignalsAsFirstProcess(): void {
   if (process.pid !== 1) return;
   for (const [name, number] of [
@@ -90,8 +90,8 @@ async function run({ command, path, given }: Call): Promise<number> {
 }
 
 /**
- * Code that is loaded after this call is compiled only at the first start. Node's own folder for that is in the
- * temporary folder, where another user could put code.
+ * Enables Node's compile cache for the code that is loaded after this call. The cache is in the user's own folder:
+ * Node's default is in the temporary folder, where another user could plant code.
  */
 function keepCompiledCode(): void {
   try {

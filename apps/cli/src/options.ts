@@ -5,14 +5,14 @@ import { usageError } from './exit.ts';
 
 export interface Option<Value> {
   readonly about: string;
-  /** The name of the value in help. A flag has none. The shell completes `collection` and `node`. */
+  /** The name of the value in the help; flags have none. Values named `collection` or `node` get shell completion. */
   readonly value?: string;
   readonly choices?: readonly string[];
   readonly short?: string;
   readonly isRequired?: boolean;
   /** The value if the option is missing. */
   readonly fallback: Value;
-  /** Throws an error whose message says what to write instead. `before` is the value so far. */
+  /** Parses the value. Throws an error that says what to write instead. `before` is set if the option is repeated. */
   read(text: string, before: unknown): Value;
 }
 
@@ -86,7 +86,7 @@ export function readDuration(given: string): number {
 /** In milliseconds. */
 export const duration = (about: string): Optional<number> => option('time', about, readDuration);
 
-/** `@file` stands for the content of the file, and `@-` for standard input. So a secret need not be an argument. */
+/** Reads a file for `@file`, and standard input for `@-`. This keeps secrets out of the command line. */
 export function readIndirect(given: string): string {
   if (!given.startsWith('@')) return given;
   try {
@@ -118,13 +118,13 @@ export function readPair(given: string): readonly [name: string, value: string] 
   return [name, readIndirect(value)];
 }
 
-/** JSON, or `@file`. Numbers keep their digits. Only the gateway checks that it has the type. */
+/** An option whose value is JSON, or `@file`. Numbers keep all their digits. The gateway validates the content. */
 export const json = <Value>(about: string): Optional<Value> => ({
   about,
   value: 'json',
   fallback: undefined,
   read: (given, before) => {
-    // If the last of two filters won, a delete would match more rows than the user means.
+    // Refuses a repeated option. If the last of two filters silently won, a delete could match too many rows.
     if (before !== undefined) throw new Error('it is given twice; put everything into one');
     return readJson(given) as Value;
   },
@@ -133,7 +133,7 @@ export const json = <Value>(about: string): Optional<Value> => ({
 export const required = <Value>(base: Optional<Value>): Option<Value> =>
   ({ ...base, isRequired: true }) as Option<Value>;
 
-/** `given` is written as the user would write it. */
+/** Gives an option a default. `given` is the default as the user would type it. */
 export const withDefault = <Value>(base: Optional<Value>, given: string): Option<Value> =>
   ({
     ...base,
@@ -156,7 +156,7 @@ export const pageOptions = {
   cursor: text('cursor', 'Continue an earlier list'),
 };
 
-/** Every command has these. */
+/** The options that every command accepts. */
 export const globalOptions = {
   json: flag('Print JSON: results to standard output, errors to standard error'),
   url: text('url', 'The gateway (default: PGQUORUM_URL, or the cluster that runs here)'),

@@ -1,4 +1,4 @@
-/** Reads the arguments with commander, by the declarations of the catalog. It runs no command and prints nothing. */
+/** Parses the arguments with commander, according to catalog.ts. Runs no command and prints nothing. */
 import { Command as Parser, CommanderError, Option as ParsedOption } from 'commander';
 import type { FrameOptions } from './cli.ts';
 import { nameOf, type Command } from './command.ts';
@@ -47,7 +47,7 @@ export function parse(catalog: Catalog, args: readonly string[]): Parsed {
     });
     parser.action(() => {
       refuseUnknown(parser, command, path);
-      // Otherwise an option of the other program could be taken for one of ours.
+      // A command to run must follow `--`. Otherwise one of its options could be mistaken for an option of pgquorum.
       const words = /command\.{3}.$/.test(command.use) ? (parser.processedArgs.at(-1) as string[]) : [];
       if (words.length > 0 && args.at(-words.length - 1) !== '--')
         throw usageError('the command must follow --', helpHint(path));
@@ -77,9 +77,9 @@ function declare(parser: Parser, command: Command, path: readonly string[]): voi
   parser.allowExcessArguments(command.commands !== undefined);
   parser.exitOverride((cause) => {
     if (cause.exitCode === 0) throw cause;
-    // The options of a misspelled command are unknown too, but its name is the mistake.
+    // Reports a misspelled command first. Its options are unknown too, but they are not the mistake.
     refuseUnknown(parser, command, path);
-    // Other vector databases use this name for the embedding.
+    // Other vector databases call the embedding "vector", so suggest our name.
     if (
       /^error: unknown option '--vector['=]/.test(cause.message) &&
       command.options?.['embedding'] !== undefined

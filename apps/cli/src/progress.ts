@@ -1,4 +1,4 @@
-/** Shows how far a piece of work is, on standard error: a bar on a terminal, otherwise a plain line now and then. */
+/** Shows progress on standard error: a bar on a terminal, otherwise a plain line now and then. */
 import { TimeLeft } from '#core/platform/time-left.ts';
 import { monotonicMs } from '#core/platform/runtime.ts';
 import type { JobProgress } from '../../../libs/client/index.ts';

@@ -4,7 +4,7 @@ import { nameOf, type Command } from './command.ts';
 import { aboutOption, flagsOf, ownOptions, shown, type Catalog } from './help.ts';
 import { globalOptions, type Option } from './options.ts';
 
-/** Markdown would take `<name>` for a tag. */
+/** Puts options and placeholders into backticks. Markdown would otherwise read `<name>` as an HTML tag. */
 const prose = (text: string): string => text.replaceAll(/(?<![\w`])(--[a-z-]+|@file|@-|\S*<\w+>)/g, '`$1`');
 
 const optionList = (options: readonly (readonly [string, Option<unknown>])[]): string =>
@@ -13,7 +13,7 @@ const optionList = (options: readonly (readonly [string, Option<unknown>])[]): s
 function sections(command: Command, parents: readonly string[]): string[] {
   const { use, about, details, examples, commands = [], run } = command;
   const inner = shown(commands).flatMap((one) => sections(one, [...parents, nameOf(command)]));
-  // The command `list` of such a group has the same options and examples.
+  // A group shows no options or examples of its own: they would repeat those of its subcommands.
   const isGroup = run === undefined || commands.some((one) => one.run === run);
   const own = isGroup ? [] : [optionList(ownOptions(command)), ['```sh', ...examples, '```'].join('\n')];
   const heading = `${parents.length === 0 ? '###' : '####'} \`${[...parents, use].join(' ')}\``;

@@ -20,7 +20,7 @@ export function readSettings(): Settings {
   return loadSettings(process.env, existsSync(settingsFile) ? readFileSync(settingsFile, 'utf8') : undefined);
 }
 
-/** Each setting with its value as a text. If there are mistakes, it returns them, and the defaults. */
+/** Returns each setting with its value as text. If the settings are invalid, returns the mistakes and the defaults. */
 export function describeSettings() {
   let [settings, mistakes] = [loadSettings({}), undefined as string | undefined];
   try {
@@ -40,8 +40,9 @@ export function describeSettings() {
 export const isInEnvironment = (name: string): boolean => (process.env[name] ?? '') !== '';
 
 /**
- * Sets settings in the file, or removes those that are undefined. Other settings and comments stay. The file has
- * secrets, so others may not read it. If only its owner and its group could read it before, they still can.
+ * Writes settings to the settings file, and removes those that are undefined. Other settings and comments stay. The
+ * file contains secrets, so other users get no read access. If only its owner and its group could read it before, they
+ * still can.
  */
 export function changeSettingsFile(changes: Readonly<Record<string, unknown>>): void {
   const before = statSync(settingsFile, { throwIfNoEntry: false });
@@ -69,7 +70,7 @@ export const environmentWith = (more: Readonly<Record<string, string>>): NodeJS.
   ...more,
 });
 
-/** Child processes only read the environment. So settings from the file must be put there too. */
+/** Converts the settings to environment variables for child processes, which do not read the settings file. */
 export function settingsAsEnvironment(settings: Settings): Record<string, string> {
   const entries = Object.entries(settingsTable).map(
     ([key, entry]) => [entry.env, asText(settings[key as keyof Settings])] as const,

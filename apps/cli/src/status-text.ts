@@ -46,7 +46,7 @@ function unavailableLines({ unavailable = [] }: Health, most: number): string[] 
   return [...shown.map(({ what }) => what), more.length === 0 ? '' : rest];
 }
 
-/** `most`: how many lines may say what callers cannot do. */
+/** The first lines of the status. `most` limits the number of lines that list unavailable operations. */
 function heading({ health, nodes, lagMs, aliases = [], readOnly = [] }: Status, most = Infinity): string[] {
   const {
     status,
@@ -104,7 +104,10 @@ export function allProblemsText(status: Status): string {
   return [...heading(status), ...local, ...problems].map(oneLine).join('\n');
 }
 
-/** Problems have one cause if their explanations differ only in names and numbers. Health lists causes first. */
+/**
+ * Groups the problems by cause. Two problems have the same cause if their explanations differ only in names and
+ * numbers. The health report lists causes before their consequences.
+ */
 function byCause({ health, nodes }: Status): HealthProblem[][] {
   const names = new Set([
     ...nodes.map(({ id }) => id),
@@ -155,15 +158,15 @@ function inFull(
   ];
 }
 
-/** Shows as many causes in full as fit, and a line for each of the next ones. */
+/** Shows as many causes in full as fit on the screen, and one line for each further cause. */
 export function statusText(status: Status, screen: Screen): string {
   const lines = heading(status, unavailableLinesMax).map((line) => shortened(oneLine(line), screen.width));
   const rest = byCause(status);
   if (rest.length === 0) return lines.join('\n');
-  // The last two lines say how to see all. Up to three lines before them are kept for the other causes.
+  // The last two lines say how to see all problems. Up to three lines before them are kept for the other causes.
   const room = (): number => linesMax - 2 - lines.length;
   for (let isFirst = true; rest.length > 0; isFirst = false) {
-    // The first cause is always shown. Below a long heading, its next step gets the lines that are left.
+    // The first cause is always shown. If the heading is long, the field `next` is cut to the lines that are left.
     const nextMax = isFirst ? Math.min(7, 1 + room() - inFull(rest[0]!, screen, 1).length) : undefined;
     const full = inFull(rest[0]!, screen, nextMax);
     if (!isFirst && full.length + Math.min(3, rest.length === 1 ? 0 : rest.length) > room()) break;

@@ -1,7 +1,7 @@
-/** The properties of the terminal that a stream leads to, if it leads to one. */
+/** Width and colors of the terminal that a stream writes to, if it writes to one. */
 import { forTerminal } from './text.ts';
 
-/** Pipes and files get whole lines. */
+/** The maximum line width. It is unlimited for pipes and files. */
 export const widthOfStream = (stream: NodeJS.WriteStream): number =>
   stream.isTTY ? stream.columns || 80 : Infinity;
 

@@ -1,14 +1,14 @@
 /**
  * Formats text for a terminal. Pure.
  *
- * Text may come from rows, so no control character of it may reach a terminal. Styles are therefore not escape
- * sequences but placeholders, which `forTerminal` replaces after it has made the text harmless.
+ * Text may come from users' rows, so its control characters must never reach a terminal. Styles are therefore written
+ * as placeholders. `forTerminal` first escapes all control characters, and then turns the placeholders into ANSI codes.
  */
 import { wallClockMs } from '#core/platform/runtime.ts';
 import type { JobProgress } from '../../../libs/client/index.ts';
 import type { Upgrade } from '#core/cluster/versions/versions.ts';
 
-/** The placeholders are noncharacters of Unicode, from U+FDD0 on. Their order is that of these codes. */
+/** The ANSI code of each style. The placeholder of the code at index n is the Unicode noncharacter U+FDD0 + n. */
 const styleCodes = [0, 1, 2, 31, 32, 33];
 const placeholders = /[\uFDD0-\uFDD5]/g;
 const style = (at: number) => (text: string) => `${String.fromCodePoint(0xfdd0 + at)}${text}\uFDD0`;
@@ -34,7 +34,7 @@ export const forTerminal = (text: string, hasColor: boolean): string =>
       hasColor ? `\u001B[${styleCodes[placeholder.charCodeAt(0) - 0xfdd0]}m` : '',
     );
 
-/** `JSON.stringify` leaves some control characters as they are. */
+/** One line of JSON. Also escapes the control characters that `JSON.stringify` leaves as they are. */
 export const jsonLine = (value: unknown): string =>
   `${JSON.stringify(value).replaceAll(controls, escaped)}\n`;
 
@@ -110,7 +110,7 @@ export function folded(text: string, width: number): string[] {
   return lines;
 }
 
-/** Numbers stand on the right, lists are joined, and other objects are shown as JSON. */
+/** The value of a table cell. Numbers are right-aligned, lists are joined, and other objects are shown as JSON. */
 export type Cell = string | number | boolean | null | undefined | object;
 
 function cellText(cell: Cell): string {
@@ -127,7 +127,7 @@ export type Columns<Row> = Readonly<Record<string, (row: Row) => Cell>>;
 
 const columnMin = 8;
 
-/** Shortens the widest columns until the table fits. The first one names the row, so it is shortened last. */
+/** Shortens the widest columns until the table fits. The first column identifies the row, so it is shortened last. */
 export function tableText<Row>(rows: readonly Row[], columns: Columns<Row>, width = Infinity): string {
   const cells = rows.map((row) => Object.values(columns).map((cell) => cell(row)));
   const texts = [Object.keys(columns), ...cells.map((row) => row.map((cell) => oneLine(cellText(cell))))];
@@ -161,7 +161,7 @@ export function fieldsText(fields: Readonly<Record<string, Cell>>): string {
     .join('\n');
 }
 
-/** The number of letters to add, remove or replace. Two swapped neighbors count as one. */
+/** The edit distance: the number of letters to add, remove or replace. Swapping two neighbors counts as one edit. */
 function distance(a: string, b: string): number {
   const rows = [Array.from({ length: b.length + 1 }, (_, at) => at)];
   for (let i = 0; i < a.length; i++) {

@@ -24,7 +24,7 @@ function setDeadline(line: string): void {
   if (isEnding) return;
   deadlineMs = Number(line);
   clearTimeout(timer);
-  // If this process itself was held up, a new deadline may wait in the input. It is read before `check` runs.
+  // If this process was paused, a newer deadline may wait in the input. `setImmediate` lets it be read before `check`.
   timer = setTimeout(() => setImmediate(check), Math.max(0, deadlineMs - machineMs()));
 }
 
@@ -36,7 +36,7 @@ function check(): void {
   try {
     writeSync(1, 'expired\n');
   } catch {
-    // `pgquorum` has ended, so the end of the input follows.
+    // `pgquorum` has ended and cannot read this line. The input will close next.
   }
   terminateAll(command);
 }

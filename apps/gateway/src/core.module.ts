@@ -52,7 +52,7 @@ export const settingsToken: Token<Settings> = Symbol('settings');
 export const loggerToken: Token<Logger> = Symbol('logger');
 export const supervisorToken: Token<AskSupervisor | null> = Symbol('supervisor');
 
-/** A provider whose factory is checked against what it injects. */
+/** Declares a Nest provider. The compiler checks the parameters of the factory against the injected tokens. */
 export const provide = <T, const Parts extends readonly unknown[]>(
   token: abstract new (...parts: never) => T,
   inject: { readonly [At in keyof Parts]: Token<Parts[At]> },

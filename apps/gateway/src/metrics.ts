@@ -309,7 +309,7 @@ class StatusMetrics {
     }
     this.#up.reset();
     for (const { name, zone, facts } of reports) this.#up.set({ node: name, zone }, facts === null ? 0 : 1);
-    // An edge has no figures while its target is down, and that is when WAL piles up.
+    // Reports retained WAL per slot. The metrics per edge are missing while the target is down, when WAL piles up.
     this.#kept.reset();
     for (const { name: node, facts } of reports)
       for (const { name: slot, kept } of facts?.slots ?? [])

@@ -10,7 +10,7 @@ import type { PgquorumError } from '#core/platform/errors/error.ts';
 
 export interface OpenNodes {
   readonly nodes: Nodes;
-  /** Resolves if the cluster gets a version that this program does not know. It then serves no request. */
+  /** Resolves if the cluster gets a version that this program does not know. The gateway then serves no request. */
   readonly tooOld: Promise<PgquorumError>;
   close(): Promise<void>;
 }
@@ -44,7 +44,7 @@ export async function openNodes(settings: Settings, logger: Logger): Promise<Ope
     topology,
     onTooOld: tooOld.resolve,
   });
-  // Before the first request, it must be known which nodes lack a change of a collection.
+  // Probe the nodes before the first request, to learn which of them have missed a change of a collection.
   await nodes.probeBriefly();
   const nearestFirst = () =>
     nodes.inOrder(

@@ -9,9 +9,9 @@ import { supervisorOf } from '#embedded/channel.ts';
 import { createGateway } from './gateway.ts';
 
 const settingsFile = 'pgquorum.yaml';
-/** The process ends requests that still run after this time. */
+/** On shutdown, requests that still run after this time are ended. */
 const closeTimeoutMs = 10_000;
-/** Open transactions get this part of that time. */
+/** On shutdown, open transactions get this time to finish. It is part of `closeTimeoutMs`. */
 const graceMs = 5000;
 
 function readSettings(): Settings {
@@ -44,7 +44,7 @@ async function run(): Promise<void> {
   process.on('SIGTERM', () => close('SIGTERM'));
   process.on('SIGINT', () => close('SIGINT'));
   void gateway.tooOld.then(({ code }) => close(code, 1));
-  // The process that started this one has ended, so it can no longer stop it.
+  // The parent process has ended and can no longer stop this one, so stop now.
   process.on('disconnect', () => close('disconnect'));
 }
 

@@ -21,8 +21,8 @@ export class Cluster extends Replicator {
   }
 
   /**
-   * Whether this process runs the member that leads the cluster. A leader that is cut off learns of its successor a
-   * moment late, so do not use this as a lock.
+   * Whether this process runs the Raft leader. A leader that is cut off learns of its successor a moment late, so do
+   * not use this as a lock.
    */
   isLeader(): boolean {
     return this.started?.loops.isLeader() ?? false;

@@ -1,4 +1,4 @@
-/** Leases for a program that can connect to the nodes itself. They end as soon as its process does. */
+/** Leases for a program that connects to the nodes directly. A lease ends as soon as the holder's process ends. */
 import { PostgresLeaseNetwork, processHolder } from '#core/cluster/leases/door.pg.ts';
 import { LeaseStore as AnyLeaseStore } from '#core/cluster/leases/door.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
@@ -8,7 +8,7 @@ export interface LeaseStoreConfig {
   /** Any one node of the cluster is enough. */
   readonly nodes: readonly ReplicaAddress[];
   readonly cluster?: string;
-  /** A name for people, and for transfers. Default: the name of the machine and the id of the process. */
+  /** The holder's name, shown to people and used in transfers. Default: the host name and the process id. */
   readonly holder?: string;
   /** If the process is frozen or cut off for this long, it loses its leases. Default: 10 seconds. */
   readonly ttlMs?: number;
@@ -32,7 +32,7 @@ export class LeaseStore extends AnyLeaseStore {
   ): Promise<LeaseStore> {
     const { listedNodes } = await import('#core/membership/discovery/discover.pg.ts');
     const { discovery, cluster } = config;
-    // A record that is left out does no harm: the other nodes know all addresses.
+    // Warnings about skipped DNS records are ignored: any one node knows the addresses of all others.
     const nodes = await listedNodes(settingsOf({ discovery, cluster }), () => undefined);
     return new LeaseStore({ ...config, nodes });
   }

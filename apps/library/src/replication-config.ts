@@ -18,7 +18,7 @@ export interface ReplicationConfig {
   readonly discovery?: {
     /** `postgres+srv://…` or `postgres+dns://…` */
     readonly url: string;
-    /** A new cluster is initialized only if DNS names exactly this many databases. Default: none is initialized. */
+    /** A new cluster is initialized only if DNS names exactly this many databases. Default: never initialize one. */
     readonly initialNodes?: number;
     /** `ip` or `ip:port`. Default: those of the system. */
     readonly dnsServers?: readonly string[];
@@ -26,14 +26,14 @@ export interface ReplicationConfig {
   readonly cluster?: string;
   /** On how many nodes each shard of a new collection is stored. Default: all nodes. */
   readonly replicationFactor?: number;
-  /** For writes that name no level. */
+  /** The default consistency level of writes. */
   readonly consistencyLevel?: 'one' | 'quorum' | 'all';
   /** How long a small batch may wait for more changes before it is applied. */
   readonly syncIntervalMs?: number;
   readonly batchSize?: number;
   /** Compress messages in Kafka. */
   readonly compression?: boolean;
-  /** For collections that name no strategy. */
+  /** The default conflict strategy of collections. */
   readonly conflictResolution?: 'lww' | 'vector-clock';
   /** If set, the change log is Kafka. */
   readonly kafkaBrokers?: readonly string[];
@@ -77,7 +77,7 @@ const withoutUndefined = (given: Readonly<Record<string, string | undefined>>): 
 export const loggerOf = (app: string, { onLog }: ReplicationConfig, { logLevel }: Settings): Logger =>
   createLogger({ app, level: logLevel, ...(onLog === undefined ? {} : { write: onLog }) });
 
-/** The code of the applications needs a newer Node than the algorithms do. */
+/** Throws if Node is too old for the class. The pure algorithms of this package also run on older versions. */
 export function requireRuntime(className: string): void {
   const [major = 0, minor = 0] = process.versions.node.split('.').map(Number);
   if (major < 22 || (major === 22 && minor < 15))

@@ -37,7 +37,7 @@ export interface WriteOptions {
   readonly coordinator?: 'primary' | 'nearest';
   /** Repeated writes with the same key count as one write, also through another process. */
   readonly idempotencyKey?: string;
-  /** Pass true if the key may have been used before. All nodes are then asked for it, not only the one that writes. */
+  /** Pass true if the key may have been used before. The key is then looked up on all nodes, not only on one. */
   readonly isRetry?: boolean;
   /** The write fails with `fenced` unless this lease is still held. */
   readonly lease?: Pick<LeaseInfo, 'resource' | 'epoch'>;
@@ -66,8 +66,8 @@ export interface RemoveOptions {
   /** The node cannot be reached and will not come back. */
   readonly lost?: boolean;
   /**
-   * With `lost`, if something still answers at the address of the lost node: the `answer` from the error
-   * `node_answers`. The node is then removed all the same.
+   * With `lost`: removes the node although something still answers at its address. Pass the field `answer` of the error
+   * `node_answers`.
    */
   readonly despite?: string;
   /** With Kafka: also delete the topics of the node. */
@@ -76,7 +76,7 @@ export interface RemoveOptions {
 
 const jobPollMs = 100;
 
-/** The history of decisions records this as the caller. */
+/** The caller for all operations of the library. Its name appears in the history of the cluster's decisions. */
 export const ownCall = { principal: 'library', tenant: null, rights: Rights.all };
 
 export interface Running {
@@ -246,7 +246,7 @@ export class Replicator {
     await this.finished((await this.running()).operations.replication.sync({ node: name }));
   }
 
-  /** Waits for a job. If the replicator stops, the job continues in the process that next serves its home node. */
+  /** Waits for a job. If this replicator stops, the job continues in the next process that serves the job's node. */
   protected async finished(started: Promise<{ readonly job: JobView }>): Promise<void> {
     const { id } = (await started).job;
     const { operations, ended } = await this.running();

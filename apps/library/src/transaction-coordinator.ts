@@ -99,7 +99,7 @@ export class ShardTransaction extends Transaction {
   /** As `execute`, but refuses keys of another shard, and limits a delete by filter to this one. */
   executeOnShard(shard: number, operation: TransactionOperation): Promise<OperationResult> {
     const sequence = sequences.get(this)!;
-    // Without a number, a delete by filter would apply to all shards.
+    // An undefined shard becomes NaN. Otherwise a delete by filter would apply to all shards.
     return sequence.add(() => sequence.steps.execute(operation, shard ?? Number.NaN));
   }
 }
@@ -150,7 +150,7 @@ export class TransactionCoordinator {
     return this.commit(transaction.id, options);
   }
 
-  /** Throws `transaction_committed` if it comes too late. */
+  /** Throws `transaction_committed` if the transaction has already committed. */
   async rollback(transaction: Transaction | string): Promise<void> {
     const id = typeof transaction === 'string' ? transaction : transaction.id;
     await (await this.#open()).transactions.rollback(id, caller);

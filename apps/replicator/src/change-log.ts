@@ -1,4 +1,4 @@
-/** Opens readers and writers of the change log that the settings name. It only combines the adapters of core. */
+/** Opens readers and writers of the configured change log: WAL or Kafka. The adapters themselves are in libs/core. */
 import type pg from 'pg';
 import type { Limiter } from '#core/platform/bandwidth/limiter.ts';
 import {
@@ -46,7 +46,8 @@ import type { NodeNumber } from '#core/model/clocks/dot.ts';
 import type { Replication } from './tokens.ts';
 
 /**
- * `feeds`: the WAL feeds a topic. The topic also has readers that are not replicas, and may lose its latest changes.
+ * Opens the WAL of `origin`. Set `feeds` if its changes are written to a Kafka topic. That needs other options, because
+ * a topic also has readers outside the cluster, and may lose its latest changes.
  */
 export function openWal(
   r: Replication,
@@ -62,7 +63,7 @@ export function openWal(
     origin: origin.number,
     slot: start.source.slot,
     status: () => r.view.nodes.byName(origin.name),
-    sole: true, // the lock of an edge or a feed ensures this
+    sole: true, // the lock of the edge or feed allows only one reader
     confirmed: true,
     publication: start.source.publication,
     kind: start.source.kind,
@@ -96,7 +97,7 @@ type BrokenOff = Parameters<NonNullable<KafkaObserver['brokenOff']>>[0];
 
 const kafkaOf = ({ settings }: Replication) => kafkaAddress(settings);
 
-/** The row of pgquorum.source in which health finds why Kafka fails. */
+/** Identifies the row of pgquorum.source that stores why Kafka fails. The health report reads it from there. */
 interface Source {
   readonly control: Pick<pg.Client, 'query'>;
   readonly origin: number;
@@ -278,7 +279,7 @@ async function endOfTopic(
     try {
       return await reader.hasTransaction({ from, until: positions, signal: AbortSignal.any([signal, late]) });
     } catch (cause) {
-      // Without an answer the caller goes on waiting. An edge that has lost its position reports that itself.
+      // If in doubt, return true, so that the caller keeps waiting. The edge itself reports a lost position.
       if (late.aborted || hasCode(cause, 'position_lost')) return true;
       throw cause;
     } finally {
@@ -289,8 +290,8 @@ async function endOfTopic(
 }
 
 /**
- * Like readTopicToEnd, for a node that continues under another number: one other node may not have read its topic to
- * the end yet. Waits as long as that takes.
+ * Like `readTopicToEnd`, for a node that has taken a new node number. Waits, without a time limit, until `other` has
+ * applied the topic of `node` to its end.
  */
 export async function readOwnTopicToEnd(
   { settings, logger }: Replication,

@@ -27,12 +27,12 @@ export class ClusterView {
       poolMax: 1,
       application: 'pgquorum watch',
       onlyWatches: true,
-      // A node is watched by its peers and by the leader.
+      // A node is probed by the replicators of its peers (see `guardiansOf`), and by that of the leader.
       watches: (name, known) =>
         [...members].some(({ raft }) => raft.isLeader) ||
         (settings.replicatorNodes?.some((own) => own === name || guardiansOf(known, own).includes(name)) ??
           true),
-      // The replicator probes each node once per heartbeat, but at intervals of one to four seconds.
+      // Probes each node once per heartbeat interval, limited to between one and four seconds.
       probeEveryMs: Math.max(1000, Math.min(4000, settings.heartbeatIntervalMs)),
       topology,
       onTooOld: tooOld.resolve,

@@ -8,7 +8,7 @@ import type { Replication } from './tokens.ts';
 
 type EdgeLoop = (schedule: Schedule, origin: ClusterNode, target: ClusterNode) => Promise<void>;
 
-/** How often an idle edge writes its progress. It is below the heartbeat interval, so no heartbeat waits. */
+/** How often an idle edge writes its progress. This is less than the heartbeat interval, so no heartbeat is delayed. */
 const idleProgressMs = 900;
 
 export const applyChanges =
@@ -75,7 +75,10 @@ export const copyMissed =
     );
   };
 
-/** This is a loop of its own, because parked changes can be applied while their origin is down. */
+/**
+ * Retries parked changes, which could not be applied when they arrived. This is a separate loop, because it also works
+ * while their origin is down.
+ */
 export const applyParked =
   ({ settings, log, nodes, logger }: Replication) =>
   ({ signal, healthy }: Schedule, target: ClusterNode): Promise<void> =>

@@ -6,7 +6,7 @@ import { startReplicator as startApplication } from './app.module.ts';
 import { REPLICATION, type Replication } from './tokens.ts';
 
 export interface Loops {
-  /** Whether this process runs the Raft member that leads. */
+  /** Whether this process runs the Raft leader. */
   isLeader(): boolean;
   /** Stops the loops after they have finished their work. */
   close(): Promise<void>;

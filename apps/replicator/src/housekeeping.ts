@@ -1,6 +1,6 @@
 /**
- * Regular maintenance of a node: deletes old records, restores missing publication tables, corrects sequences,
- * keeps the rights for the dump of the database's owner, and counts open conflicts.
+ * Regular maintenance of a node: deletes old records, restores missing publication tables, corrects sequences, keeps
+ * the privileges that the database's owner needs for pg_dump, and counts open conflicts.
  */
 import type pg from 'pg';
 import { limitAnchor, reconcilePublication } from '#core/changelog/door.pg.ts';
@@ -73,7 +73,7 @@ async function forget({ settings }: Replication, client: pg.Client, logger: Logg
     );
 }
 
-/** A table that is locked, or has another owner now, must not stop the rest of the maintenance. */
+/** Adds missing tables to the publication. A locked table, or one with a new owner, must not stop the other work. */
 async function publish(client: pg.Client, logger: Logger): Promise<void> {
   try {
     const collections = await reconcilePublication(client);
@@ -88,7 +88,7 @@ async function publish(client: pg.Client, logger: Logger): Promise<void> {
   }
 }
 
-/** Uses a separate session, because the node may take long to answer. */
+/** Updates a collection for its current partitions. Uses a separate session, because that may take long. */
 async function follow(address: ClusterNode['address'], collection: string, logger: Logger): Promise<void> {
   try {
     await withConnection(address, { application: 'pgquorum partitions' }, (client) =>
@@ -99,7 +99,7 @@ async function follow(address: ClusterNode['address'], collection: string, logge
   }
 }
 
-/** A failure must not stop the rest of the maintenance. */
+/** Advances sequences that would return used numbers. A failure must not stop the rest of the maintenance. */
 async function correct(client: pg.Client, logger: Logger): Promise<void> {
   try {
     for (const corrected of await correctSequences(client))

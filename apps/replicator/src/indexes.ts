@@ -26,7 +26,7 @@ import type { Replication } from './tokens.ts';
 
 const connection = { application: 'pgquorum indexes' };
 const afterFailureMs = 3_600_000;
-/** A rebuild that loses its lease is cancelled, and its work is lost. */
+/** The TTL of the lease for a rebuild. It is long, because a rebuild that loses its lease is cancelled. */
 const rebuildTtlMs = 60_000;
 
 export const maintainIndexes =
@@ -51,7 +51,7 @@ export function checkIndexes(r: Replication): (schedule: Schedule, node: Cluster
       await every(schedule, async () => {
         if (!isFirst && later.size === 0 && !(await checks.isAny(anyIndexDueSql))) return;
         await lock.check();
-        // Opens a connection for each check only: there are no queries in between.
+        // Opens a new connection for each check, because it would be idle in between.
         await withConnection(node.address, connection, (client) =>
           new IndexCheck(r, { node, client, later }).run(schedule.signal),
         );
@@ -115,7 +115,7 @@ class IndexCheck {
     return state;
   }
 
-  /** While one node rebuilds, searches go to the others. */
+  /** Rebuilds under a cluster-wide lease, so that searches can use the other nodes meanwhile. */
   async #rebuild(index: VectorIndex, signal: AbortSignal): Promise<void> {
     const { nodes, settings } = this.#replication;
     await using leases = ownLeases({

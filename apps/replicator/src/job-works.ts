@@ -1,4 +1,4 @@
-/** The work of each kind of job. */
+/** Maps each kind of job to the function that executes it. */
 import {
   addReplicaWork,
   preflightJob,

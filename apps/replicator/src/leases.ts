@@ -15,10 +15,10 @@ export const endGoneLeases =
     await runLeaseReaper(node, store, schedule);
   };
 
-/** With less than three seconds, a busy machine would lose its leases again and again. */
+/** The TTL of these leases. With less than three seconds, a busy machine would lose them again and again. */
 const ttlMsOf = ({ failureTimeoutMs }: Settings): number => Math.max(3000, failureTimeoutMs);
 
-/** This loop keeps running when nodes join or leave, because it would lose its leases otherwise. */
+/** Holds leases on behalf of SQL sessions. It is not restarted when nodes join or leave: it would lose the leases. */
 export const serveSqlHolders =
   (r: Replication) =>
   (schedule: Schedule, node: ClusterNode): Promise<void> =>
@@ -34,7 +34,7 @@ export const serveSqlHolders =
       schedule,
     );
 
-/** This loop also keeps running when nodes join or leave, for the same reason. */
+/** Holds the writer leases of a node's shards. It is not restarted when nodes join or leave: it would lose them. */
 export const writeShards =
   (r: Replication) =>
   (schedule: Schedule, node: ClusterNode): Promise<void> => {

@@ -50,7 +50,7 @@ interface Kind<On extends readonly Numbered[]> {
   readonly name: string;
   readonly everyMs: number | ((settings: Settings) => number);
   readonly does: string;
-  /** Set if the loop does not work with all nodes. It then keeps running when other nodes join or leave. */
+  /** Set if the loop does not depend on the list of all nodes. It then keeps running when other nodes join or leave. */
   readonly alone?: true;
   /** The kind is not started if this returns false. */
   readonly when?: (r: Replication) => boolean;
@@ -166,7 +166,7 @@ const ofNode: readonly Kind<[ClusterNode]>[] = [
     run:
       ({ settings: { heartbeatIntervalMs: everyMs, failureTimeoutMs } }) =>
       (schedule, node) =>
-        // The longest pause stays short enough that one late heartbeat does not make the node suspect.
+        // The longest pause is capped, so that one late heartbeat does not make peers suspect the node.
         runHeartbeat(
           node.address,
           Math.max(everyMs, Math.min(2 * everyMs, 0.4 * failureTimeoutMs)),
@@ -334,7 +334,7 @@ const ofEdge: readonly Kind<[origin: ClusterNode, target: ClusterNode]>[] = [
   { name: 'resync', alone: true, everyMs: 1000, does: 'copies what the edge has missed', run: copyMissed },
 ];
 
-/** The key includes the number, because the loops of a node must restart when it takes a new one. */
+/** The key of a node includes its number, because its loops must restart when it takes a new number. */
 export const keyOf = ({ name, number }: Numbered): string => `${name}=${number}`;
 
 export const servedOf = <T extends { readonly name: string }>(
@@ -366,8 +366,8 @@ export function wantedLoops(r: Replication): Map<string, LoopOptions> {
 }
 
 /**
- * A commit that hangs keeps its session on the server, also after its loop has given up. If loops started again and
- * again, they would use up the connections of the node.
+ * Delays the restart of a loop while commits hang on its node. A hanging commit keeps its session on the server, even
+ * after the loop has given up. Repeated restarts would therefore use up the node's connections.
  */
 async function untilCommitting(
   r: Replication,

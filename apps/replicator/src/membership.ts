@@ -64,7 +64,7 @@ const runRaftMember =
     );
   };
 
-/** The loop restarts whenever the node was away, so this is where it gets the migrations that it has missed. */
+/** Runs the node's Raft member. This loop restarts after each outage, so it first applies missed schema migrations. */
 export const serveNode: NodeLoop = (r) => async (schedule, node) => {
   await catchUpSchema(node.address, r.settings.cluster);
   await runRaftMember(r)(schedule, node);
@@ -128,7 +128,7 @@ export const rebalanceShards: NodeLoop = (r) => (schedule, node) =>
 
 /** The number of jobs that one process runs at once for one node. */
 const atOnceMax = 2;
-/** These jobs may wait for an unreachable node: they continue when it is back, or removed. */
+/** Other jobs may wait for an unreachable node until these jobs have removed it. So these have a limit of their own. */
 const awaited = [removeReplicaJob.kind, resizeJob.kind];
 const ofApplications = [deleteRowsJob.kind, patchRowsJob.kind];
 

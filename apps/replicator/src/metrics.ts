@@ -127,7 +127,7 @@ const resyncingGauge = (registry: Registry): Gauge<'origin' | 'target'> =>
     registers: [registry],
   });
 
-/** Metrics of everything that an edge does besides applying. */
+/** Metrics of the edges (replication from one node to another), other than those of applying changes. */
 function edgeMetrics(registry: Registry) {
   const registers = [registry];
   const labelNames = ['origin', 'target'] as const;

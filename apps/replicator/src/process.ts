@@ -12,8 +12,8 @@ import { startReplicator } from './app.module.ts';
 import { REPLICATION, type Replication } from './tokens.ts';
 
 /**
- * After this time the process ends, even if loops still run. Lanes take at most 10 s to finish their changes. The next
- * process applies what they did not finish.
+ * On shutdown, the process ends after this time, even if loops still run. The apply workers (lanes) need at most 10 s
+ * to finish. The next process applies what they did not finish.
  */
 const stopWithinMs = 30_000;
 const yaml = existsSync('pgquorum.yaml') ? readFileSync('pgquorum.yaml', 'utf8') : undefined;

@@ -53,8 +53,9 @@ export class StatusServer implements OnApplicationBootstrap, BeforeApplicationSh
   }
 
   /**
-   * The process is ready if it can serve one of its nodes or witnesses. For a node, it must write its heartbeats and
-   * feed its topic, and the node must have no gap. Other loops are only listed, because they wait for peers too.
+   * The process is ready if it can serve at least one of its nodes or witnesses. For a node, that means that its
+   * heartbeat and its Kafka feed run, and that no resync is in progress. Other loops are listed but do not count,
+   * because they also wait for peers.
    */
   async #ready(response: ServerResponse): Promise<void> {
     const { metrics, served, topology, settings } = this.#replication;

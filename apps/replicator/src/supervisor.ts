@@ -1,7 +1,7 @@
 /**
- * Starts, restarts and stops the loops of a replicator. When a node joins, leaves or takes another number, only the
- * loops that concern it start or stop, and those that work with all nodes. The edges between the other nodes keep
- * running.
+ * Starts, restarts and stops the loops of a replicator. When a node joins, leaves or takes another number, only two
+ * kinds of loops are affected: those of that node, and those that depend on the list of all nodes. Replication between
+ * the other nodes keeps running.
  */
 import { openCluster, type OpenedCluster } from '#core/membership/door.pg.ts';
 import { isConnectionError } from '#core/postgres/classify.ts';
@@ -49,13 +49,13 @@ export class Supervisor {
       if (!this.#loops.has(key)) this.#loops.set(key, new Loop(this.#replication, options));
   }
 
-  /** The nodes may have changed. */
+  /** Call this if the nodes of the cluster may have changed. */
   nodesChanged(): void {
     this.#isStale = true;
     this.#reconciling ??= this.#reconcile().finally(() => (this.#reconciling = null));
   }
 
-  /** The peers of a served node have changed. */
+  /** Call this if the peers of a served node have changed. */
   edgesChanged(): void {
     void this.#follow();
   }
@@ -100,7 +100,7 @@ export class Supervisor {
       }
       return !this.#isStale;
     };
-    // A change may be reported just after the last check.
+    // Check `#isStale` again, because another change may have been reported just after the last check.
     while (this.#isStale && !signal.aborted) await until(isCurrent, { everyMs: againMs, stop: signal });
   }
 
@@ -122,7 +122,7 @@ export class Supervisor {
 
 const restartBackoff = { firstMs: 100, maxMs: 5000 };
 
-/** After a loop has run for this long, the pause starts at its minimum again. */
+/** After a loop has run for this long, the pause before a restart is reset to its minimum. */
 const healthyMs = 30_000;
 
 /** Runs one loop until it is stopped. After an error it restarts the loop, with a growing pause. */

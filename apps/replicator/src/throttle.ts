@@ -55,7 +55,7 @@ function measuring({ view, limiters, metrics }: Replication): () => void {
   };
 }
 
-/** An unreachable node must not keep the others from getting their events. */
+/** Runs `work` on a node. Ignores an unreachable node, so that the other nodes still get their events. */
 async function onNode(node: Node, work: (client: Pick<pg.Pool, 'query'>) => Promise<void>): Promise<void> {
   try {
     await work(node.statusPool);

@@ -25,19 +25,19 @@ export interface Replication {
   readonly limiters: Limiters;
   /** The Raft members that this process runs now. */
   readonly members: Set<ControlMember>;
-  /** Each member notes its last write here, so that it can recognize its database after a restart. By node name. */
+  /** The last write of each Raft member, by node name. After a restart, it shows whether the database is the same. */
   readonly memories: Map<string, RaftMemory>;
   /** The options with which this process found its cluster. */
   readonly opening: InitOptions;
   /** Call this if the nodes of the cluster, or their numbers, differ from `nodes`. */
   readonly nodesChanged: () => void;
-  /** The sources of each served node, by its name. Call `edgesChanged` after a change. */
+  /** The origins from which each served node replicates, by its name. Call `edgesChanged` after a change. */
   readonly sources: Map<string, readonly WantedSource[]>;
   readonly edgesChanged: () => void;
   /** Resolves if the cluster gets a version that this program does not know. All loops then stop. */
   readonly tooOld: PromiseWithResolvers<PgquorumError>;
 
-  // These are replaced when the nodes of the cluster change (supervisor.ts).
+  // The fields below are replaced when the nodes of the cluster change (supervisor.ts).
   nodes: readonly ClusterNode[];
   /** The nodes that this process serves. */
   served: readonly ClusterNode[];

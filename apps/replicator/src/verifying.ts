@@ -14,7 +14,7 @@ export function verifyShards(r: Replication): (schedule: Schedule, me: ClusterNo
   const { nodes, settings, limiters, logger, metrics } = r;
   const reportPurging = purgingReporter(r);
   return (schedule, me) =>
-    // Holds a lock, because the first full comparison takes hours.
+    // The lock keeps a second process from repeating the work: the first full comparison takes hours.
     NodeLock.hold(me.address, 'verify', schedule, async (lock) => {
       await using checks = WorkChecks.on(me.address);
       const openedMs = new Map<string, number>();
@@ -57,7 +57,7 @@ export function verifyShards(r: Replication): (schedule: Schedule, me: ClusterNo
     });
 }
 
-/** Logs each reason only once, even if it lasts. */
+/** Reports why tombstones cannot be purged yet. Logs each reason only once, however long it lasts. */
 function purgingReporter({ metrics, logger }: Replication) {
   const waiting = new Map<string, PurgeBlocker | null>();
   return (node: string, collection: string, waits: PurgeBlocker | null): void => {

@@ -156,7 +156,7 @@ const filter = {
   noise: z.boolean().optional(),
 };
 
-/** In gRPC, the deadline of the call says how long to try. */
+/** `timeoutMs` is only for HTTP. In gRPC, the deadline of the call takes its place. */
 const decisionQuery = levelQuery.extend({ timeoutMs: httpOnly(levelQuery.shape.timeoutMs.clone()) });
 const byId = z.object({ id: uuid });
 

@@ -166,7 +166,8 @@ export const controlOperations = operations('cluster', {
     http: 'GET /v1/cluster/topology',
     rpc: 'Cluster/GetTopology',
     client: { byHand: 'cluster.topology' },
-    // Clients that choose their node need only this right. They see the collections on which they have a right.
+    // Clients that choose a node for their requests need only this right. They see only the collections on which they
+    // have a right.
     needs: ['topology:read'],
     stream: true,
     query: z
@@ -198,7 +199,7 @@ export const controlOperations = operations('cluster', {
     http: 'GET /v1/cluster/stable',
     rpc: 'Cluster/WaitForStable',
     client: { byHand: 'cluster.waitForStable' },
-    // A repeat would wait for the whole time again.
+    // Clients must not retry, because a retry would wait for the whole timeout again.
     repeatable: false,
     needs: seesCluster,
     topology: true,

@@ -1,4 +1,6 @@
-/** The embedded nodes of `pgquorum up`: an outage and a conflict on request, to see what the cluster does then. */
+/**
+ * The embedded nodes of `pgquorum up`: operations that cause an outage or a conflict, to show how the cluster reacts.
+ */
 import { z } from 'zod';
 import type { EmbeddedNodeView } from '#embedded/channel.ts';
 import { operations } from '../operation.ts';

@@ -153,7 +153,8 @@ export const leaseOperations = operations('leases', {
     rpc: 'Leases/Renew',
     client: { byHand: 'leases.renew' },
     repeatable: true,
-    // A renewal must not wait behind slow writes, so it counts as a stream. It is too frequent for the audit log.
+    // A renewal must not wait behind slow writes, so it is declared as a `stream`, which bypasses the admission queue.
+    // Renewals are too frequent for the audit log.
     needs: ['leases:write'],
     stream: true,
     params: ofResource,

@@ -4,7 +4,10 @@ import { operations } from '../operation.ts';
 
 const message = z.looseObject({ jsonrpc: z.literal('2.0') });
 
-/** For a message, and for the answer of a tool. Both are written as JSON again, which cannot be done in pieces. */
+/**
+ * The size limit for a message, and for the answer of a tool. Both are serialized as JSON again in one step, which
+ * blocks the event loop.
+ */
 export const mcpBytesMax = 4 * 1024 * 1024;
 
 export const mcpOperations = operations('operating', {

@@ -117,7 +117,7 @@ const audit = {
     [request, request['operation'], request['operations']].flat().filter(deletesByFilter),
 };
 
-/** The gateway checks the rights for each operation, when it has read them. */
+/** The gateway checks the rights for each operation of a transaction after it has parsed the operations. */
 const common = {
   guide: 'guides/transactions.md',
   needs: ['vectors:read', 'vectors:write'],

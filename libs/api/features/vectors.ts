@@ -74,7 +74,10 @@ export const writeHeaders = leaseHeader.extend({
     ),
 });
 
-/** Transactions and writes by filter do not need this header: they always ask all nodes for their idempotency key. */
+/**
+ * Adds `Idempotency-Retry`. Transactions and writes by filter do not need that header: they always ask all nodes for
+ * their idempotency key.
+ */
 export const retryHeaders = writeHeaders.extend({
   'Idempotency-Retry': z
     .enum(['true', 'false'])

@@ -31,8 +31,8 @@ const ownTypes: Readonly<Record<string, string>> = {
 };
 
 /**
- * Requests need exactly one of these fields. OpenAPI says so only in prose, because not all generators accept a formal
- * rule.
+ * By request type: the fields of which a request must have exactly one. OpenAPI says so only in prose, because not all
+ * generators accept a formal rule.
  */
 const alternatives: Readonly<Record<string, Alternatives>> = {
   SearchRequest: { fields: ['embedding', 'id'], orOnly: 'text' },
@@ -138,7 +138,7 @@ function declarationOf(name: string, schema: Schema): string {
   return `type ${name} = ${typeOf(schema)}`;
 }
 
-/** Exactly one of these fields, beside all others. */
+/** The type of an object that has exactly one of `fields`, and its other properties as usual. */
 function oneOf({ fields, orOnly }: Alternatives, { properties = {}, ...schema }: Schema): string {
   const others = Object.entries(properties).filter(([name]) => !fields.includes(name));
   const none = Object.fromEntries(fields.map((name) => [name, { type: 'never' }]));
@@ -174,7 +174,7 @@ function objectType({ properties, required = [], additionalProperties: others }:
   return `{ ${fields.join(' ')} }`;
 }
 
-/** Prettier does not break the lines of comments. */
+/** The doc comment for a schema. It is wrapped here, because Prettier does not wrap comments. */
 function commentOf({ description }: Schema): string {
   const lines = description?.match(/\S.{0,105}(?!\S)/g) ?? [];
   if (lines.length < 2) return lines.map((line) => `\n/** ${line} */\n`).join('');

@@ -20,7 +20,7 @@ export class Components {
   }
 }
 
-/** Everything that has a name in the contract. */
+/** All schemas of the API that have a name. */
 export function namedSchemas(): Json {
   const components = new Components();
   for (const { query, body, answers } of allOperations)

@@ -143,7 +143,10 @@ class Schema {
       .map((name) => messageText(name, this.#messages.get(name)!));
   }
 
-  /** `known` is the type that the value had before. `place` names a new message whose schema has no id. */
+  /**
+   * `known` is the value's type in the existing .proto file. `place` is the name for a new message whose schema has no
+   * id.
+   */
   #typeOf(form: Form, where: { file: string; known: string | undefined; place: string }): string {
     const { core, as, own } = form;
     const { file, known, place } = where;

@@ -74,7 +74,7 @@ export class PythonTypes {
   readonly declarations: string[] = [];
   readonly #schemas: Readonly<Record<string, Schema>>;
   readonly #declared = new Set<string>();
-  /** The names of the objects that have none in the document, by their schema as text. */
+  /** The names invented for objects that have no name in the OpenAPI document. The key is the schema as text. */
   readonly #invented = new Map<string, string>();
 
   constructor(schemas: Readonly<Record<string, Schema>>) {
@@ -91,7 +91,7 @@ export class PythonTypes {
     return [type].flat().includes('null') || anyOf.some((one) => this.isNullable(one));
   }
 
-  /** Where a value has embeddings, as names of fields with dots between them. Arrays on the way have no name. */
+  /** The paths to the embeddings in a value, as field names joined by dots. Arrays add nothing to a path. */
   embeddingsIn(schema: Schema, path: readonly string[] = []): string[] {
     if (schema.$ref !== undefined && nameOf(schema.$ref) in ownTypes) return [path.join('.')];
     const { anyOf = [], items, properties = {} } = this.resolved(schema);

@@ -18,7 +18,7 @@ interface Special {
   readonly positional?: string;
   /** The method returns only this field of the answer. */
   readonly returns?: string;
-  /** How long the gateway may work on it, if the request names no time. */
+  /** How long the gateway may work on the request, if the request names no time. */
   readonly waitsMs?: number;
 }
 
@@ -186,7 +186,10 @@ function argumentsOf(operation: Operation, types: PythonTypes): Argument[] {
   return all.filter((one, at) => !isPaging(one) && all.findIndex(({ name }) => name === one.name) === at);
 }
 
-/** None leaves an optional field out, unless null is one of its values. Then `UNSET` leaves it out. */
+/**
+ * The signature of a method. An optional argument defaults to None, which leaves the field out. If null is a valid
+ * value of the field, the default is `UNSET` instead.
+ */
 function signature(
   name: string,
   args: readonly Argument[],

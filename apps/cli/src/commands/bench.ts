@@ -1,4 +1,4 @@
-/** `pgquorum bench`: a bounded load on a collection of its own. */
+/** `pgquorum bench`: runs a fixed number of requests against a temporary collection, and measures them. */
 import { monotonicMs, random, randomId } from '#core/platform/runtime.ts';
 import type { PgquorumClient } from '../../../../libs/client/index.ts';
 import type { Cli } from '../cli.ts';
@@ -40,7 +40,7 @@ function phasesOf(client: PgquorumClient, name: string, given: Given<typeof opti
       send: (at) => write(at * batch, Math.min(batch, rows - at * batch)),
     },
     { name: 'write one', ...single, send: (at) => write(rows + at, 1) },
-    // At the level one, a read may reach a node before the write does. That costs the same, and is no error here.
+    // At consistency ONE, a read may reach a node before the row does. A miss costs as much as a hit, and is no error.
     { name: 'read one', ...single, send: (at) => client.vectors.getAll(name, [`r${at % rows}`]) },
     { name: 'search', ...single, send: () => client.vectors.search(name, { embedding: vector(), k: 10 }) },
   ];
@@ -79,7 +79,7 @@ export const bench = command({
       stop.abort(new CommandError('interrupted', 'the benchmark was interrupted')),
     );
     const load = cli.connect({ signal: AbortSignal.any([cli.signal, stop.signal]) });
-    // This client is never aborted, so that it knows whether the collection exists, and can remove it.
+    // `client` is never aborted, so the command always knows whether it has created the collection, and can drop it.
     const client = cli.connect();
     cli.graceMs = 60_000;
     await client.collections.put(name, { dimension: given.dimension });

@@ -65,7 +65,7 @@ const changeable = {
   definition: json<Partial<CollectionRequest>>('Any other fields of the definition, or @file'),
 };
 
-/** The options are added to `--definition`, and win. */
+/** Merges the single options into `--definition`. If both set a value, the option wins. */
 function changeOf(given: Given<typeof changeable>): Partial<CollectionRequest> {
   const { definition, index, textSearch, metadataIndex, rangeFields, conflicts, writes, coordinator } = given;
   return {
@@ -251,7 +251,7 @@ const alter = command({
   },
 });
 
-/** A backup may take hours. */
+/** Retry options for a table that a backup has locked. A backup may take hours. */
 const whileBusy = { retries: Infinity, deadlineMs: 24 * 3_600_000 };
 
 const drop = command({
@@ -268,7 +268,8 @@ const drop = command({
           : `${collection} is an alias of ${name}, and both stay. This drops the collection that the alias hides.`,
       );
     }
-    // A backup locks all tables until it ends. A backup also starts after a restore has created a collection.
+    // The drop fails with `table_busy` during a backup, which locks all tables until it ends. Note that a backup also
+    // starts after a restore has created a collection.
     await cli.client.collections.drop(collection, { retries: 0 }).catch((error: PgquorumError) => {
       if (error.code !== 'table_busy') throw error;
       cli.note(`will try again: ${error.detail}`);
@@ -328,7 +329,7 @@ export function refusalsText(refusals: readonly Refusal[]): string {
   return lines.join('\n');
 }
 
-/** Prints the report that the gateway's error has beside its message, and names options instead of fields. */
+/** Prints the details of a failed attach, and throws. The advice names command options instead of request fields. */
 function explainAttach(cause: PgquorumError, cli: Cli): never {
   const refusals = cause.code === 'attach_refused' ? cause.body['refusals'] : undefined;
   if (Array.isArray(refusals) && !cli.options.json) {
@@ -346,7 +347,7 @@ function explainAttach(cause: PgquorumError, cli: Cli): never {
   });
 }
 
-/** The gateway compares all rows before it answers. */
+/** A long deadline, because the gateway compares all rows before it answers. */
 const slowly = { deadlineMs: 3_600_000 };
 
 async function previewAttach(name: string, request: AttachRequest, cli: Cli): Promise<void> {
@@ -443,7 +444,10 @@ export const attach = command({
   },
 });
 
-/** The index `async` is in pgquorum's schema, so the plain table does not have it. */
+/**
+ * Asks for confirmation if the collection has an index of type `async`. That index is stored in pgquorum's schema, so
+ * the plain table is left without a vector index.
+ */
 async function confirmLossOfIndex(name: string, cli: Cli): Promise<void> {
   const found = (await cli.client.collections.list()).find((one) => one.name === name);
   if (found?.definition.index.type !== 'async') return;

@@ -10,7 +10,7 @@ import { choice, flag, option, pageOptions, readDuration, text, type Given } fro
 import { agoText, counted, fieldsText, yellow } from '../text.ts';
 import { embedding, metadata, model } from './vectors.ts';
 
-/** Converts a duration to a time. Other texts are passed on, and the gateway checks them. */
+/** An option for a point in time. A duration means "that long ago". Other texts go to the gateway unchanged. */
 const moment = (about: string) =>
   option('time', about, (given) =>
     /^[\d.]+[a-z]+$/.test(given) ? new Date(wallClockMs() - readDuration(given)).toISOString() : given,
@@ -85,7 +85,7 @@ const show = command({
   },
 });
 
-/** Null if the command names one conflict. */
+/** Returns the filter that selects several conflicts, or null if the user gave the id of a single conflict. */
 function manyOf(given: Given<typeof selecting> & { readonly id?: string }): ConflictSelection | null {
   const selection = selectionOf(given);
   if (given.id !== undefined && Object.values(selection).every((value) => value === undefined)) return null;

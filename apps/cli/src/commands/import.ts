@@ -65,7 +65,7 @@ export const importFiles = command({
       if (given[name] !== undefined && !given.create) throw usageError(`--${name} needs --create`);
     const { ColumnError, FileError } = await import('../../../../libs/files/table.ts');
     try {
-      // A misspelled name is found before anything is written.
+      // Opens all files first, so that a misspelled file name is noticed before anything is written.
       const files = await Promise.all(given.file.map(fileAt));
       return await (given.dryRun ? preview(given, files, cli) : write(given, files, cli));
     } catch (cause) {
@@ -159,7 +159,7 @@ async function created(
   return made;
 }
 
-/** Asks first, because row numbers as ids could overwrite the rows of an earlier file without ids. */
+/** Rows without an id get their row number as id. Asks first if that would overwrite rows of an earlier import. */
 async function confirmNumbers({ collection, idPrefix = '' }: ImportOptions, cli: Cli): Promise<void> {
   if (cli.options.yes === true) return;
   const { isTaken } = await import('../../../../libs/files/import.ts');

@@ -89,7 +89,7 @@ export const events = command({
   examples: ['pgquorum events', 'pgquorum events --type conflict --json'],
   run: async ({ type: types, after, limit = Infinity }, cli) => {
     const { client, signal } = cli;
-    // Checks the gateway first, because a stream would retry forever.
+    // Checks first that the gateway answers, because the event stream would retry forever.
     await client.alive();
     cli.note('waiting for events');
     for await (const event of client.events({ types: types as EventType[] | undefined, after, signal })) {

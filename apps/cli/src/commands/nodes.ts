@@ -289,7 +289,7 @@ const wait = command({
     'It waits for a minute, or up to ten with --timeout. It is for scripts that take one step after the other.',
   examples: ['pgquorum leader wait --timeout 2m'],
   run: async (_, cli) => {
-    // The gateway gives up a little earlier than the command, because its answer has the reasons.
+    // The gateway must time out before the command does, because its error says why the cluster is not stable.
     const timeoutMs = Math.min(600_000, Math.floor(0.9 * (cli.options.timeout ?? 60_000)));
     const stable = await cli.client.cluster.waitForStable({ timeoutMs });
     cli.print(stable, `the cluster is stable: ${leaderText(stable)}`);

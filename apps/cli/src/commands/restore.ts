@@ -29,7 +29,7 @@ export const restore = command({
     'pgquorum restore --collection docs --as docs_old',
   ],
   run: async ({ to, collection: collections, as, backup, target, dryRun, allowIncomplete }, cli) => {
-    // The time is read at once, so that `10 minutes ago` does not move while the user thinks.
+    // Resolves the time now, so that `10 minutes ago` does not shift while the prompt waits for the user.
     const moment =
       to === undefined
         ? undefined
@@ -74,7 +74,7 @@ export async function timeOf(given: string): Promise<string> {
   }
 }
 
-/** A dry run takes as long as loading the backup. So it is skipped if no row can be overwritten. */
+/** Whether the restore could overwrite rows. If not, the dry run is skipped: it takes as long as loading the backup. */
 async function mayOverwrite(client: PgquorumClient, { as, collections }: RestoreRequest): Promise<boolean> {
   if (as !== undefined) return false;
   return (await client.collections.list()).some(({ name }) => collections?.includes(name) ?? true);

@@ -19,7 +19,7 @@ import { contentText, fields, metadata } from './vectors.ts';
 const filter = json<Metadata>('Only rows whose metadata passes this filter, or @file');
 const changeOptions = { filter, all: flag('All rows of the collection'), consistency };
 
-/** A count reads the whole table unless an index serves the filter. */
+/** Long timeouts, because a count reads the whole table unless an index serves the filter. */
 const patient = { timeoutMs: 300_000, deadlineMs: 310_000 };
 
 const list = command({
@@ -78,7 +78,7 @@ const facets = command({
   },
 });
 
-/** Says how many rows match and asks, then changes them and waits for the job if there is one. */
+/** Shows how many rows match and asks for confirmation. Then changes them, and waits for the job if one starts. */
 async function change(
   given: Given<typeof changeOptions> & { readonly collection: string },
   cli: Cli,
@@ -94,7 +94,7 @@ async function change(
     await cli.confirm(`${counted(matching.count, 'row')} of ${collection} would be ${done}.`);
   }
   const answer = await send({ filter: given.filter, all });
-  // The result of a job needs topology:read. Its progress has the same number.
+  // Reading the job's result needs topology:read. Without that right, the count is taken from the job's progress.
   const result = 'job' in answer ? await cli.follow(answer, (job) => ({ count: job.progress.done })) : answer;
   cli.print(result, `${counted(result.count, 'row')} ${done}`);
 }
@@ -156,7 +156,7 @@ export const exportRows = command({
   run: async ({ collection, versions, ...given }, cli) => {
     const { vectors } = cli.client;
     const chosen = { filter: given.filter };
-    // Checks the gateway first, because a stream would retry for a long time.
+    // Checks first that the gateway answers, because the export would retry for a long time.
     await cli.client.alive();
     const hasBar = process.stderr.isTTY && !process.stdout.isTTY;
     const total = hasBar ? (await vectors.count(collection, chosen, patient)).count : null;

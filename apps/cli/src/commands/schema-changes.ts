@@ -1,4 +1,4 @@
-/** The commands that switch the replication of schema changes. */
+/** The commands that turn the replication of schema changes on and off. */
 import type { Cli } from '../cli.ts';
 import { command, group } from '../command.ts';
 import { required, text } from '../options.ts';

@@ -19,7 +19,8 @@ const shardColumns: Columns<Shard> = {
 };
 
 /**
- * One request for all collections: the topology has each map, and an empty map means that all nodes hold all shards.
+ * Prints how many shards of each collection each node holds. One request is enough, because the topology contains all
+ * shard maps. An empty map means that all nodes hold all shards.
  */
 async function printShardsByNode(cli: Cli): Promise<void> {
   const topology = await cli.client.cluster.topology();

@@ -37,7 +37,10 @@ export const settings = command({
   },
 });
 
-/** Each script passes the words before the cursor to `pgquorum complete`. Without candidates it completes files. */
+/**
+ * The completion script for each shell. It passes the words before the cursor to `pgquorum complete`, and completes
+ * file names if that returns no candidates.
+ */
 const scripts: Readonly<Record<string, string>> = {
   bash: `_pgquorum() {
   local word rest

@@ -1,4 +1,4 @@
-/** `pgquorum status`. It asks the gateway if one is named. Otherwise, or if that fails, it reads the databases. */
+/** `pgquorum status`. Asks the gateway if one is configured. Otherwise, or if that fails, reads the databases. */
 import { wallClockMs } from '#core/platform/runtime.ts';
 import type { PgquorumClient, PgquorumError } from '../../../../libs/client/index.ts';
 import type { Cli } from '../cli.ts';
@@ -10,7 +10,7 @@ import { allProblemsText, statusText, type Status } from '../status-text.ts';
 import { widthOfStream } from '../terminal.ts';
 
 async function ofGateway(client: PgquorumClient, options = {}): Promise<Status> {
-  // A key without topology:read gets only the health.
+  // An API key without topology:read may read the health, but not the nodes or the lag. Those are then left out.
   const ifAllowed = (cause: PgquorumError): undefined => {
     if (cause.status !== 403) throw cause;
   };
@@ -20,7 +20,7 @@ async function ofGateway(client: PgquorumClient, options = {}): Promise<Status> 
     client.replication.lag(options).catch(ifAllowed),
   ]);
   const found = { health, nodes, lagMs: lag?.maxMs ?? null };
-  // If the cluster is not healthy, the problems fill the screen, and must not wait for further calls.
+  // An unhealthy cluster needs the whole screen for its problems. Show them at once, without further requests.
   if (health.status !== 'healthy') return found;
   const [aliases, collections] = await Promise.all([
     client.aliases.list(options),

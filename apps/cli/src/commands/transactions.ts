@@ -54,13 +54,13 @@ function parsed(json: string, place: string): unknown {
   } catch (cause) {
     throw usageError(`${place} is not JSON (${(cause as Error).message})`);
   }
-  // If the last of two filters won, a delete would match more rows than the user means.
+  // Refuses duplicate JSON keys. If the last of two filters silently won, a delete could match too many rows.
   const repetition = repetitionIn(json);
   if (repetition !== null) throw usageError(`${place}: ${repetition}`);
   return value;
 }
 
-/** The gateway checks the operations. */
+/** Parses the operations from JSON or JSON lines. Their fields are validated by the gateway, not here. */
 function operationsIn(content: string): TransactionOperation[] {
   const lines = content.split('\n').map((line) => line.trim());
   const isLines = lines.length > 1 && /^\{.*\}$/.test(lines[0]!);

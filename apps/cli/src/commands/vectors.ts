@@ -33,7 +33,7 @@ function embeddingText(vector: Embedding | null): string {
     : `[${vector.slice(0, 6).join(', ')}, … ${vector.length} values]`;
 }
 
-/** A key without topology:read gets no names of nodes. */
+/** Describes a written row. `acks` is missing if the API key lacks topology:read, which hides the names of nodes. */
 const writtenText = (
   verb: string,
   { id, version, acks }: Pick<WrittenItem, 'id' | 'version'> & Partial<WrittenItem>,
@@ -227,7 +227,7 @@ export const tail = command({
   examples: ['pgquorum tail docs', 'pgquorum tail docs --json'],
   run: async ({ collection, from, limit = Infinity }, cli) => {
     const { client, signal } = cli;
-    // Checks the gateway first, because a stream would retry forever.
+    // Checks first that the gateway answers, because the change stream would retry forever.
     await client.alive();
     from ??= await client.position(collection, { signal });
     cli.note(`waiting for changes of ${collection}`);

@@ -1,4 +1,4 @@
-/** The commands with which an operator follows an upgrade of pgquorum, and ends it. */
+/** The commands with which an operator monitors and finishes an upgrade of pgquorum. */
 import { upgradeOf } from '#core/cluster/versions/versions.ts';
 import { command } from '../command.ts';
 import { agoText, upgradeText } from '../text.ts';

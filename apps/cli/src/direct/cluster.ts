@@ -28,7 +28,7 @@ export async function writableNodesOf(settings: Settings): Promise<readonly Node
   return nodes;
 }
 
-/** The commands use the databases and no gateway. So they need no key, and a lease ends with their process. */
+/** Opens leases directly on the databases. So no API key is needed, and a lease ends when this process ends. */
 export async function openLeaseStore(ttlMs?: number): Promise<LeaseStore> {
   const settings = readSettings();
   const network = new PostgresLeaseNetwork(settings.cluster, await writableNodesOf(settings));

@@ -1,4 +1,6 @@
-/** Leases, through the databases and without a gateway. So they need no key, and a lease ends with its process. */
+/**
+ * The lease commands that connect to the databases directly. They need no API key, and a lease ends with its process.
+ */
 import { checkHolder, checkResource, ttlMsRange, type LeaseInfo } from '#core/cluster/topology/door.ts';
 import type { PgquorumError } from '#core/platform/errors/error.ts';
 import { integerParameter } from '#core/platform/requests/fields.ts';
@@ -31,7 +33,9 @@ interface Given {
   readonly waitMs: number;
 }
 
-/** Standard output belongs to the command, so all messages go to standard error. */
+/**
+ * Runs the user's command while holding a lease. Our messages go to standard error; standard output is the command's.
+ */
 export async function runWithLease(
   { resource, holder, ttlMs, waitMs, command }: Given,
   cli: Cli,

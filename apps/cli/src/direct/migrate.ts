@@ -21,7 +21,7 @@ export async function migrateNodes(cli: Cli): Promise<void> {
   }
 }
 
-/** Standard output belongs to the command, so all messages go to standard error. */
+/** Runs the user's migration command. Our messages go to standard error; standard output is the command's. */
 export async function runMigration(
   command: readonly string[],
   options: QuiesceOptions,

@@ -1,4 +1,6 @@
-/** Reads the health from the databases, as a gateway does. So it needs no gateway and no key, and changes nothing. */
+/**
+ * Reads the health directly from the databases, as a gateway does. Needs no gateway or API key, and changes nothing.
+ */
 import { newestTopology } from '#core/cluster/control/door.pg.ts';
 import { nodeAddresses, nodeNamed } from '#core/cluster/topology/door.ts';
 import type { FoundNode } from '#core/model/node-numbers.ts';

@@ -1,4 +1,4 @@
-/** `pgquorum init`: from a list of databases to the settings of a cluster. It changes no database. */
+/** `pgquorum init`: makes the settings of a cluster from a list of databases. It changes no database. */
 import { existsSync } from 'node:fs';
 import { isDeepStrictEqual } from 'node:util';
 import {
@@ -54,7 +54,7 @@ function fromFlags({ node = [], zone = [] }: { readonly node?: Pairs; readonly z
   return nodes.data;
 }
 
-/** `role` is the role of the application. */
+/** Checks each database, and makes its setup script. `role` is the database role of the user's application. */
 async function check(nodes: readonly NodeAddress[], role: string | undefined, cli: Cli): Promise<Checked[]> {
   const needs = needsOf(cli.settings);
   const inspections = await inspectNodes({ nodes, ...needs });

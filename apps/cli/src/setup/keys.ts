@@ -9,7 +9,7 @@ import { changeSettingsFile, isInEnvironment, settingsFile } from '../settings.t
 const variable = 'PGQUORUM_API_KEYS';
 const restart = 'restart every gateway, or pgquorum up';
 
-/** A key in plain text has no name, so it goes by the beginning of its digest. */
+/** The name and the grants of an API key. A key in plain text has no name, so the start of its digest is used. */
 function described(entry: string): { readonly name: string; readonly grants: string } {
   return {
     name: parseApiKey(entry).principal.replace(/^key:/, ''),

@@ -22,7 +22,9 @@ export interface Given {
   readonly command: readonly string[];
 }
 
-/** The texts of `attach`. They are passed in, because an import would split the bundle that every command loads. */
+/**
+ * The formatters of `attach`. They are passed in, because an import would split the bundle that every command loads.
+ */
 export interface PlanTexts {
   plan(plan: SchemaPlan): string;
   refusals(refusals: SchemaPlan['refusals']): string;
@@ -36,10 +38,10 @@ interface Outcome {
   readonly risks: readonly Risk[];
 }
 
-/** A large migration is repeated on the second node, on the same machine. */
+/** How long to wait for the migration. A large one is slow, because the second node repeats it on the same machine. */
 const migrationWaitMs = 600_000;
 
-/** The variables of libpq and of pgquorum may name the real database. */
+/** The environment without the PG… variables of libpq and pgquorum, because they may point to the real database. */
 const inherited = (): NodeJS.ProcessEnv =>
   Object.fromEntries(Object.entries(environmentWith({})).filter(([name]) => !name.startsWith('PG')));
 
@@ -84,7 +86,7 @@ export async function rehearse(given: Given, cli: Cli, texts: PlanTexts): Promis
   return ok ? exitCodes.done : exitCodes.failed;
 }
 
-/** Tables that are refused stay local, so that everything else is still tried. */
+/** Attaches the copy and runs the migration. Refused tables are left out, so that everything else is still tried. */
 async function play(given: Given, rehearsal: Rehearsal, cli: Cli): Promise<Outcome> {
   const { collections, replication, cluster } = cli.client;
   const failures = rehearsal.problem === null ? [] : [`The copy is incomplete: ${rehearsal.problem}`];
@@ -111,7 +113,7 @@ async function play(given: Given, rehearsal: Rehearsal, cli: Cli): Promise<Outco
   );
   if (differences > 0) failures.push(`The nodes differ in ${differences} rows.`);
   const { problems, localTables: local } = await cluster.health();
-  // Other problems, such as lag, come from this machine and not from the application.
+  // Keeps only problems that the application causes. Others, such as lag, come from the load on this machine.
   const lasting = problems.filter(({ code }) =>
     /^(edge_down|dead_letters|schemas_differ|large_objects|sequence_.*)$/.test(code),
   );
@@ -144,7 +146,7 @@ async function migrate(
   ];
 }
 
-/** The shell stops `up` when its input closes. That happens however this process ends. */
+/** A shell script that runs `pgquorum up`, and stops it when its input closes, which happens when this process ends. */
 const guard = '"$@" </dev/null & exec >&- 2>&-; read -r line; kill $!; wait';
 
 /** Runs `pgquorum up` with none of the user's settings: they may name real brokers and backup targets. */

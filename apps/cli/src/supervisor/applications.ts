@@ -32,7 +32,7 @@ export interface ApplicationsOptions {
   readonly folder: DataFolder;
   /** The nodes from the settings. Other nodes of the cluster are found through them. */
   readonly listed: readonly NodeAddress[];
-  /** If set, each replicator runs beside its node, and the gateway beside the first one. */
+  /** Simulated regions. If set, each replicator is in the region of its node, and the gateway in that of the first. */
   readonly regions: Regions<NodeAddress> | undefined;
   /** All nodes and witnesses of the cluster. */
   readonly nodes: readonly { readonly name: string }[];
@@ -101,7 +101,7 @@ export class Applications {
 
   /**
    * Waits until the gateway serves and changes move between the nodes that are up, or until the signal aborts. Calls
-   * `onStuck` every ten seconds while the gateway serves, but an edge does not work.
+   * `onStuck` every ten seconds while the gateway serves but replication between two nodes does not work.
    */
   async waitUntilReady(board: StatusBoard, signal: AbortSignal, onStuck: () => void): Promise<void> {
     let printedAt = monotonicMs();
@@ -154,9 +154,9 @@ export class Applications {
     const nodes = region === undefined ? [...listed] : regions!.seenFrom(region);
     return {
       ...process.env,
-      // With DNS, each process asks for the addresses again when it starts.
+      // With DNS discovery, pass no node addresses: each process looks them up when it starts.
       ...settingsAsEnvironment(settings.discovery === undefined ? { ...settings, nodes } : settings),
-      // The distances are in the addresses of the nodes now.
+      // The child must not simulate latency itself: the node addresses above already lead through delaying proxies.
       PGQUORUM_ROUND_TRIP_MS: '',
       PGQUORUM_DATA_DIR: folder.root,
       ...own,
@@ -245,7 +245,7 @@ function askSecurely(url: string): Promise<ReadyAnswer> {
   });
 }
 
-/** Reads the databases, because the health of the gateway needs a key. */
+/** Says why replication does not work yet. Reads the databases, because the gateway's health needs an API key. */
 async function whyNotReplicating(board: StatusBoard): Promise<string | undefined> {
   const { reports, edges } = await board.read();
   const stuck = stuckEdges(reports, edges);

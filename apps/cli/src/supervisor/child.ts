@@ -47,12 +47,12 @@ export class SupervisedChild {
     return this.#child?.pid;
   }
 
-  /** How often in a row it has ended unexpectedly soon after its start. */
+  /** How many times in a row the process has ended unexpectedly soon after its start. */
   get failures(): number {
     return this.#failures;
   }
 
-  /** The last warning or error in its log. */
+  /** The last warning or error in the log of the process. */
   get lastError(): string {
     return this.#lastError;
   }

@@ -1,6 +1,7 @@
 /**
- * `pgquorum down` stops the `up` of the data folder, and all processes that a killed `up` has left. A process gets a
- * signal only if it has the recorded start time as well as the recorded pid, or if it works in the data of a node.
+ * `pgquorum down` stops the `pgquorum up` that runs in the data folder, and all processes that a killed `up` has left
+ * behind. A process gets a signal only if both its pid and its start time match the record, or if its working directory
+ * is the data directory of a node.
  */
 import { existsSync } from 'node:fs';
 import { serverAccount } from '#embedded/account.ts';
@@ -34,11 +35,11 @@ async function stop(folder: DataFolder, cli: Cli): Promise<boolean> {
     cli.note(`stopping process ${lock.pid}`);
     // A process that was suspended with Ctrl-Z must continue in order to stop.
     for (const name of ['SIGTERM', 'SIGCONT'] as const) signal(lock.pid, name);
-    // `up` has a time limit for each of its processes.
+    // No timeout is needed here: `up` kills each of its processes that does not stop in time.
     await waitForExit(lock, Infinity);
     lock = tryLock(folder.lockFile);
   }
-  // If another `up` has started meanwhile, the processes belong to it.
+  // Another `up` has taken the lock meanwhile. The running processes are its own, so leave them alone.
   if (!isHeld(lock)) return true;
   try {
     const children = await new ProcessRecord(folder.childrenFile).endLeftovers();

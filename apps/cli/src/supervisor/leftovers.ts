@@ -1,7 +1,7 @@
 /**
- * Ends the processes of a supervisor that was killed. A small shell outlives the supervisor: the system closes the pipe
- * between them, and the shell ends the processes in order. If the shell is killed too, the next start finds the
- * processes by their record.
+ * Ends the child processes of a supervisor (`pgquorum up`) that was killed. A small shell script outlives the
+ * supervisor: when the pipe between them closes, the script ends the processes in order. If the script is killed too,
+ * the next start finds the processes in the file that records their pids.
  */
 import { spawn, type ChildProcess } from 'node:child_process';
 import { existsSync, readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs';
@@ -28,7 +28,7 @@ done
 for pid in $nodes; do kill -INT "$pid" 2>/dev/null; done
 exit 0`;
 
-/** Keeps the shell and the record up to date. */
+/** Reports the pids of the running processes to the shell script, and records them in a file. */
 export class ProcessRecord {
   readonly #file: string;
   #shell: ChildProcess | undefined;
@@ -60,11 +60,11 @@ export class ProcessRecord {
       writeFileSync(`${this.#file}.new`, JSON.stringify(this.#children), { mode: 0o600 });
       renameSync(`${this.#file}.new`, this.#file);
     } catch {
-      // The disk may be full. The shell still knows the processes.
+      // The disk may be full. That is not fatal: the shell script still gets the pids below.
     }
     if (this.#shell === undefined) {
       this.#shell = spawn('sh', ['-c', watch], { stdio: ['pipe', 'ignore', 'ignore'], detached: true });
-      this.#shell.stdin?.on('error', () => undefined); // if somebody killed the shell, the record remains
+      this.#shell.stdin?.on('error', () => undefined); // if the shell was killed, the file still has the pids
     }
     this.#shell.stdin?.write(
       `${[...this.#children.map((one) => one.pid), '--', ...running.servers].join(' ')}\n`,
@@ -89,6 +89,6 @@ function readRecord(file: string): ProcessIdentity[] {
   try {
     return JSON.parse(readFileSync(file, 'utf8')) as ProcessIdentity[];
   } catch {
-    return []; // the file is renamed into place, so damage comes from outside; nothing can be done
+    return []; // the file is written atomically, so something else has damaged it
   }
 }

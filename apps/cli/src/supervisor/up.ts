@@ -64,7 +64,7 @@ function print(line: string): void {
   process.stderr.write(`${line}\n`);
 }
 
-/** An election timeout must be ten round trips or more. A timeout that the user has changed stays as it is. */
+/** Raises the election timeout to ten simulated round trips, unless the user has changed that timeout. */
 function withFarElections(settings: Settings): Settings {
   const { electionTimeoutMs, roundTripMs } = settings;
   if (roundTripMs === undefined || electionTimeoutMs !== settingsTable.electionTimeoutMs.fallback)
@@ -73,7 +73,10 @@ function withFarElections(settings: Settings): Settings {
   return { ...settings, electionTimeoutMs: Math.max(electionTimeoutMs, Math.ceil(10 * farthestMs)) };
 }
 
-/** Backups need no setting: they go to the data folder, with the programs of the embedded nodes. */
+/**
+ * Fills in the settings that `up` provides. By default, backups go to the data folder, and use the Postgres programs of
+ * the embedded nodes.
+ */
 const completed = (
   settings: Settings,
   folder: DataFolder,
@@ -139,7 +142,8 @@ async function runUntilStopped(settings: Settings, folder: DataFolder, given: Up
       const listed = servers?.nodes ?? (await listedNodes(settings, print));
       const opening = openingOf(settings, listed, stop.signal);
       const { nodes, topology } = await (servers ? openEmbedded(opening, folder) : openCluster(opening));
-      // The proxies start only now: the cluster stores its addresses, so it was opened with the real ones.
+      // Start the delaying proxies only now. The cluster stores node addresses, so it had to be opened with the real
+      // ones.
       regions = await openRegions(settings, listed);
       applications = new Applications({
         settings: completed(settings, folder, servers, model),
@@ -187,7 +191,7 @@ async function serve(
   await applications.start();
   const starting = new Nodes(nodes, { poolMax: 1, application: 'pgquorum up' });
   try {
-    // The commands that repair replication need the addresses.
+    // If replication is stuck, write cluster.json early: the commands that repair it need the node addresses.
     const board = new StatusBoard(starting, settings, 100);
     await applications.waitUntilReady(board, stop.signal, () => writeAddresses(nodes));
   } finally {
@@ -265,7 +269,8 @@ function stopSignal(): StopSignal {
 }
 
 /**
- * This command starts all processes of embedded nodes, so no older release is running. It can finish an upgrade itself.
+ * Opens the cluster of embedded nodes, and raises the cluster version after an upgrade. That is safe because this
+ * command starts all processes of the cluster, so no older release is running.
  */
 async function openEmbedded(opening: InitOptions, { root }: DataFolder): Promise<OpenedCluster> {
   const opened = await openOrInitAgain(opening).catch((cause: unknown) => {
@@ -289,7 +294,10 @@ async function openEmbedded(opening: InitOptions, { root }: DataFolder): Promise
   return opened;
 }
 
-/** Embedded nodes run only with this command, so nobody else could allow a new installation after an uninstall. */
+/**
+ * Opens the cluster, or initializes a new one if pgquorum was uninstalled. Embedded nodes run only with this command,
+ * so the user has no other way to allow a new installation.
+ */
 const openOrInitAgain: typeof openCluster = async (opening) => {
   try {
     return await openCluster(opening);

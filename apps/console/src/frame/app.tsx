@@ -42,7 +42,7 @@ function Frame({ access }: { readonly access: Access }) {
   useEffect(() => () => question.set(undefined), [route.path.join('/')]);
   useEffect(() => dismissToasts, []);
   const skip = (event: Event): void => {
-    event.preventDefault(); // the hash is the route
+    event.preventDefault(); // following the link would change the hash, which is the route
     document.querySelector('h1')?.focus();
   };
   return (

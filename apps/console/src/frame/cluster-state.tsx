@@ -1,4 +1,4 @@
-/** The state of the cluster, which is visible beside every view. Its request also shows whether the gateway answers. */
+/** The state of the cluster, shown beside every view. Polling it also reveals whether the gateway answers. */
 import { useEffect, useRef } from 'preact/hooks';
 import { PgquorumError, type CallOptions } from '#client/index.ts';
 import { Button } from '../parts/controls.tsx';
@@ -28,7 +28,7 @@ async function loadState(given: CallOptions): Promise<State> {
   return { tone: healthTones[status], word: labelText(status), detail };
 }
 
-/** If the gateway is down, a proxy may answer with an error of its own. */
+/** Whether the error means that the gateway is down. A proxy may then answer with an error of its own. */
 const isSilence = (error: Error | undefined): boolean =>
   error instanceof PgquorumError && (error.status === 0 || error.code === 'unexpected_answer');
 

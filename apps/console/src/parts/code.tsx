@@ -31,7 +31,7 @@ export const Command = ({ text, plain }: { readonly text: string; readonly plain
 const token = /("(?:[^"\\]|\\.)*":?|-?\d[\d.e+-]*|true|false|null)/;
 const kindOf = (text: string): string =>
   text.endsWith(':') ? 'json-key' : text.startsWith('"') ? 'json-text' : 'json-value';
-/** Longer texts get no colours, because each token is an element. */
+/** JSON texts that are longer than this get no colours, because each coloured token costs a DOM element. */
 const colouredMax = 20_000;
 
 /** JSON with colours, for use inside other text. */

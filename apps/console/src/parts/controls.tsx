@@ -14,7 +14,7 @@ interface ButtonProps extends Children {
   readonly label?: string;
   /** While a returned promise is pending, the button is busy. Its error becomes a toast. */
   readonly onClick?: () => unknown;
-  /** Makes it a link. */
+  /** Renders the button as a link to this address. */
   readonly href?: string;
   readonly type?: 'button' | 'submit';
   readonly disabled?: boolean;
@@ -48,7 +48,7 @@ interface Labelled {
   readonly label: string;
   readonly hint?: ComponentChildren;
   readonly error?: string | undefined;
-  /** Only screen readers get the label. For bars of filters. */
+  /** Shows the label only to screen readers. Used in filter bars. */
   readonly hideLabel?: boolean;
   readonly required?: boolean;
   readonly disabled?: boolean;
@@ -97,7 +97,7 @@ interface FieldProps extends Labelled {
   readonly onChange: (value: string) => void;
   readonly type?: 'text' | 'number' | 'password' | 'search' | 'datetime-local';
   readonly placeholder?: string;
-  /** Makes it a text area with this many lines. */
+  /** Renders the field as a text area with this many lines. */
   readonly lines?: number;
   readonly mono?: boolean;
   readonly autofocus?: boolean;

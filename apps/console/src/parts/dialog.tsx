@@ -29,12 +29,12 @@ interface DialogProps extends Children {
 export function Dialog({ title, description, onClose, wide, actions, submit, children }: DialogProps) {
   const id = useId();
   const dialog = useRef<HTMLDialogElement>(null);
-  // The user may have closed the dialog while the action ran.
+  // If the user has closed the dialog while the action ran, show the error as a toast instead.
   const action = useAction((error) => dialog.current?.open || toast(error));
   useLayoutEffect(() => {
     const opener = document.activeElement as HTMLElement | null;
     dialog.current!.showModal();
-    // The action may have removed the button that opened the dialog.
+    // Returns the focus to the button that opened the dialog, or to the heading if the action has removed that button.
     const refocus = (): void => (opener?.isConnected ? opener : document.querySelector('h1'))?.focus();
     return () => void setTimeout(() => document.activeElement === document.body && refocus());
   }, []);
@@ -83,7 +83,7 @@ export interface Question {
   /** The label of the button, such as "Drop collection". */
   readonly action: string;
   readonly danger?: boolean;
-  /** The user must type this name. For what cannot be undone. */
+  /** A name that the user must type to confirm. Used for actions that cannot be undone. */
   readonly typed?: string;
   /** The dialog stays open while this runs, and shows its error. */
   readonly run: () => unknown;

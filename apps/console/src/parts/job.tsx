@@ -1,4 +1,4 @@
-/** The progress of long work. */
+/** Progress bars for jobs and other long work. */
 import { useEffect, useState } from 'preact/hooks';
 import type { Job, JobProgress as Progress, JobState } from '#client/index.ts';
 import { reloadAll, useLoad, type Load } from '../state/load.ts';
@@ -24,7 +24,7 @@ export const JobBadge = ({ state }: Pick<Job, 'state'>) => (
   </Badge>
 );
 
-/** `share` is from 0 to 1. Null: it is not known. */
+/** A progress bar. `share` is from 0 to 1, or null if the progress is unknown. */
 export const Meter = ({ label, share, tone }: { label: string; share: number | null; tone?: Tone }) => (
   <div
     class={classes('meter', tone, share === null && 'unknown')}
@@ -36,7 +36,7 @@ export const Meter = ({ label, share, tone }: { label: string; share: number | n
   </div>
 );
 
-/** A bar with the amount, the rate and the time left. It also fits work that the browser does itself. */
+/** A bar with the amount done, the rate and the time left. Also used for work that the browser does itself. */
 export function JobProgress({
   label,
   state,
@@ -67,7 +67,7 @@ export function JobProgress({
   );
 }
 
-/** Polls a job until it ends. Then it calls `onEnd`, and loads everything again. */
+/** Polls a job until it ends. Then calls `onEnd`, and reloads all data that is shown. */
 export function useJob(id: string | undefined, onEnd?: (job: Job) => void): Load<Job> {
   const [endedId, setEndedId] = useState<string>();
   const polling = { everyMs: endedId === id ? undefined : 700, when: id !== undefined };
@@ -82,7 +82,7 @@ export function useJob(id: string | undefined, onEnd?: (job: Job) => void): Load
   return job;
 }
 
-/** Follows a job that an action has started. */
+/** Shows the progress of a job that an action has started. */
 export function FollowJob({ id, label, onEnd }: { id: string; label: string; onEnd?: (job: Job) => void }) {
   return (
     <Loaded of={useJob(id, onEnd)} lines={2}>

@@ -14,7 +14,7 @@ export interface Children {
 export const classes = (...names: readonly (string | false | undefined)[]): string =>
   names.filter(Boolean).join(' ');
 
-/** The first page leaves the focus at the start of the document. */
+/** Used to move the focus only after a navigation. On the first page, it stays at the start of the document. */
 let shownTitle: string | undefined;
 let hasNavigated = false;
 
@@ -28,7 +28,7 @@ interface PageProps extends Children {
   readonly parent?: { readonly title: string; readonly href: string };
 }
 
-/** The root of every view. A new title is a navigation: it names the tab and takes the focus. */
+/** The root of every view. A changed title counts as a navigation: it renames the tab and focuses the heading. */
 export function Page({ title, description, badges, actions, parent, children }: PageProps) {
   const heading = useRef<HTMLHeadingElement>(null);
   useLayoutEffect(() => {
@@ -66,12 +66,12 @@ interface CardProps extends Children {
   readonly title?: ComponentChildren;
   readonly description?: ComponentChildren;
   readonly actions?: ComponentChildren;
-  /** The content reaches the border. For tables. */
+  /** Removes the padding around the content. Used for tables. */
   readonly flush?: boolean;
   readonly class?: string;
 }
 
-/** A card with a title is a region with that name. */
+/** For screen readers, a card with a title is a region with that name. */
 export function Card({ title, description, actions, flush, class: own, children }: CardProps) {
   const id = useId();
   return (
@@ -125,7 +125,7 @@ export const Facts = ({ of }: { readonly of: Readonly<Record<string, ComponentCh
 interface BadgeProps extends Children {
   readonly tone?: Tone;
   readonly icon?: LucideIcon;
-  /** A state has a dot. Its shape differs by tone. */
+  /** Shows a dot, for badges that display a state. The shape of the dot depends on the tone. */
   readonly dot?: boolean;
 }
 
@@ -152,7 +152,7 @@ export function Ago({ time }: { readonly time: string | number | null | undefine
   );
 }
 
-/** A box that scrolls. The keyboard stops at it only while there is something to scroll. */
+/** A box that scrolls. The Tab key focuses it only while there is something to scroll. */
 export function Scroll({ label, class: own, children }: Children & { label: string; class?: string }) {
   const box = useRef<HTMLDivElement>(null);
   const [scrolls, setScrolls] = useState(false);

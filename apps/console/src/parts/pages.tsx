@@ -9,7 +9,7 @@ interface ListPage {
   readonly unreachable?: readonly string[];
 }
 
-/** Polls one page of a list. `footer` has the buttons that turn pages. Other inputs lead to the first page. */
+/** Polls one page of a list. `footer` has the paging buttons. When `inputs` change, it returns to the first page. */
 export function usePages<T extends ListPage>(
   list: (page: { limit: number; cursor: string | undefined }, options: CallOptions) => Promise<T>,
   inputs: readonly unknown[],

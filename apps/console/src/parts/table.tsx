@@ -6,9 +6,9 @@ import { classes, Scroll } from './layout.tsx';
 export interface Column<Row> {
   readonly title: string;
   readonly cell: (row: Row) => ComponentChildren;
-  /** `number` is aligned to the right. `actions` too, and only screen readers get its title. */
+  /** Both kinds are right-aligned. The title of an `actions` column is shown only to screen readers. */
   readonly kind?: 'number' | 'actions';
-  /** A phone does not show the column. */
+  /** Hides the column on narrow screens. */
   readonly wide?: boolean;
   /** With this, the user can sort by the column. */
   readonly sortBy?: (row: Row) => string | number;
@@ -20,9 +20,11 @@ interface TableProps<Row> {
   readonly columns: readonly (Column<Row> | false)[];
   readonly rows: readonly Row[];
   readonly keyOf: (row: Row) => string | number;
-  /** Replaces a table without rows. */
+  /** Shown instead of the table if there are no rows. */
   readonly empty?: ComponentChildren;
-  /** A click anywhere in a row. The row must also have a link or a button that does the same, for the keyboard. */
+  /**
+   * Called on a click anywhere in a row. For keyboard users, the row must also have a link or button that does this.
+   */
   readonly onOpen?: (row: Row) => void;
   readonly isSelected?: (row: Row) => boolean;
 }

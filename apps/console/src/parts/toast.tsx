@@ -25,7 +25,7 @@ export function explain(error: Error): { readonly text: string; readonly hint?: 
   return { text: typeof title === 'string' ? `${title}: ${error.detail}` : error.detail, hint: error.hint };
 }
 
-/** A text disappears by itself. An error stays until it is dismissed. */
+/** Shows a toast. A plain message disappears by itself; an error stays until it is dismissed. */
 export function toast(message: string | Error): void {
   const id = ++lastId;
   const isError = typeof message !== 'string';

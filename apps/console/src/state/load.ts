@@ -15,20 +15,20 @@ export interface Load<T> {
 export interface LoadOptions {
   /** The pause between an answer and the next request. Default: no polling. */
   readonly everyMs?: number | undefined;
-  /** With false, nothing is requested. For `may(…)`. */
+  /** If false, nothing is requested. Usually the result of the permission check `may(…)`. */
   readonly when?: boolean;
 }
 
 const changes = new Store(0);
 
-/** Loads again everything that is shown. `useAction`, and so buttons, forms and `confirm`, call this themselves. */
+/** Reloads all data that is shown. `useAction` calls this, so buttons, forms and `confirm` reload automatically. */
 export const reloadAll = (): void => changes.set(changes.value + 1);
 
 export const toError = (cause: unknown): Error => (cause instanceof Error ? cause : new Error(String(cause)));
 
 /**
- * `useLoad((options) => client.jobs.get(id, options), [id], { everyMs: 2000 })`. Other inputs drop the data. Only one
- * request runs at a time, and a hidden tab does not poll.
+ * Loads data: `useLoad((options) => client.jobs.get(id, options), [id], { everyMs: 2000 })`. When `inputs` change, the
+ * old data is dropped. Only one request runs at a time, and a hidden tab does not poll.
  */
 export function useLoad<T>(
   load: (options: CallOptions) => Promise<T>,
@@ -84,7 +84,7 @@ export function useLoad<T>(
 export interface Action {
   readonly isBusy: boolean;
   readonly error: Error | undefined;
-  /** Ignores a call while another one runs. It never rejects. */
+  /** Runs the work, unless earlier work is still running. Never rejects. */
   readonly run: (work: () => unknown) => Promise<void>;
 }
 

@@ -1,4 +1,4 @@
-/** The place in the console is the hash of the URL, such as `#/collections/docs?tab=rows`. */
+/** Routing. The current route is the hash of the URL, such as `#/collections/docs?tab=rows`. */
 import { Store, useStore } from './store.ts';
 
 export interface Route {

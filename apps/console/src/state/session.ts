@@ -17,7 +17,7 @@ export type Session =
 export const session = new Store<Session>({ kind: 'unknown' });
 
 const keyItem = 'pgquorum.key';
-/** A proxy may serve the gateway below a path. */
+/** The gateway's address, taken from this page's. It may have a path, if a proxy serves the gateway below one. */
 export const gatewayUrl = new URL('.', location.href).href.replace(/\/$/, '');
 
 export const hasKey = (): boolean => sessionStorage.getItem(keyItem) !== null;
@@ -44,7 +44,7 @@ export async function resumeSession(options: CallOptions): Promise<void> {
 
 /** Returns false if the gateway does not accept the key. */
 export async function signIn(apiKey: string): Promise<boolean> {
-  // Other characters cannot be sent in a header.
+  // A valid key has only printable ASCII characters. Others could not be sent in a header.
   if (!/^[!-~]+$/.test(apiKey)) return false;
   const access = await new PgquorumClient({ url: gatewayUrl, apiKey, retries: 0 }).access.get();
   if (access.principal === null) return false;
@@ -62,8 +62,8 @@ const access = (): Access | undefined =>
   session.value.kind === 'signed-in' ? session.value.access : undefined;
 
 /**
- * Whether the gateway allows the operation: on this collection, or without naming one. A view offers and requests only
- * what is allowed. The answer is the same as long as a view is mounted.
+ * Whether the API key allows the operation on `collection` or, without one, in general. A view offers and requests only
+ * what is allowed. The result does not change while a view is mounted.
  */
 export function may(operation: OperationId, collection?: string): boolean {
   if (collection === undefined) return access()?.operations.includes(operation) ?? false;

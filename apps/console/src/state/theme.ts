@@ -28,9 +28,9 @@ export function chooseTheme(choice: ThemeChoice): void {
 systemIsDark.addEventListener('change', apply);
 apply();
 
-/** A drawing on a canvas depends on this, and reads its colours with `tokenOf`. */
+/** The current theme. A canvas drawing uses this to redraw when the theme changes, with colours from `tokenOf`. */
 export const useTheme = (): 'light' | 'dark' => useStore(theme);
 
-/** The present value of a token of tokens.css, such as `--accent`. */
+/** The current value of a CSS variable of tokens.css, such as `--accent`. */
 export const tokenOf = (name: `--${string}`): string =>
   getComputedStyle(document.documentElement).getPropertyValue(name).trim();

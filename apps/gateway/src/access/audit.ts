@@ -1,6 +1,6 @@
 /**
- * The audit log. Has a line for every administrative call, including refused ones. A line shows only the fields that
- * its declaration names, never a whole body.
+ * The audit log. It has a line for every administrative call, including refused ones. A line shows only the fields that
+ * the operation's declaration lists under `audit`, never a whole body.
  */
 import type { Operation } from '#api/operation.ts';
 import type { Logger } from '#core/platform/observability/logger.ts';

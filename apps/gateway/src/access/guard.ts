@@ -1,8 +1,8 @@
 /**
- * Decides who may call, and what.
+ * Authenticates callers, and decides which operations they may call.
  *
- * If API keys or tokens are configured, every call except health needs one, with the capability that the
- * declaration of its operation names.
+ * If API keys or tokens are configured, every call except health needs one, with the capability that the declaration of
+ * its operation names.
  *
  * Otherwise the gateway only binds loopback addresses, and everyone there may do everything. Browsers may then only
  * call from pages of the gateway itself. Without this rule, any web page could call the gateway through the user's
@@ -54,7 +54,7 @@ export interface GuardOptions {
 type Headers = Readonly<Record<string, string | string[] | undefined>>;
 
 const everyone: Identity = { principal: anonymous, rights: Rights.all };
-/** A caller without credentials, for operations that need none. */
+/** The identity of a caller without credentials. It has no rights, so it can call only operations that need none. */
 export const nobody: Identity = { principal: anonymous, rights: Rights.none };
 
 export const isLoopbackHost = (host: string): boolean => {
@@ -141,7 +141,10 @@ export class Guard {
     if (!allows(rights, operation, collection)) throw denied(needs, alias ?? collection);
   }
 
-  /** A caller without any right on the collection, or of another tenant, does not learn whether the record exists. */
+  /**
+   * Checks access to a conflict record. A caller with no right on its collection, or of another tenant, gets "not
+   * found", and so does not learn whether the record exists.
+   */
   async #checkConflict(rights: Rights, needs: readonly Capability[], id: unknown): Promise<void> {
     const text = typeof id === 'string' ? id.toLowerCase() : '';
     const { collection, key, hasTenants } = await this.#options.findConflict(text);
@@ -154,7 +157,7 @@ export class Guard {
   }
 }
 
-/** An empty name is refused like any wrong one. It must never mean all tenants. */
+/** Binds the identity to the requested tenant. An empty tenant name is refused: it must never mean "all tenants". */
 function actingAs(identity: Identity, tenant: unknown): Identity {
   if (tenant === undefined) return identity;
   if (!isTenantName(tenant)) throw new PgquorumError('invalid_request', `Pgquorum-Tenant: ${tenantNameRule}`);
@@ -170,7 +173,7 @@ function actingAs(identity: Identity, tenant: unknown): Identity {
 const refusesTenant = ({ tenant }: Rights, { needs, tenants }: Operation): boolean =>
   tenant !== null && needs !== 'no key' && tenants !== true;
 
-/** Whether the declaration allows the call on a collection. With null, the call names none. */
+/** Whether the rights allow the operation on `collection`. Pass null for a call that names no collection. */
 export function allows(rights: Rights, operation: Operation, collection: string | null): boolean {
   const { needs, on, anywhere, topology } = operation;
   if (refusesTenant(rights, operation)) return false;
@@ -186,7 +189,7 @@ export const denied = (needs: readonly string[], collection: string | null): Pgq
     `needs ${needs.join(' or ')}${collection === null ? '' : ` on ${collection.slice(0, 48)}`}`,
   );
 
-/** Compares all keys, so that the time does not reveal which key matches. */
+/** Always compares all keys, so that the timing does not reveal which key matches. */
 function findKey(keys: readonly ApiKey[], given: string): Identity | undefined {
   const digest = digestOf(given);
   let found: ApiKey | undefined;
@@ -210,7 +213,7 @@ function checkOwnPage(headers: Headers, operation: Operation | undefined): void 
     throw refuse('without API keys, the gateway answers only requests to a loopback host');
   if (typeof origin === 'string' && (!URL.canParse(origin) || new URL(origin).host !== host))
     throw refuse('the request comes from a web page of another origin');
-  // Other pages may have a link to the console, which contains no data itself.
+  // Other sites may link to the console's page. That page needs no key and contains no data, so it is exempt.
   if (operation?.needs !== 'no key' && !ownSites.includes(headers['sec-fetch-site']))
     throw refuse('the request comes from a web page of another origin');
 }

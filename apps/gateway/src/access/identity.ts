@@ -7,7 +7,8 @@ export interface Identity {
   /** `key:…`, `jwt:<subject>` or `anonymous`. It is shown in logs, and limits are counted for it. */
   readonly principal: string;
   /**
-   * The rights include the tenant as which the caller acts. It comes from the key or token, or else from the request.
+   * The rights include the tenant as which the caller acts. That tenant comes from the key or token, or else from the
+   * request.
    */
   readonly rights: Rights;
   /** When the caller's token expires. Undefined for an API key. */

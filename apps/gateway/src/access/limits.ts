@@ -25,10 +25,13 @@ export interface HeldSlot extends Slot {
   readonly arrived: () => void;
 }
 
-/** A larger request keeps its slot while it waits for a slot for remote work, so that memory stays limited. */
+/**
+ * A request up to this size releases its slot while it waits in `#remoteQueue`. A larger one keeps its slot, so that
+ * the memory of waiting requests stays limited.
+ */
 const small = { bytes: 512 * 1024, rows: 100 };
 
-/** After this time, a request whose body is still incomplete gives up its slot. */
+/** After this time, a request whose body is still incomplete moves to `#slowQueue`. */
 const slowBodyMs = 500;
 
 export class Limits {
@@ -46,7 +49,8 @@ export class Limits {
     this.#queue = new AdmissionQueue(limits);
     this.#slowQueue = new AdmissionQueue(limits);
     this.#remoteQueue = settings.zone === undefined ? null : new AdmissionQueue(limits);
-    // One caller gets half of the slots. That is enough even if each open transaction waits for a lock.
+    // One caller gets at most half of the slots. With this size, half is enough even if every open transaction waits
+    // for a lock.
     const runningMax = requestsMax + 2 * settings.openTransactionsMax;
     this.#transactionQueue = new AdmissionQueue({ runningMax, waitingMax, waitMs });
     this.#rates = perS === undefined ? null : new CallRates({ perS, burst: rateLimitBurst ?? perS });
@@ -61,9 +65,9 @@ export class Limits {
   }
 
   /**
-   * `first` releases the slot that the request has got in `queueOf`. Streams have none. A request that is slow to send
-   * its body moves to other slots, so that it does not delay complete requests. If those slots are all taken, `refuse`
-   * is called, and must stop the reading.
+   * Holds the slot of a request. `first` releases the slot that the request got from `queueOf`; streams have none. A
+   * request that is slow to send its body moves to `#slowQueue`, so that it does not delay complete requests. If that
+   * queue is full, `refuse` is called, and must stop reading the body.
    */
   hold(first: Leave | undefined, identity: Identity, refuse?: (error: PgquorumError) => void): HeldSlot {
     const caller = callerOf(identity);
@@ -97,7 +101,10 @@ export class Limits {
     };
   }
 
-  /** Open transactions have separate slots, because requests that wait for their locks may take all other slots. */
+  /**
+   * Calls within an open transaction have their own queue. Requests that wait for the transaction's locks may fill the
+   * main queue, and the transaction must still be able to finish.
+   */
   queueOf(operation: Operation | undefined): AdmissionQueue {
     return operation?.inTransaction === undefined ? this.#queue : this.#transactionQueue;
   }

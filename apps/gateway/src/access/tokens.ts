@@ -34,8 +34,8 @@ export type TokenSettings = Pick<
 const clockToleranceS = 30;
 const subjectCharactersMax = 200;
 /**
- * Keys are cached for ten minutes. If a token names an unknown key, the key set is read again at once, but not more
- * often than this.
+ * Keys are cached for ten minutes. If a token names an unknown key, the key set is fetched again at once, but at most
+ * once in this time.
  */
 const keySetCooldownMs = 30_000;
 const keySetTimeoutMs = 5_000;
@@ -68,7 +68,7 @@ export class Tokens {
       throw refused(`the claim sub of the token must have 1 to ${subjectCharactersMax} characters`);
     const granted = readClaim(payload, jwtClaim, rightsOfClaim);
     const bind = (tenant: unknown): Rights => {
-      // Otherwise a token that lacks the claim by mistake would get the rows of all tenants.
+      // The tenant claim is required. Otherwise a token that lacks it by mistake would get the rows of all tenants.
       if (tenant === undefined) throw new GrantMistake('is missing');
       return granted.boundTo(Number.isSafeInteger(tenant) ? String(tenant) : tenant);
     };

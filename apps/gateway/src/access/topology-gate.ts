@@ -1,8 +1,8 @@
 /**
- * Hides nodes from callers without `topology:read`: it takes the fields that name nodes out of answers, and the names
- * out of texts. The guard refuses such callers the routes about nodes.
+ * Hides nodes from callers without `topology:read`: removes the fields that name nodes from answers, and replaces node
+ * names in messages. guard.ts separately denies these callers the routes about nodes.
  *
- * Tenants may not list aliases. So it also takes the names of the collections behind aliases out of their texts.
+ * Tenants may not list aliases. So the names of the collections behind aliases are also hidden in messages for tenants.
  */
 import { nodeFields } from '#api/schemas.ts';
 import { offered, type Action } from '#core/platform/errors/actions.ts';
@@ -13,7 +13,7 @@ import type { Identity } from './identity.ts';
 const seesNodes = ({ rights }: Identity): boolean => rights.has('topology:read');
 const mayOf = (identity: Identity): boolean => seesNodes(identity) && identity.rights.tenant === null;
 
-/** Fields with objects and lists that pgquorum creates. Data that callers have stored is never searched. */
+/** The fields that are searched recursively. pgquorum creates their content; data of callers is never searched. */
 const containers: ReadonlySet<string> = new Set([
   'results',
   'items',
@@ -40,14 +40,14 @@ const textLists: ReadonlySet<string> = new Set(['unavailable', 'problems', 'reas
 
 type Fields = Readonly<Record<string, unknown>>;
 
-/** A command with a hidden name could not be run, so an action that names a node is left out. */
+/** Leaves out the suggested actions whose command names a node. With the name hidden, the command could not be run. */
 const withoutNodes = (actions: readonly Action[], hide: (text: string) => string): Action[] =>
   offered(actions.filter(({ command }) => hide(command) === command));
 
 const isRowReport = (value: unknown): value is RowReport =>
   typeof value === 'object' && value !== null && 'samples' in value;
 
-/** The report of attach keeps its shape, because its numbers say what a merge would do. */
+/** Hides the node names in the report of attach, but keeps its entries: their numbers say what a merge would do. */
 const withHiddenNames = (report: RowReport, hide: (text: string) => string): RowReport => ({
   ...report,
   nodes: report.nodes.map((one) => ({ ...one, node: hide(one.node) })),
@@ -58,7 +58,10 @@ const withHiddenNames = (report: RowReport, hide: (text: string) => string): Row
   })),
 });
 
-/** A collection may be called `vector`, so the word before it counts. Names of constraints begin with their table. */
+/**
+ * A collection name is hidden only after one of these words, because the name may be a common word such as `vector`.
+ * `constraint` is included because constraint names begin with the name of their table.
+ */
 const beforeCollection = String.raw`\b(?:collection|table|relation|constraint|of|on|in|shard:) ["']?(?:\w+\.)?`;
 
 interface Hiding {
@@ -70,7 +73,7 @@ export class TopologyGate {
   readonly #nodeNames: () => readonly string[];
   readonly #aliased: () => readonly string[];
 
-  /** Both return the current names: of the nodes, and of the collections that have an alias. */
+  /** `nodeNames` returns the current names of the nodes, and `aliased` those of the collections that have an alias. */
   constructor(nodeNames: () => readonly string[], aliased: () => readonly string[]) {
     this.#nodeNames = nodeNames;
     this.#aliased = aliased;
@@ -95,7 +98,7 @@ export class TopologyGate {
     const shown: Record<string, unknown> = {};
     for (const [name, value] of Object.entries(fields)) {
       if (hide.nodes && nodeFields.has(name)) continue;
-      // In the answer of attach, `created` lists nodes. In that of put it is a boolean, which stays.
+      // In the answer of attach, `created` is a list of nodes, and is removed. Elsewhere it is a boolean, and stays.
       if (name === 'created' && Array.isArray(value)) continue;
       if (name === 'actions') shown[name] = withoutNodes(value as Action[], hide.text);
       else if (name === 'rows' && isRowReport(value)) shown[name] = withHiddenNames(value, hide.text);

@@ -1,4 +1,4 @@
-/** Serves the schedule of backups, which is a decision of the cluster. The replicator of the leader runs it. */
+/** Serves the backup schedule, which the cluster stores through Raft. The replicator of the leader runs it. */
 import { Controller, Inject, Module } from '@nestjs/common';
 import { api, type Input, type Result } from '#api/catalog.ts';
 import { openTarget } from '#core/backup/door.pg.ts';

@@ -42,7 +42,9 @@ import { Serves } from '../serving/decorators.ts';
 import { parseEmbedder, type EmbedderRequest } from '#core/collections/embedder.ts';
 
 const openWithinMs = 5000;
-/** A server may have to load the model first. */
+/**
+ * The time limit for testing an embedder. It is long, because the embedding server may have to load the model first.
+ */
 const probeWithinMs = 25_000;
 
 const view = ({ name, definition, createdAt }: CollectionRow) => ({
@@ -52,7 +54,7 @@ const view = ({ name, definition, createdAt }: CollectionRow) => ({
   createdAt: createdAt.toISOString(),
 });
 
-/** Split points are keys, so they may name other tenants. */
+/** Hides `partitioning` from tenants: its split points are row keys, which may contain the names of other tenants. */
 function viewFor({ tenant }: Call, row: CollectionRow) {
   const { partitioning: _, ...definition } = row.definition;
   return view(tenant === null ? row : { ...row, definition });
@@ -102,7 +104,9 @@ export class CollectionsController {
     });
   }
 
-  /** The embedder of a request with its defaults. It is tried with one text, unless the collection has it already. */
+  /**
+   * Fills in the defaults of the requested embedder, and tests it with one text unless the collection already uses it.
+   */
   async #tried(
     {
       embedder: given,
@@ -119,8 +123,8 @@ export class CollectionsController {
   }
 
   /**
-   * If the collection exists, it keeps every value that a request leaves out, also after nodes were added. So the
-   * request that made the collection can always be repeated.
+   * The defaults for a definition. If the collection exists, they are its current values, also after nodes were added.
+   * So the request that created the collection can always be repeated.
    */
   #defaults(there: CollectionRow | null): DefinitionDefaults {
     const { numShards: shards, conflictResolution: strategy, replicationFactor } = this.settings;
@@ -134,7 +138,7 @@ export class CollectionsController {
     };
   }
 
-  /** All nodes for each shard, in their present order. So no shard gets another primary or writer. */
+  /** Lists all nodes for each shard, in their current order, so that no shard gets another primary or writer. */
   #everywhere(name: string, definition: CollectionDefinition): (readonly string[])[] {
     const placement = new ShardPlacement(this.nodes.all, this.settings);
     const collection = { name, definition: { writes: definition.writes } };
@@ -178,7 +182,7 @@ export class CollectionsController {
     };
   }
 
-  /** Waits a few seconds until SQL can write every shard. The collection is leased whether or not this succeeds. */
+  /** Waits a few seconds until every shard of a leased collection accepts SQL writes. A timeout is not an error. */
   async #waitUntilOpen(collection: string): Promise<void> {
     try {
       await readWriters({
@@ -269,7 +273,7 @@ export class CollectionsController {
     await this.directory.detach(name, parseDetach(request), principal);
   }
 
-  /** Fails at once if something is known to prevent the statement. */
+  /** Starts a job that alters the table. Fails at once if it is already known that the statement cannot run. */
   @Serves(api.alterTable)
   async alter(
     { name, statement }: Input<'alterTable'>,

@@ -96,7 +96,7 @@ export class ConflictsController {
     return this.#decideMany('resolve', selection, call);
   }
 
-  /** For the guard, which checks the calls about one record. */
+  /** Looks up a conflict record for guard.ts, which needs its collection and key to check the caller's rights. */
   async find(id: string): Promise<{ collection: string; key: string; hasTenants: boolean }> {
     const deadline = deadlineIn(defaultTimeoutMs);
     const { collection, key } = await this.store.get(id, deadline);

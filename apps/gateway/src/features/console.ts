@@ -13,7 +13,10 @@ import { Route } from '../serving/decorators.ts';
 
 const folder = join(projectRoot, 'dist/console');
 
-/** The page runs only its own files and calls only this gateway. No text can become HTML or a script. */
+/**
+ * The Content-Security-Policy: the page runs only its own files, and calls only this gateway. No string can become HTML
+ * or a script.
+ */
 const policy = [
   `default-src 'none'`,
   ...['script', 'style', 'font', 'img', 'connect'].map((kind) => `${kind}-src 'self'`),
@@ -31,7 +34,7 @@ const types: Readonly<Record<string, string>> = {
   '.woff2': 'font/woff2',
 };
 
-/** The best one comes first. */
+/** The compressed forms of the console's files, in order of preference. */
 const encodings = [
   { name: 'br', ending: '.br', accepted: /\bbr\b(?!;\s*q=0(\.0*)?\s*(,|$))/ },
   { name: 'gzip', ending: '.gz', accepted: /\bgzip\b(?!;\s*q=0(\.0*)?\s*(,|$))/ },
@@ -92,7 +95,7 @@ class ConsoleController {
     const content = await read(`assets/${file}${encoding?.ending ?? ''}`);
     reply.headers({
       'content-type': type,
-      // The name changes with the content.
+      // The file may be cached forever, because its name changes with its content.
       'cache-control': 'public, max-age=31536000, immutable',
       vary: 'accept-encoding',
       ...(encoding && { 'content-encoding': encoding.name }),

@@ -85,7 +85,8 @@ export class ControlController implements OnModuleDestroy, OnApplicationShutdown
   }
 
   /**
-   * The cluster is stable only when this gateway uses the nodes of the topology, so that the next request sees them.
+   * Returns why the cluster is not stable. This gateway must also have adopted the current list of nodes, so that the
+   * caller's next request sees them.
    */
   #reasons(reading: ControlReading): string[] {
     const reasons = unstableReasons(reading);
@@ -97,7 +98,7 @@ export class ControlController implements OnModuleDestroy, OnApplicationShutdown
     return isSame ? [] : ['this gateway has not followed the last change of nodes yet'];
   }
 
-  /** Resolves when the other voter leads. */
+  /** Resolves when the chosen voter has become the leader. */
   @Serves(api.transferLeader)
   async transfer({ to }: Input<'transferLeader'>, caller: Call): Promise<Result<'transferLeader'>> {
     const before = await this.#until(() => true, 0, caller);
@@ -111,7 +112,7 @@ export class ControlController implements OnModuleDestroy, OnApplicationShutdown
     return leaderView(after);
   }
 
-  /** Resolves when the cluster decides again, or at once if no voter waits. */
+  /** Lets voters that wait after a restart continue without the missing voters. Resolves at once if none waits. */
   @Serves(api.resumeVoters)
   async resume(_: Input<'resumeVoters'>, { principal }: Call): Promise<Result<'resumeVoters'>> {
     await using store = new TopologyStore(this.nodes.all);
@@ -167,8 +168,8 @@ export class ControlController implements OnModuleDestroy, OnApplicationShutdown
   }
 
   /**
-   * Returns the first reading for which `isDone` holds, or the last one when the time is over. Only readings that began
-   * after this call count, so the caller sees the effects of what it did before.
+   * Polls the state of the control plane until `isDone` holds or the time is over, and returns the last reading. Only
+   * readings that began after this call count, so the caller sees the effects of its earlier actions.
    */
   #until(
     isDone: (reading: ControlReading) => boolean,

@@ -15,7 +15,10 @@ import { ControlModule } from './control.ts';
 
 @Controller()
 export class EmbeddedNodesController {
-  /** Stops run one at a time. Otherwise two stops could each count on the other node for the majority. */
+  /**
+   * Nodes are stopped one at a time. Otherwise two concurrent stops could each count the other node as running, and
+   * together lose the majority.
+   */
   #lastStop: Promise<unknown> = Promise.resolve();
 
   constructor(
@@ -36,7 +39,7 @@ export class EmbeddedNodesController {
   @Serves(api.stopEmbeddedNode)
   stop({ node }: Input<'stopEmbeddedNode'>): Promise<Result<'stopEmbeddedNode'>> {
     const stopped = this.#lastStop.then(() => this.#stop(node));
-    this.#lastStop = stopped.catch(() => undefined); // its caller gets the error
+    this.#lastStop = stopped.catch(() => undefined); // the caller of `stop` gets the error
     return stopped;
   }
 

@@ -50,7 +50,7 @@ export class LeasesController implements OnModuleDestroy {
     return found.length > limit ? { items, nextCursor: items.at(-1)!.resource } : { items };
   }
 
-  /** With `wait`, waits until that epoch has ended. After a timeout, the answer still has this epoch. */
+  /** With `wait`, waits until the lease with that epoch has ended. After a timeout, it returns the unchanged lease. */
   @Serves(api.getLease)
   async get(
     { resource, wait: epoch, timeoutMs }: Input<'getLease'>,
@@ -137,7 +137,7 @@ export class LeasesController implements OnModuleDestroy {
   }
 }
 
-/** The holders of pgquorum's own leases are nodes, and their resources name collections. */
+/** pgquorum's own leases need further rights, because they reveal the names of nodes and collections. */
 function checkMaySee(name: string, rights: Rights): void {
   if (!name.startsWith(ownPrefix)) return;
   if (rights.has('topology:read') && rights.hasAny(['cluster:read', 'cluster:admin'])) return;

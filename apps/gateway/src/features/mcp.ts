@@ -21,7 +21,7 @@ import { ownAddress } from '../http/access-hooks.ts';
 import { identityOf } from '../http/call.ts';
 import { Route } from '../serving/decorators.ts';
 
-/** These headers say who calls, so the request of a tool has them too. */
+/** The headers that identify the caller. They are copied to the request that a tool call makes. */
 const passedOn = ['authorization', 'x-api-key', 'pgquorum-tenant', 'lease', 'host'];
 
 const instructions =
@@ -53,7 +53,7 @@ class McpController {
   async #answer(request: FastifyRequest, reply: FastifyReply): Promise<Buffer> {
     if (this.#mode === 'off')
       throw new PgquorumError('route_not_found', 'MCP is off; set PGQUORUM_MCP to read or write');
-    // A list would run any number of tools in the slot of one request.
+    // Refuses batches: a list of messages could run any number of tools while it counts as one request.
     if (Array.isArray(request.body)) throw invalid('the body must be one message, not a list');
     const headers = Object.entries(request.headers).map(([name, value]): [string, string] => [
       name,
@@ -77,7 +77,7 @@ class McpController {
   }
 
   async #handlerFor(request: FastifyRequest): Promise<McpHttpHandler> {
-    // A gateway that serves no agents does not load the package.
+    // The MCP package is imported on first use, so that a gateway without agents never loads it.
     const { createMcpHandler, Server, ProtocolError, ProtocolErrorCode } =
       await import('@modelcontextprotocol/server');
     const server = () => {
@@ -149,7 +149,7 @@ const resultOf = (text: string, isError: boolean): CallToolResult => ({
   isError,
 });
 
-/** An agent cannot read an embedding, and a few of them fill its context. */
+/** Removes embeddings from an answer. They are useless to an agent, and a few of them would fill its context. */
 async function withoutEmbeddings(body: string): Promise<string> {
   type Row = { embedding?: unknown; siblings?: Row[] };
   const without = ({ embedding: _, siblings, ...row }: Row): object => ({

@@ -1,4 +1,4 @@
-/** The cluster at a glance. The number of statements depends on neither the collections nor the callers. */
+/** Serves the overview of the cluster. Its number of SQL statements does not grow with collections or callers. */
 import { Controller, Inject, Module } from '@nestjs/common';
 import { api, type Input, type Result } from '#api/catalog.ts';
 import { rangeMsDefault } from '#api/features/overview.ts';
@@ -32,7 +32,7 @@ class OverviewController {
     const [status, health, control] = await Promise.all([
       this.board.read(),
       this.views.health(),
-      // The overview is needed most when no node answers.
+      // Do not fail if no node answers: that is when the overview is needed most.
       this.control.read().catch((cause: unknown) => {
         if (hasCode(cause, 'replicas_unavailable')) return null;
         throw cause;

@@ -98,7 +98,7 @@ export class Replicas {
     this.#check(node);
     if (this.nodes.all.length === 1) throw new PgquorumError('last_node', `node ${node}`);
     if (options.lost) await refuseAnswering(this.nodes.byName(node)!, options.despite);
-    // A lost node is removed even while other nodes join or leave: these may be waiting for the lost one.
+    // A lost node is removed even while other nodes join or leave, because their jobs may be waiting for it.
     if (!options.lost) await this.#checkAlone(node);
     return this.jobs.start(removeReplicaJob.request({ node, ...options }), node);
   }
@@ -108,8 +108,8 @@ export class Replicas {
   }
 
   /**
-   * Throws if a node is being added or removed. `but`: this node may be joining, so that a node whose joining is stuck
-   * can be removed.
+   * Throws if a node is being added or removed. The node `but` may be joining, so that a stuck join can be ended by
+   * removing that node.
    */
   async #checkAlone(but?: string): Promise<void> {
     for (const { kind } of [addReplicaJob, removeReplicaJob, resizeJob]) {

@@ -1,4 +1,4 @@
-/** Serves the operations that switch the replication of schema changes. */
+/** Serves the operations that turn the replication of schema changes on and off. */
 import { Controller, Inject, Module } from '@nestjs/common';
 import { api, type Input, type Result } from '#api/catalog.ts';
 import { Nodes } from '#core/cluster/nodes/door.pg.ts';

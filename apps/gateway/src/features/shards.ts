@@ -25,7 +25,7 @@ import { Serves } from '../serving/decorators.ts';
 type MeasuredShardView = Result<'listShards'>['items'][number];
 type ShardView = Pick<MeasuredShardView, 'id' | 'primary' | 'replicas' | 'next' | 'status'>;
 
-/** Counting a large collection may take longer. Then the answer comes without these values. */
+/** The time limit for measuring shards. If a large collection takes longer, the answer has no measurements. */
 const measuredWithinMs = 3000;
 
 @Controller()
@@ -97,7 +97,7 @@ export class ShardsController {
     return this.placement.replicasOf(collection, shard as ShardNumber);
   }
 
-  /** Starts a job. The job checks the map again. */
+  /** Starts the job that moves a shard. The job checks the shard map again. */
   @Serves(api.moveShard)
   async move(
     { collection: name, shard, from, to }: Input<'moveShard'>,
@@ -136,7 +136,7 @@ export class ShardsController {
     return dryRun ? plan : { job: await jobs.start(survey.jobFor(plan)) };
   }
 
-  /** The hottest first. */
+  /** Lists the shards with the most requests first. */
   @Serves(api.listHotShards)
   async hot(query: Input<'listHotShards'>): Promise<Result<'listHotShards'>> {
     const found: Result<'listHotShards'>['items'][number][] = [];

@@ -40,7 +40,8 @@ export class StatusViews {
   }
 
   /**
-   * An embedded node that was stopped on request only needs a start. Only the supervisor knows which nodes these are.
+   * The health of the cluster. For an embedded node that was stopped on request, the advice is simply to start it. Only
+   * the supervisor (`pgquorum up`) knows which nodes were stopped that way.
    */
   async health(): Promise<Health> {
     const health = await this.board.health();

@@ -1,4 +1,4 @@
-/** Serves transactions. It checks the rights for each operation. All other checks are those of the coordinator. */
+/** Serves transactions. This file checks the rights for each operation; the coordinator does all other checks. */
 import { Controller, Inject, Module } from '@nestjs/common';
 import { api, type Input, type Result } from '#api/catalog.ts';
 import { deletesByFilter } from '#api/features/transactions.ts';
@@ -41,7 +41,7 @@ export class TransactionsController {
     return this.transactions.begin({ ...input, principal: ownerOf(principal, tenant), tenant });
   }
 
-  /** If this throws, the transport calls `abandon`. */
+  /** If this throws, the HTTP or gRPC layer calls `abandon`, which rolls the transaction back. */
   @Serves(api.executeInTransaction)
   async execute(input: Input<'executeInTransaction'>, call: Call): Promise<Result<'executeInTransaction'>> {
     const { transaction, timeoutMs, ...given } = input;
@@ -83,7 +83,7 @@ export class TransactionsController {
         throw inOperation(cause, at);
       }
     });
-    // A request that is repeated after an alias was switched still counts as the same request.
+    // The idempotency check uses the names as they were sent, so a retry still matches after an alias was switched.
     const isRenamed = operations.some((operation, at) => operation !== given[at]);
     await this.#checkSize(operations);
     await call.slot?.moveAside({ bytes: body?.length ?? 0, rows: operations.length }, call.signal);
@@ -116,7 +116,7 @@ export class TransactionsController {
     return collection === name ? operation : { ...operation, collection };
   }
 
-  /** Callers look a token up by the name that they have used. */
+  /** Also lists each collection's token under its aliases, because callers look it up by the name that they used. */
   #withAliases<T extends { readonly tokens: Readonly<Record<string, string>> }>(answer: T): T {
     const byAlias = Object.entries(answer.tokens).flatMap(([collection, token]) =>
       this.aliases.of(collection).map((alias) => [alias, token] as const),
@@ -141,8 +141,8 @@ export class TransactionsController {
         'request_too_large',
         `the request has ${count} items, but can have at most ${max}`,
       );
-    // The rows are counted exactly later. But before that, the request may be hashed or passed on as JSON.
-    // A number of an embedding has 4 bytes, and 8 characters of base64 have more.
+    // A rough size limit. The exact size is checked later, but before that the request may be hashed or forwarded as
+    // JSON. One value stands for at least 4 bytes: a number of an embedding, or 8 characters of base64.
     const valuesMax = this.settings.wholeTransactionBytesMax / 4 + valuesMaxOf(this.settings);
     const pieces = operations.flatMap(({ vectors, ...rest }) => [rest, vectors].flat());
     let left = valuesMax;
@@ -166,7 +166,10 @@ const callOf = (
   timeoutMs: options.timeoutMs ?? timeoutMs,
 });
 
-/** A check reveals something about a row, so it is a read. A lock stops other writers, so it is a write. */
+/**
+ * The capabilities that an operation needs. `check` reveals something about a row, so it needs the right to read.
+ * Locking a row blocks other writers, so it needs the right to write.
+ */
 function needsOf(operation: Fields): Capability[] {
   const { op } = headOf(operation);
   const needs: Capability[] = [];
@@ -175,7 +178,9 @@ function needsOf(operation: Fields): Capability[] {
   return needs;
 }
 
-/** The ids of the rows that pass a filter are data of the collection, so they need the right to read. */
+/**
+ * A delete by filter returns the deleted ids only to callers who may read the collection. Others get just the count.
+ */
 const shown = (result: OperationResult, operation: Fields, rights: Rights) =>
   (deletesByFilter(operation) && !rights.has('vectors:read', String(operation['collection']))
     ? { count: result.count }

@@ -1,4 +1,4 @@
-/** Serves the operations with which an operator follows an upgrade, and ends it. */
+/** Serves the operations with which an operator monitors and finishes an upgrade. */
 import { Controller, Inject, Module } from '@nestjs/common';
 import { api, type Input, type Result } from '#api/catalog.ts';
 import { Nodes } from '#core/cluster/nodes/door.pg.ts';

@@ -12,7 +12,7 @@ import { OpenStreams } from '../serving/open-streams.ts';
 
 @Controller()
 export class WritersController implements OnModuleDestroy {
-  /** Each transfer opens its own connections. */
+  /** Limits concurrent transfers, because each one opens its own connections. */
   readonly #transfers = new OpenStreams({ of: 'transfers of writers', max: 8 });
 
   constructor(

@@ -1,9 +1,9 @@
 /**
- * Admits a gRPC call before any of its messages is read. The library on its own first reads a whole message, so a
- * caller without a key could fill the gateway's memory.
+ * Admits a gRPC call before any of its messages is read. By default, grpc-js first reads a whole message, so a caller
+ * without a key could fill the gateway's memory.
  *
- * The order is: identify the caller from the metadata, wait for a place among the running requests, then read the
- * message. Health needs no key, so its messages have a small limit.
+ * The order is: identify the caller from the metadata, wait for a slot in the admission queue, then read the message.
+ * Health needs no key, so its messages have a small limit.
  */
 import {
   ServerInterceptingCall,
@@ -86,10 +86,10 @@ export class Admission {
     const tenant = tenants.length === 0 ? undefined : tenants.join(',');
     const identity = await guard.identify({ authorization, apiKey, tenant });
     const operation = operationOfMethod(path);
-    // A refusal must roll the transaction back, and only the message names the transaction. So that call is counted
-    // later.
+    // Calls within a transaction are rate-limited later, in call.ts. A refusal must roll the transaction back, and its
+    // id is in the message, which has not been read yet.
     if (operation?.inTransaction !== 'continues') limits.count(identity);
-    // The library serves reflection, so no handler of ours would release the slot.
+    // Reflection calls get no slot: grpc-js serves them, so no handler of ours would release it.
     if (path.startsWith('grpc.reflection.')) return;
     const first =
       operation?.stream === true

@@ -29,8 +29,8 @@ import { toServiceError } from './status.ts';
 
 const longestTimeoutMs = 300_000;
 /**
- * Time that is reserved for sending the answer before the deadline of the call. Nobody would receive it later, and it
- * may be the receipt of a write.
+ * The time that is reserved for sending the answer before the deadline of the call. A late answer is lost, and it may
+ * contain the receipt of a write.
  */
 const answerMsMax = 500;
 /** A stream is ended if the client reads nothing for this time, or opens the stream and sends nothing. */
@@ -60,7 +60,7 @@ const calls = new WeakMap<object, RpcCall>();
 export class RpcCall {
   readonly operation: Operation;
   readonly metadata: Metadata;
-  /** Set if the requests are a stream. */
+  /** The messages after the first one, if the client sends a stream of requests. Otherwise null. */
   readonly others: RequestStream | null;
   /** If the requests are a stream, this is its first message, which says what is requested. */
   request: Readonly<Record<string, unknown>>;
@@ -93,7 +93,9 @@ export class RpcCall {
     calls.set(call, new RpcCall(path, call, parts));
   }
 
-  /** The call of the library is the third argument of a handler, or the first if the requests are a stream. */
+  /**
+   * Finds the call from a handler's arguments. The grpc-js call is the third one, or the first for a request stream.
+   */
   static of(args: readonly object[]): RpcCall {
     return calls.get(args[2] ?? args[0]!)!;
   }
@@ -110,7 +112,7 @@ export class RpcCall {
     return identity;
   }
 
-  /** Parses the texts of JSON in the request. An import does that line by line. */
+  /** Parses the JSON fields of the request. Skipped for a request stream: an import parses them line by line. */
   async parse(): Promise<void> {
     if (this.others !== null) return;
     await parseJsonFields(

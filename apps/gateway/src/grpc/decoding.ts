@@ -1,6 +1,6 @@
 /**
- * Keeps the cost of a request message within bounds. Its fields are counted before the library decodes them: an empty
- * message has two bytes, and becomes an object. The texts of JSON in it are parsed like a body of HTTP.
+ * Limits the cost of decoding a request message. Its fields are counted before it is decoded, because an empty nested
+ * message takes only two bytes but becomes a whole object. Its JSON fields are parsed like an HTTP body.
  */
 import protobuf, { type Field, type Reader, type Type } from 'protobufjs';
 import { ParsedJson, snakeCase } from '#api/wire.ts';
@@ -15,20 +15,23 @@ const delimited = 2;
 const startOfGroup = 3;
 const valueOfEntry = 2;
 
-/** Messages whose decoding has used up a time slice. */
+/** Messages that took long to decode. `parseJsonFields` yields to the event loop before it works on them. */
 const large = new WeakSet<object>();
 const largeBytes = 1024 * 1024;
 
 /** Throws if the message has too many values, or is malformed. May change `bytes`: see `floatsAsBytes`. */
 export function decodeRequest(type: Type, bytes: Buffer, budget: ValueBudget): object {
   countIn(type, protobuf.Reader.create(bytes), bytes.length, budget);
-  // The loader of gRPC has an older decoder, which needs twice the time for lists of numbers.
+  // Decodes with protobufjs directly. gRPC's proto-loader has an older decoder, twice as slow for lists of numbers.
   const message = type.toObject(type.decode(bytes), conversion);
   if (bytes.length > largeBytes) large.add(message);
   return message;
 }
 
-/** No message contains itself, so the depth is limited. For an entry of a map, `type` is the map's field. */
+/**
+ * Counts the fields against the budget. The recursion is bounded, because no message type contains itself. For an entry
+ * of a map, `type` is the map's field.
+ */
 function countIn(type: Type | Field, reader: Reader, end: number, budget: ValueBudget): void {
   if (type instanceof protobuf.Type && type.name === 'Embedding') floatsAsBytes(type, reader, end);
   while (reader.pos < end) {
@@ -67,8 +70,8 @@ function numbersIn({ type }: Field, packed: Uint8Array): number {
 }
 
 /**
- * A packed list of floats has the same bytes as the field `f32le`. If an embedding has nothing else, it gets the tag of
- * that field. Then the library need not make a number of each element.
+ * A packed list of floats has the same bytes as the field `f32le`. If an embedding contains only such a list, this
+ * rewrites its tag to `f32le`. The decoder then need not create a number for each element.
  */
 function floatsAsBytes({ fields }: Type, reader: Reader, end: number): void {
   const start = reader.pos;
@@ -80,7 +83,7 @@ function floatsAsBytes({ fields }: Type, reader: Reader, end: number): void {
 
 type Message = Record<string, unknown>;
 
-/** Replaces each text of JSON in a decoded message by its value. Errors wait until the field is read. */
+/** Parses each JSON field of a decoded message in place. A syntax error is thrown only when the field is read. */
 export async function parseJsonFields(type: Type, message: object, budget: ValueBudget): Promise<void> {
   const slice = new TimeSlice();
   if (large.has(message)) await slice.next();

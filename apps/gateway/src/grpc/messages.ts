@@ -1,6 +1,6 @@
 /**
- * Converts the messages about vectors, which are written by hand. In a decoded message, names
- * are camelCase, 64-bit integers are texts, and absent fields are missing.
+ * Hand-written conversions of the messages about vectors. In a decoded message, names are camelCase, 64-bit integers
+ * are strings, and absent fields are missing.
  */
 import { showEmbedding, showVersion, type FenceMessage } from '#api/own-messages.ts';
 import type { Receipt, Sibling, StoredVector } from '#core/data/door.ts';

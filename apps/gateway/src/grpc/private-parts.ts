@@ -1,6 +1,6 @@
 /**
  * Every use of the private parts of grpc-js. Its version is pinned, and private-parts.test.ts fails when these parts
- * change. The library has no public way to do either of these things.
+ * change. grpc-js has no public API for flow-control windows on a server, or for a message size limit per call.
  */
 import type { Http2Server, ServerHttp2Session } from 'node:http2';
 import type { Server, ServerInterceptingCallInterface } from '@grpc/grpc-js';

@@ -44,14 +44,14 @@ export function checkReadable(message: object): void {
 }
 
 /**
- * Reads a message from the connection only when it is asked for. The library on its own reads sixteen messages ahead,
- * however large they are.
+ * Reads a message from the connection only when the handler asks for it. By default, grpc-js reads sixteen messages
+ * ahead, however large they are.
  */
 class OnDemandCall extends ServerInterceptingCall {
   #isWanted = false;
   #isHeld = false;
 
-  /** The library calls this when it has room for a message. */
+  /** grpc-js calls this when its buffer can take another message. */
   override startRead(): void {
     this.#isHeld = true;
     this.#readIfDue();
@@ -74,7 +74,7 @@ const onDemand = new WeakMap<Metadata, OnDemandCall>();
 
 /** Applies to calls that send a stream of requests, except those of the library's own services. */
 export const readOnDemand: ServerInterceptor = ({ path, requestStream }, call) => {
-  // Other calls get no further layer, which would cost processor time.
+  // Other calls are not wrapped, because each wrapper costs CPU time.
   if (!requestStream || path.startsWith('/grpc.')) return call as ServerInterceptingCall;
   const intercepted: OnDemandCall = new OnDemandCall(call, {
     start: (next) =>
@@ -119,8 +119,8 @@ export class RequestStream<T extends object = object> {
   }
 
   /**
-   * If the caller disconnects, its messages end as if it had sent all. The library notices the difference only when it
-   * sends something, so this sends the metadata.
+   * If the caller disconnects, its stream of messages ends as if it were complete. grpc-js notices the disconnect only
+   * when it sends something, so this sends the metadata.
    */
   async #checkComplete(): Promise<void> {
     this.#call.sendMetadata(new Metadata());

@@ -1,6 +1,6 @@
 /**
- * Nest's gRPC transport, with what its options cannot say: health and reflection on the same port, wide windows, the
- * port that was bound, and a limited time for closing.
+ * Extends Nest's gRPC transport with what its options cannot configure: health and reflection on the same port, larger
+ * flow-control windows, access to the bound port, and a time limit for closing.
  */
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
@@ -44,7 +44,7 @@ export class GrpcServer extends ServerGrpc {
     this.#parts = { ...options, admission };
   }
 
-  /** Nest would load the packages by their names. In a bundle, that would be a second copy of each. */
+  /** Gives Nest our own imports. Nest would load the packages by name, and in a bundle get a second copy of each. */
   protected override loadPackageSynchronously<T>(name: string): T {
     return (name === '@grpc/grpc-js' ? grpc : loader) as T;
   }
@@ -93,7 +93,7 @@ export class GrpcServer extends ServerGrpc {
   }
 }
 
-/** Reading the files is half the work of a start, so the gateways of a process share the result. */
+/** Loading the .proto files takes half of the start time, so all gateways in a process share the result. */
 let loaded: loader.PackageDefinition | undefined;
 
 function loadDefinition(valuesMax: number): loader.PackageDefinition {
@@ -116,7 +116,7 @@ function reflection(): ReflectionService {
   const fileDescriptorProtos: Uint8Array[] = [];
   // A FileDescriptorSet has only one field, which is repeated.
   while (set.pos < set.len) fileDescriptorProtos.push(set.skip().bytes());
-  // The library reads nothing else of a definition.
+  // The cast is safe: ReflectionService reads only `fileDescriptorProtos`.
   return new ReflectionService({ files: { fileDescriptorProtos } as loader.EnumTypeDefinition });
 }
 

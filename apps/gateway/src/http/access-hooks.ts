@@ -35,8 +35,9 @@ declare module 'fastify' {
 }
 
 /**
- * The address of the requests that the gateway sends to itself, on behalf of an MCP request. No connection has it. The
- * MCP request has shown the certificate, was counted, and holds the slot.
+ * The remote address of the requests that the gateway sends to itself for an MCP tool call. No real connection has this
+ * address. Such requests skip the certificate check, the rate limit and the admission queue, because the MCP request
+ * has passed them already.
  */
 export const ownAddress = 'the gateway';
 
@@ -55,11 +56,11 @@ export function installAccess(
     if (lacksCertificate && request.operation?.needs !== 'no key')
       throw new PgquorumError('unauthenticated', 'the request needs a client certificate');
     const identity = await guard.identifyHttp(request.headers, request.operation);
-    // Otherwise a stranger could try keys on the routes that need none.
+    // Without a client certificate, ignore the API key. Otherwise anybody could test keys on the routes that need none.
     request.identity = lacksCertificate ? nobody : identity;
     const isLimited = !isOwn && request.operation?.needs !== 'no key';
     if (isLimited) limits.count(request.identity);
-    // The framework would read the body first, without a slot.
+    // Refuse unknown routes here. Fastify would first read the body, outside the admission queue.
     if (url === undefined)
       throw new PgquorumError(
         'route_not_found',
@@ -77,7 +78,7 @@ export function installAccess(
   // When an answer is sent, the handler has finished.
   instance.addHook('onSend', (request, _reply, payload, done) => {
     const { answered } = request;
-    request.answered = undefined; // an error while the answer is written sends another one
+    request.answered = undefined; // if writing the answer fails, this hook runs again
     answered?.();
     const { operation, identity, refusal, params } = request;
     const mayBeOpen = refusal !== undefined && refusal !== 'transaction_aborted';
@@ -96,14 +97,14 @@ export function installAccess(
 }
 
 /**
- * A request keeps its place until its handler has finished and its connection is done with the answer. If the caller
- * disconnects, the handler still works, so the request still counts.
+ * Takes a slot in the admission queue. A request keeps it until its handler has finished and the answer is sent or the
+ * connection is closed. If the caller disconnects, the handler still runs, so the request keeps its slot.
  */
 async function acquireSlot(request: FastifyRequest, reply: FastifyReply, limits: Limits): Promise<void> {
   const { operation, identity, method } = request;
   const hasBody = method !== 'GET' && method !== 'HEAD';
   if (operation!.stream === true && !hasBody) return;
-  // The framework would wait for the body for ever, and never run the hook that releases the slot.
+  // On a closed connection, Fastify would wait for the body forever, and never run the hook that releases the slot.
   if (reply.raw.closed) throw new PgquorumError('timeout', 'the caller closed the request');
   const queue = limits.queueOf(operation);
   const caller = callerOf(identity!);
@@ -134,7 +135,7 @@ async function waitForSlot(reply: FastifyReply, queue: AdmissionQueue, caller: C
   return leave;
 }
 
-/** Calls of unknown callers are not logged. Otherwise anybody could fill the log. */
+/** Writes the audit line. Unauthenticated calls are not logged, because anybody could fill the log with them. */
 function writeLine(audit: AuditLog, request: FastifyRequest): void {
   const { operation, identity, params, query, body, id, refusal } = request;
   if (operation === undefined || identity === undefined) return;

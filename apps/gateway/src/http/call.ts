@@ -1,4 +1,4 @@
-/** Reads from an HTTP request what the hot paths and the streams need. */
+/** Extracts the caller and the options from an HTTP request, for handlers that use `@Route`. */
 import type { FastifyRequest } from 'fastify';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import { notSupported, oneOf } from '#core/platform/requests/fields.ts';

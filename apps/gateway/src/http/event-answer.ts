@@ -30,7 +30,7 @@ export function beginEvents(
     try {
       await once(raw, 'drain', { signal: AbortSignal.any([signal, timeoutSignal(slowMaxMs)]) });
     } catch (cause) {
-      // Destroyed, because a normal end would wait until the client has read everything.
+      // Destroy the connection, because a normal end would wait until the client has read everything.
       raw.destroy();
       throw cause;
     }

@@ -46,7 +46,7 @@ export function beginLines(
         () => true,
         () => false,
       );
-      // Destroyed instead of ended, so that the client does not take the answer for complete.
+      // Destroy the connection instead of ending it, so that the client does not mistake the answer for complete.
       if (!isTaken) raw.destroy();
       return isTaken;
     },

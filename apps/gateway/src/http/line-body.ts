@@ -32,8 +32,8 @@ export function installLineBodies(instance: FastifyInstance): void {
 }
 
 /**
- * If a request is not complete in time, the server emits `clientError` once, and leaves it to the listener to close the
- * connection. This keeps the connection open for bodies of lines.
+ * Exempts NDJSON bodies from the request timeout. On a timeout, Node's server emits `clientError` once, and the
+ * listeners close the connection. This skips the listeners for connections that are sending such a body.
  */
 function sparedFromTimeouts({ server }: FastifyInstance): void {
   const listeners = server.listeners('clientError') as ((error: Error, socket: Socket) => void)[];

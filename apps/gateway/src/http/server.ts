@@ -89,7 +89,7 @@ export function createHttpAdapter(options: HttpServerOptions): {
   };
   const adapter = new Adapter({
     logger: false,
-    // The gateway has no middleware. Without this, every request would be prepared for some.
+    // The gateway has no middleware, so skip the work that Nest does on each request to support it.
     skipMiddie: true,
     bodyLimit: settings.bodyBytesMax,
     genReqId: requestIdOf as never,
@@ -114,7 +114,7 @@ export function createHttpAdapter(options: HttpServerOptions): {
   instance.decorateRequest('explain', function (this: FastifyRequest, error: unknown) {
     return explain(error, this);
   });
-  // Writes vectors and metadata as Postgres sent them.
+  // Our serializer writes vectors and metadata as Postgres sent them.
   instance.setReplySerializer(serialize as (answer: unknown) => string);
   installParser(instance, valuesMaxOf(settings));
   installLineBodies(instance);
@@ -127,7 +127,7 @@ export function createHttpAdapter(options: HttpServerOptions): {
 const largeAnswerLength = 4 * 1024 * 1024;
 const chunkLength = 256 * 1024;
 
-/** A large answer is sent in time slices. Fastify takes a stream here too, although its types do not say so. */
+/** A large answer becomes a stream that yields to the event loop. Fastify accepts that, although its types do not. */
 function serialize(answer: unknown): string | Readable {
   const parts = jsonParts(answer);
   const length = parts.reduce((sum, part) => sum + part.length, 0);
@@ -185,8 +185,8 @@ const idleEveryMs = 100;
 
 /**
  * Closes the HTTP server: answers every request that was accepted, and lets no open connection delay the end. Node
- * closes only the connections that are idle at that moment. It leaves out those that become idle a moment later, after
- * their answer, and those on which no request was ever sent.
+ * itself closes only the connections that are idle at that moment. It misses those that become idle later, after their
+ * answer, and those that never sent a request.
  */
 function installClosing(instance: FastifyInstance): void {
   endUnusedConnections(instance);

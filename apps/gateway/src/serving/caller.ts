@@ -3,11 +3,11 @@ import { waitMs } from '#api/schemas.ts';
 import { anonymous, type Rights } from '#core/platform/access/rights.ts';
 import { deadlineIn, type Deadline } from '#core/postgres/deadline.ts';
 
-/** The place of a request among those that the gateway works on. */
+/** A request's slot in the admission queue, which limits how many requests the gateway runs at once. */
 export interface Slot {
   /**
-   * Call this before a request does work that needs other zones. Such requests have slots of their own. Otherwise they
-   * would take all slots when the region is cut off, and stop all others. Throws `overloaded`.
+   * Call this before a request does work that needs other zones. It moves the request to a separate queue. Otherwise,
+   * when the region is cut off, such requests would take all slots and block local ones. Throws `overloaded`.
    */
   readonly moveAside: (
     size: { readonly bytes: number; readonly rows: number },
@@ -22,11 +22,13 @@ export interface Caller {
   readonly tenant: string | null;
   /** Aborts when the caller has disconnected. */
   readonly signal?: AbortSignal;
-  /** Streams have none. */
+  /** The request's slot in the admission queue. Streams have none. */
   readonly slot?: Slot | undefined;
 }
 
-/** Work with this deadline ends when the caller disconnects, and keeps to the caller's share of the connections. */
+/**
+ * A deadline that also aborts when the caller disconnects, and limits the work to the caller's share of connections.
+ */
 export const deadlineOf = ({ principal, tenant, signal }: Caller, timeoutMs: number): Deadline => ({
   ...deadlineIn(timeoutMs, signal),
   ...(principal === anonymous && tenant === null ? {} : { caller: { principal, tenant } }),
@@ -41,7 +43,7 @@ export interface Call extends Caller {
   readonly body?: Uint8Array | undefined;
 }
 
-/** If the request names no time, the waiting ends before the deadline, so that the answer still arrives. */
+/** How long a call may wait. The default ends before the call's deadline, so that the answer still arrives. */
 export const waitMsOf = (given: number | undefined, { timeoutMs = Infinity }: Call): number =>
   given ?? Math.min(waitMs.default, Math.floor(0.9 * timeoutMs));
 
@@ -54,7 +56,7 @@ export interface WriteCall {
   readonly isRetry?: boolean | undefined;
   /** `<resource>;<epoch>` of a lease that the caller holds. */
   readonly lease?: string | undefined;
-  /** The bytes of the body. A request that repeats an idempotency key must have the same. */
+  /** The bytes of the body. A request that repeats an idempotency key must have the same bytes. */
   readonly body: string | Uint8Array;
 }
 

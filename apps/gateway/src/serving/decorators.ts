@@ -1,9 +1,9 @@
 /**
  * Binds methods of controllers to the operations of libs/api.
  *
- * A method with `@Serves` gets the checked input and returns the result, whichever transport the call came by. The hot
- * paths and the streams have a method for each transport instead, with `@Route` and `@Rpc`. These get the request as it
- * is, and make the answer themselves.
+ * A method with `@Serves` gets the checked input and returns the result, whichever transport the call came by.
+ * Performance-critical operations and streams have one method per transport instead, with `@Route` and `@Rpc`. Those
+ * methods get the raw request, and build the answer themselves.
  */
 import {
   applyDecorators,
@@ -36,7 +36,7 @@ type Decorator<Method> = <T extends Method>(
   descriptor: TypedPropertyDescriptor<T>,
 ) => void;
 
-/** The method must fit the declaration, or this does not compile. */
+/** Binds a method to an operation, for HTTP and gRPC. The compiler checks the method against the declaration. */
 export function Serves<T extends Operation>(
   operation: T,
 ): Decorator<(input: InputOf<T>, call: Call) => Promise<ResultOf<T>>> {
@@ -96,7 +96,10 @@ const CheckedInput = createParamDecorator((operation: Operation, context: Execut
   return parseInput(operation, readRequest(operation, request, requestType(...namesOf(operation))));
 });
 
-/** A wait ends when the caller disconnects or its token expires. A write is cancelled like a write of vectors. */
+/**
+ * Builds the `Call` argument. Its signal aborts when the caller disconnects or its token expires. Writes differ, like
+ * writes of vectors: an expiring token does not cancel them, and a disconnect does so only over gRPC.
+ */
 const CallOf = createParamDecorator((operation: Operation, context: ExecutionContext): Call => {
   const isWrite = operation.fenced === true;
   if (context.getType() === 'rpc') {
@@ -136,7 +139,7 @@ function httpAnswer({ toHttp, answers }: Operation, result: unknown, reply: Fast
   return { ...result, ...accept(reply, result['job'] as JobView) };
 }
 
-/** Answers that a job has started. */
+/** Answers with 202 and the location of the job that has started. */
 export function accept(reply: FastifyReply, job: JobView): object {
   reply.code(202).header('location', `/v1/jobs/${job.id}`);
   return acceptedJob(job);

@@ -1,4 +1,4 @@
-/** Answers the errors of guards and methods. Over HTTP they have the same form as the errors of the framework. */
+/** Turns errors of guards and methods into answers. Over HTTP they have the same form as errors of the framework. */
 import { Catch, type ArgumentsHost, type ExceptionFilter } from '@nestjs/common';
 import type { FastifyReply, FastifyRequest } from 'fastify';
 import type { Observable } from 'rxjs';

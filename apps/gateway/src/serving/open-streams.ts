@@ -27,8 +27,8 @@ export class OpenStreams {
   }
 
   /**
-   * Opens a stream. The signal that `make` gets aborts when the client disconnects or the gateway stops. Then the place
-   * of the stream is free again.
+   * Opens a stream. The signal that `make` gets aborts when the client disconnects or the gateway stops. That also
+   * releases the stream's slot.
    */
   async open<T>(caller: StreamCaller, make: (signal: AbortSignal) => Promise<T>): Promise<T> {
     const { of, max } = this.#kind;

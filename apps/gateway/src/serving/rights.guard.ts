@@ -1,6 +1,6 @@
 /**
- * Lets a call reach its method only if the caller has the rights that the declaration names. Before that it
- * replaces an alias in the request by its collection. So the rights and the method are about the same collection.
+ * Lets a call reach its method only if the caller has the rights that the declaration names. An alias in the request is
+ * first replaced by its collection, so that the check and the method use the same collection.
  *
  * Nest asks guards after the body was read. So the caller is identified earlier, in access-hooks.ts and admission.ts.
  * An HTTP request names its collection in the URL, so its hook can also ask this guard before it reads a body.
@@ -18,7 +18,7 @@ import { checkReadable } from '../grpc/request-stream.ts';
 import type { WriteOptionsMessage } from '../grpc/messages.ts';
 import { identityOf } from '../http/call.ts';
 
-/** All tenants share the names of leases, so the answer would reveal to one tenant what another holds. */
+/** Tenants may not use leases. Lease names are global, so an answer could reveal what another tenant holds. */
 function checkLease({ rights: { tenant } }: Identity, lease: unknown): void {
   if (tenant !== null && lease != null)
     throw new PgquorumError('permission_denied', `tenant ${tenant}: leases are not for tenants`);
@@ -60,7 +60,7 @@ export class RightsGuard implements CanActivate {
 
   async #check(identity: Identity, asked: Asked): Promise<void> {
     const { on, method, params } = asked.operation;
-    // A call that changes or drops a collection means the collection of exactly that name.
+    // Aliases are not resolved for calls that change or drop a collection: these mean exactly the given name.
     if (on !== 'collection' && (on !== 'name' || method !== 'get')) return this.guard.check(identity, asked);
     const fields = (params?.shape[on] === undefined ? asked.query : asked.path) as Record<string, unknown>;
     const name = fields[on];

@@ -25,7 +25,8 @@ export interface ChangeLogReader {
    * one stream, so they arrive in commit order.
    *
    * In a log with one stream, a transaction is one batch with a position, or consecutive batches of which only the last
-   * has one. With several streams every batch has a position, and says that it goes row by row.
+   * has one. With several streams every batch has a position, and has `rowByRow` set, because it is not a whole
+   * transaction.
    *
    * A batch may be delivered again after a crash of either side, but never left out. If the log no longer has
    * everything after `from`, this throws `position_lost` and returns nothing. It ends when `signal` aborts. Only one
@@ -50,8 +51,8 @@ export interface ChangeLogWriter {
    * the batches may be in the log, and the writer cannot be used any more, because later changes must not be in the log
    * before earlier ones. Append the batches again with a new writer, from the start of a transaction.
    *
-   * A batch with a position ends its transaction, and must be appended even if it has no changes. The batches before it
-   * are certain to be in the log only then.
+   * A batch with a position ends its transaction, and must be appended even if it has no changes. Only then are the
+   * earlier batches of that transaction certain to be in the log.
    */
   append(batches: readonly LogBatch[]): Promise<void>;
   /** Describes everything that the log has acknowledged so far. A later writer passes it to `lacks`. */

@@ -1,4 +1,4 @@
-/** Reads where an edge continues after a start, from pgquorum.progress. */
+/** Reads from pgquorum.progress where this node continues to read an origin's log after a start. */
 import type pg from 'pg';
 import type { EdgeKind } from '../model/names.ts';
 import { PgquorumError } from '../platform/errors/error.ts';
@@ -16,7 +16,7 @@ export interface EdgeStart {
   readonly source: SourceRow;
   /** Start time of the server from which this was read. */
   readonly serverStarted: string;
-  /** The last problem that stopped the edge. */
+  /** The last problem that stopped replication from this origin. */
   readonly problem: string | null;
   /** Maps each stream to its position. A stream that is missing is read from its beginning. */
   readonly from: ReadonlyMap<number, bigint>;

@@ -23,8 +23,8 @@ const keysSql = 'unnest($1::uuid[], $2::text[], $3::text[]) u(request, kind, nam
 const isSameSql = '(r.request, r.kind, r.name) = (u.request, u.kind, u.name)';
 
 /**
- * Rows are inserted in the order of their keys, so that two sessions do not deadlock. A row that is there already may
- * not be on disk yet, so the statement always writes WAL for its commit to flush.
+ * Rows are inserted in the order of their keys, so that two sessions do not deadlock. The statement always writes WAL,
+ * so that its commit flushes the WAL: a row that already exists may not be on disk yet.
  */
 const insertSql = `with inserted as (
     insert into pgquorum.request_record (request, kind, name, body_hash, content, at, applied)
@@ -78,7 +78,7 @@ const pageSql = `select p.request, p.kind, p.name from (
 const lackingSql = `select u.request, u.kind, u.name from ${keysSql}
   where not exists (select from pgquorum.request_record r where ${isSameSql})`;
 
-/** Gives the target the records that only the source has. */
+/** Copies to the target the records that only the source has. */
 export async function copyRecords(source: Querying, target: Querying, signal: AbortSignal): Promise<void> {
   for (let after = ['00000000-0000-0000-0000-000000000000', '', '']; ;) {
     signal.throwIfAborted();

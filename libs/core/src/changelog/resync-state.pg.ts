@@ -1,5 +1,6 @@
 /**
- * Stores the resync state of the edges into a node. An edge has one of four states:
+ * Stores the resync state of the edges into a node. An edge is the replication from one origin. It has one of four
+ * states:
  * - `creating`: the edge is decided, and has no position yet.
  * - `ready`
  * - `resync` in phase `noting`: nothing is read, because no valid position is known.
@@ -7,8 +8,8 @@
  *   the same time.
  *
  * Invariant: an edge leaves `resync` only in a transaction which finds that all states of the origin were copied after
- * the position was noted. Whoever reports a lost position also says which one (`synced`). So a position that was noted
- * meanwhile is not discarded.
+ * the position was noted. A caller that reports a lost position also says which position it means (`synced`). So a
+ * position that was noted meanwhile is not discarded.
  */
 import type pg from 'pg';
 import type { StatePlace } from '../model/changes/change.ts';
@@ -39,11 +40,13 @@ export interface SourceState {
   readonly state: string;
   readonly synced: string;
   readonly gap: string;
-  /** The name is stored because the slot keeps it when a node gets another number. */
+  /**
+   * The name of the slot. It is stored, not derived, because the slot keeps its name when a node gets another number.
+   */
   readonly slot: string | null;
-  /** The decision that has opened the edge. */
+  /** The index of the cluster decision that created the edge. */
   readonly since: number;
-  /** `kind` is the kind that was decided. `readKind` is the kind with which the log is read now. */
+  /** `kind` is the edge kind that the cluster has decided. `readKind` is the kind with which the log is read now. */
   readonly kind: EdgeKind;
   readonly readKind: EdgeKind;
   readonly resync: Resync | null;
@@ -119,7 +122,7 @@ export interface BeginOptions extends SourceId {
    * have to be copied.
    */
   readonly phase: Resync['phase'];
-  /** The position that was found lost. Null means any. */
+  /** Identifies the position that was found lost, by its value of `SourceState.synced`. Null means any position. */
   readonly synced: string | null;
   /** If true, restarts a running copy, because the part that is already copied may be incomplete. */
   readonly again?: boolean;
@@ -153,7 +156,8 @@ export async function beginResyncWithin(client: Client, options: BeginOptions): 
       [origin, log],
     );
     await client.query('delete from pgquorum.resync where origin = $1 and log = $2', [origin, log]);
-    // If the previous resync had to restore lost data, it has not finished, so this one has to do it as well.
+    // If the previous resync had to restore lost data (`went_back`), this one inherits that task, because the previous
+    // one has not finished.
     await client.query(
       'insert into pgquorum.resync (origin, log, reason, phase, went_back) values ($1, $2, $3, $4, $5)',
       [origin, log, reason, phase, wentBack || row.went_back === true],
@@ -248,7 +252,7 @@ export async function saveCursor(
 }
 
 /**
- * With Kafka: call this before a batch from beyond a gap of the topic is applied. It begins a resync, unless this node
+ * With Kafka: call this before applying a batch that follows a gap in the topic. This begins a resync, unless this node
  * knows the gap already. Returns whether a resync began.
  */
 export const resyncForGap = (

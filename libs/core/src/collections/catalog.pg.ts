@@ -24,9 +24,9 @@ export interface CollectionRow {
   readonly createdAt: Date;
   /** Distinguishes the collection from earlier ones of the same name. */
   readonly epoch: number;
-  /** The copy on the queried node. Undefined if every node holds every shard. */
+  /** The shard map, as the queried node has it. Undefined if every node holds every shard. */
   readonly map?: ShardMap;
-  /** The copy on the queried node. Undefined unless the collection is leased. */
+  /** The writer of each shard, as the queried node knows it. Undefined unless the collection is leased. */
   readonly writers?: Writers;
   /** The columns of an attached table on the queried node, with their types. Undefined for other tables. */
   readonly columns?: Readonly<Record<string, string>>;
@@ -150,9 +150,9 @@ export async function tryLockCollections(client: pg.Client): Promise<boolean> {
 const lockWithinMs = 5000;
 
 /**
- * Takes the collections lock, through `lock`, for a caller that holds the membership locks. Every process that starts
- * waits for the membership locks, so this waits only briefly. Throws `not_ready` if the lock does not become free in
- * time.
+ * Takes the collections lock, through `lock`, for a caller that holds the membership locks. It waits only briefly,
+ * because every process that starts meanwhile has to wait for the membership locks. Throws `not_ready` if the lock does
+ * not become free in time.
  */
 export async function lockBriefly(client: pg.Client, lock: () => Promise<unknown>): Promise<void> {
   await client.query(`set lock_timeout = ${lockWithinMs}`);

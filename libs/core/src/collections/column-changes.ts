@@ -2,8 +2,8 @@
  * The parts of the update trigger that find what a statement has changed in each row of a table with counters or merged
  * columns (model/columns/state.ts). SQL texts. Pure.
  *
- * The difference of a counter is new minus old. The triggers of nested statements may run in any order, and a cascade
- * may update one row twice. Neither changes the sum of the differences.
+ * The change of a counter is the difference between its new and its old value. The triggers of nested statements may
+ * run in any order, and a cascade may update one row twice. Neither changes the sum of the differences.
  */
 import {
   quoteName,
@@ -19,7 +19,7 @@ import { writeStep } from '../model/versioning/derived.ts';
 
 /** The columns that a table has on one node. */
 export interface TableShape {
-  /** See `columnsFingerprintSql`. */
+  /** Changes when the columns of the table change (`columnsFingerprintSql`). */
   readonly fingerprint: string;
   /** The columns that can be written, without the key. */
   readonly columns: readonly string[];
@@ -32,8 +32,9 @@ export const isShapeCurrentSql = ({ schema, table }: CollectionTable, { fingerpr
   quoteText(fingerprint);
 
 /**
- * The changes between the rows `o` and `n`, as pgquorum.columns_after takes them. It compares bytes, so a type needs no
- * equality. Without a shape it compares the rows as JSON, which is several times slower.
+ * SQL: the changes from the old row `o` to the new row `n`, in the form that pgquorum.columns_after takes. Values are
+ * compared as bytes, so their type needs no equality operator. If `shape` is null, the rows are compared as JSON, which
+ * is several times slower.
  */
 export function changesSql({ counters = [] }: ConflictRules, shape: TableShape | null): string {
   if (shape === null)
@@ -53,8 +54,9 @@ export function changesSql({ counters = [] }: ConflictRules, shape: TableShape |
 }
 
 /**
- * Selects each key of an update with `__changes`. That is null if the key has appeared or disappeared, which is not a
- * change of columns. Postgres never runs a full join as a nested loop, whatever number of rows it had when it planned.
+ * Selects each key that an update has touched, with the changes of its columns as `__changes`. `__changes` is null if
+ * the key has appeared or disappeared. Old and new rows are paired by a full join, because Postgres never runs a full
+ * join as a nested loop, even if it made the plan for a single row.
  */
 export function pairedSql(table: CollectionTable, changes: string): string {
   const numbered = (rows: string): string =>
@@ -71,8 +73,8 @@ export function pairedSql(table: CollectionTable, changes: string): string {
 }
 
 /**
- * The column `crdt` of the version `v` after these changes. A request of a gateway sets a counter and does not add to
- * it: it names a value, and may be repeated on another node.
+ * SQL: the new value of the column `crdt` of the version `v` after these changes. A write through a gateway counts as
+ * setting a counter, not as adding to it, because the request names a value and may be repeated on another node.
  */
 export const columnsAfterSql = (
   changes: string,

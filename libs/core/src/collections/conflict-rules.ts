@@ -38,7 +38,10 @@ export interface ConflictRules {
 export const mergesColumns = ({ counters, merge }: ConflictRules): boolean =>
   counters !== undefined || merge !== undefined;
 
-/** `ties` are the columns of each constraint. Returns null if whole rows win or lose. */
+/**
+ * Each element of `ties` lists the columns of one constraint. Returns null if the collection merges no columns, so that
+ * whole rows win or lose.
+ */
 export function mergeRulesOf(
   rules: ConflictRules,
   { ties, updatedAt }: { readonly ties: readonly (readonly string[])[]; readonly updatedAt: string | null },
@@ -48,11 +51,11 @@ export function mergeRulesOf(
   return { counters, groups: [...ties, ...together], mergesRows: merge === undefined, updatedAt };
 }
 
-/** The trigger passes all counters of a table to one function call. */
+/** The number of counters is limited because the trigger passes all of them to one function call. */
 const countersMax = 32;
 const columnName = z.string().min(1).max(63);
 
-/** The rank of a version is a smallint. */
+/** The number of models is limited because a version stores the position of its model as a smallint (`rank`). */
 export const modelsMax = 1000;
 
 const fieldName = /^[A-Za-z][A-Za-z0-9_-]{0,62}$/;
@@ -232,9 +235,7 @@ export function changedRules(before: ConflictRules, change: ConflictRulesRequest
   );
 }
 
-/*
- * Proposes counters and merged columns for an attached table. Health and `pgquorum rehearse` print this.
- */
+/* Advice that proposes counters and merged columns for an attached table. Health and `pgquorum rehearse` print it. */
 
 /** An element of pgquorum.possible_counters. */
 export interface PossibleCounter {
@@ -242,7 +243,7 @@ export interface PossibleCounter {
   readonly isNullable: boolean;
 }
 
-/** Returns null if all of these are counters already. */
+/** Returns null if all columns in `possible` are counters already. */
 export function counterAdvice(
   collection: string,
   { counters = [] }: ConflictRules,

@@ -31,7 +31,7 @@ export interface AttachedColumns {
   readonly metadata: string | null;
   /** The column with the time of a row's last write. Used for rows that existed before the table was attached. */
   readonly updatedAt: string | null;
-  /** Set if it was attached with its whole schema. Joining nodes then get the objects of that schema. */
+  /** Set if the table was attached with its whole schema. Joining nodes then get the objects of that schema. */
   readonly withSchema?: true | undefined;
 }
 
@@ -55,7 +55,7 @@ export interface CollectionDefinition {
   readonly replicationFactor?: number;
   /**
    * What happens when an SQL client writes to a shard that its node does not hold. Undefined: the write fails.
-   * `accept`: the node keeps the write until the replicas have it. All nodes then need full edges.
+   * `accept`: the node keeps the write until the replicas have it. Every node must then replicate to all other nodes.
    */
   readonly nonHostWrites?: 'accept';
   /** The consistency level of writes that do not name one. */
@@ -68,7 +68,10 @@ export interface CollectionDefinition {
   readonly writes: 'any' | 'leased';
   readonly conflicts: ConflictRules;
   readonly index: IndexDefinition;
-  /** Undefined: the index holds whole vectors, or each node chooses if it is `async`. The table always has them. */
+  /**
+   * How the index compresses vectors. Undefined: it holds whole vectors, except that each node chooses for itself if
+   * the index is `async`. The table always has the whole vectors.
+   */
   readonly quantization?: Exclude<Quantization, 'none'>;
   /** Creates an index on the metadata, for filters. */
   readonly metadataIndex?: true;
@@ -79,7 +82,10 @@ export interface CollectionDefinition {
   readonly embedder?: Embedder;
   /** Set while the collection moves to another model. */
   readonly nextEmbedder?: NextEmbedder;
-  /** In a table that pgquorum has created: the column of the vectors after such a move. Undefined: `embedding`. */
+  /**
+   * The column of the vectors, in a table that pgquorum has created. It changes with each move to another model.
+   * Undefined: `embedding`.
+   */
   readonly embeddingColumn?: string;
   /** Set if each row belongs to a tenant (tenants.ts). It never changes. */
   readonly tenant?: TenantDefinition;
@@ -89,13 +95,19 @@ export interface CollectionDefinition {
 
 export interface KeyColumn {
   readonly name: string;
-  /** Only in templates, where `name` is a placeholder. Otherwise it follows from `name` (key-sql.ts). */
+  /**
+   * The name of the column in the version table. Set only in templates, where `name` is a placeholder. Otherwise it
+   * follows from `name` (key-sql.ts).
+   */
   readonly versionName?: string;
-  /** As SQL writes it, for example `uuid`. Once the collection is installed, the widest of its kind (key-types.ts). */
+  /**
+   * The type as SQL writes it, for example `uuid`. Once the collection is installed, this is the widest type of its
+   * kind, such as bigint for an integer (key-types.ts).
+   */
   readonly type: string;
   /** The type in the collection's table on the queried node, if that is narrower. */
   readonly narrowType?: string;
-  /** Equal values can be stored differently, like 1.0 and 1.00. Apply then writes this column too. */
+  /** Set if equal values can be stored differently, like 1.0 and 1.00. Replication then updates this key column too. */
   readonly hasSpellings?: true;
   /**
    * The collation of the column in an attached table, as SQL writes it. The version table must use the same one,
@@ -128,7 +140,7 @@ export interface CollectionTable {
   readonly nonHostWrites?: 'accept' | 'refuse' | undefined;
   readonly isLeased?: true | undefined;
   readonly isReadOnly?: true | undefined;
-  /** These are as in the definition. */
+  /** The same as in the `CollectionDefinition`. */
   readonly attached?: AttachedColumns | undefined;
   readonly embeddingColumn?: string | undefined;
   /** Set if an embedder fills columns of the table. */

@@ -1,9 +1,9 @@
 /**
- * The SQL by which a table gets its embeddings from an embedder, whoever writes it. Pure.
+ * The SQL that tracks which rows need an embedding from the embedder, whichever client has written them. Pure.
  *
- * A row waits if it has a text, and a column of the embedder is null. That is all the state: it is in the row, so it is
- * replicated, backed up and restored with it. A trigger sets the columns to null when the text changes. So no row ever
- * has the embedding of another text.
+ * A row waits for its embedding if it has a text, and a vector column that the embedder fills is null. There is no
+ * other state, so the state is replicated, backed up and restored with the row. A trigger sets the columns to null when
+ * the text changes. So no row ever has the embedding of another text.
  *
  * pgquorum.embedding_queue is only an index of the rows that wait. Each node keeps its own, also for the rows that
  * replication writes. Invariant: once the node has scanned the table, each row that waits has an entry.
@@ -22,7 +22,7 @@ import { keyColumnsSql, sameKeySql } from './key-sql.ts';
 /** The table must have an embedder. */
 const embeddedOf = (table: CollectionTable): Embedded => table.embedded!;
 
-/** The column that has the text, or the metadata with it. */
+/** The column that has the text to embed, or the metadata column if the text is a field of the metadata. */
 export const textColumnOf = (table: CollectionTable): string =>
   embeddedOf(table).text.column ?? metadataColumn(table) ?? '';
 
@@ -35,7 +35,7 @@ export function textSql(table: CollectionTable, alias: string): string {
   return `((${text}) collate "C")`;
 }
 
-/** SQL: whether the row with this alias waits. */
+/** SQL: whether the row with this alias has a text but lacks an embedding. */
 export function waitsSql(table: CollectionTable, alias: string): string {
   const lacking = embeddedOf(table).columns.map(({ name }) => `${alias}.${quoteNameInBody(name)} is null`);
   return `((${lacking.join(' or ')}) and ${textSql(table, alias)} ~ E'[^ \\t-\\r]')`;
@@ -48,7 +48,9 @@ const sourcesSql = (table: CollectionTable): string =>
   `pgquorum.text_sources(${relationSql(table)}, ${quoteTextInBody(textColumnOf(table))},
     ${embeddedOf(table).text.field !== undefined})`;
 
-/** SQL: whether the table has the columns of the embedder. Its owner may drop them, and writes must still work then. */
+/**
+ * SQL: whether the table still has the columns of the embedder. Writes must work even if its owner has dropped them.
+ */
 export function hasColumnsSql(table: CollectionTable): string {
   const vectors = embeddedOf(table).columns.map(({ name: column, vectorType, dimension }) => {
     const wanted = quoteTextInBody(JSON.stringify({ column, vectorType, dimension }));
@@ -61,9 +63,9 @@ export const textFunctionName = ({ collection }: Pick<CollectionTable, 'collecti
   `pgquorum.${quoteName(`watch_text_${collection}`)}`;
 
 /**
- * Creates or replaces the trigger that removes an embedding when its text changes, unless the statement brings a new
- * one. This waits for the open writers of the table. Postgres computes a generated column only after such a trigger, so
- * the columns from which it is computed count instead.
+ * Creates or replaces the trigger that removes an embedding when its text changes, unless the statement also sets a new
+ * embedding. The statements wait for open transactions that have written to the table. If the text is a generated
+ * column, the trigger compares its source columns instead, because Postgres computes it only after BEFORE triggers.
  */
 export function textTriggerStatements(table: CollectionTable, ownRole: string): string[] {
   const name = textFunctionName(table);
@@ -99,8 +101,9 @@ $body$`,
 export type KeySql = Readonly<Record<'text' | 'shard', string>>;
 
 /**
- * The part of a trigger function that keeps the queue. The triggers of nested statements run in any order, so the table
- * says whether a key waits. A new text clears the error of an entry.
+ * The part of a trigger function that maintains pgquorum.embedding_queue. Whether a key needs an embedding is read from
+ * the table, not from the transition tables, because the triggers of nested statements run in any order. A new text
+ * clears the error of a queue entry.
  */
 export function queueStatements(
   table: CollectionTable,

@@ -3,7 +3,7 @@ import { z } from 'zod';
 import { PgquorumError } from '../platform/errors/error.ts';
 import { invalid } from '../platform/requests/fields.ts';
 
-/** Exactly one is set. */
+/** Where the text of a row is: in a field of the metadata, or in a column. Exactly one of the two is set. */
 export interface TextSource {
   readonly field?: string | undefined;
   readonly column?: string | undefined;
@@ -18,12 +18,14 @@ export interface Embedder extends TextSource {
   readonly dimensions?: number | undefined;
 }
 
-/** It has the same text as the present embedder, if there is one. */
+/**
+ * The embedder of the model to which a collection is moving. It embeds the same text as the present embedder, if any.
+ */
 export interface NextEmbedder extends Embedder {
-  /** The column that it fills. */
+  /** The column that this embedder fills. */
   readonly into: string;
   readonly dimension: number;
-  /** Set when the column is filled. Each node then builds the asynchronous index for it. */
+  /** Set when the column `into` is filled. Each node then builds the asynchronous index for that column. */
   readonly isFilled?: true | undefined;
 }
 
@@ -113,7 +115,7 @@ export function splitNumber(column: string): { stem: string; number: number } {
 export const hasSameText = (a: TextSource, b: TextSource): boolean =>
   a.field === b.field && a.column === b.column;
 
-/** What decides the embedding of a row. The endpoint does not: a model can move to another server. */
+/** The settings on which the embedding of a row depends. The endpoint is not among them: a model can change servers. */
 export const vectorFields = ['field', 'column', 'model', 'passagePrefix', 'dimensions'] as const;
 
 export const givesSameVectors = (a: Embedder, b: Embedder): boolean =>

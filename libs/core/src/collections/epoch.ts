@@ -5,9 +5,9 @@
  * enter the next collection with that name. So each drop gives the name a higher epoch, and every version has the epoch
  * of the collection in which it was written.
  *
- * The low bits of a version's epoch are for the holders of shard leases (writers.ts). They count the times that a
- * holder was replaced without a hand-over (cluster/topology/lease-state.ts). So of two concurrent writes, that of the
- * later holder wins.
+ * The low bits of a version's epoch are the writer generation of a leased shard (writers.ts). It counts how often the
+ * holder of a lease was replaced without a hand-over (cluster/topology/lease-state.ts). So if two writes are
+ * concurrent, the write of the later holder wins.
  */
 import type { Version } from '../model/versioning/version.ts';
 import { PgquorumError } from '../platform/errors/error.ts';
@@ -28,8 +28,8 @@ export const versionEpochSql = (name: string): string => `(${epochSql(name)} << 
 export const collectionEpochOf = ({ epoch }: Pick<Version, 'epoch'>): bigint => epoch >> generationBits;
 
 /**
- * Whether a version was written in a collection that is dropped. Throws `schema_drift` if it belongs to a later
- * collection than the one of this node. It then waits until the node has caught up.
+ * Whether a version was written in a collection that is dropped. Throws `schema_drift` if the version belongs to a
+ * newer collection of this name than the node has. The change then waits until the node has caught up.
  */
 export function isOfDropped(version: Pick<Version, 'epoch'>, collection: string, epoch: bigint): boolean {
   if (collectionEpochOf(version) > epoch)

@@ -15,7 +15,7 @@ export interface ForeignKey {
   readonly onDelete: 'a' | 'r' | 'c' | 'n' | 'd';
   readonly columns: readonly {
     readonly name: string;
-    /** The column that it refers to, and the type of that column. */
+    /** The referenced column, and its type. */
     readonly parent: string;
     readonly type: string;
     /** Compares the parent's column with this one. */

@@ -17,14 +17,14 @@ const progressTables = [
 const deleteSql = (table: string, name: string): string =>
   `delete from pgquorum.${table} where collection = ${quoteText(name)}`;
 
-/** These delete everything that is kept about the collection outside its own tables. */
+/** Statements that delete everything that is kept about the collection outside its own tables. */
 export const forgetStatements = (name: string): string[] =>
   ['conflict', ...progressTables].map((table) => deleteSql(table, name));
 
 /**
- * These do the same for a collection whose versions start over. Conflict records stay, because losing rows are stored
- * nowhere else. But no conflict stays open: an open loser belongs to the state of its key, and could win against the
- * new row.
+ * Like `forgetStatements`, for a collection whose versions are made anew. Conflict records stay, because losing rows
+ * are stored nowhere else. But all conflicts are closed: the loser of an open conflict is part of the state of its key,
+ * and could win against the new row.
  */
 export const resetStatements = (name: string): string[] => [
   ...progressTables.map((table) => deleteSql(table, name)),

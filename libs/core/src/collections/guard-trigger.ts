@@ -3,9 +3,9 @@ import { quoteName, quoteTable, quoteText } from '../postgres/identifier.ts';
 import type { CollectionTable } from './definition.ts';
 
 /**
- * Refuses writes after the table was renamed. Versions, and the plan of the guard trigger, are found by the table's
- * name. The triggers of partitions have an argument. A detached partition keeps them for a moment, which does no harm:
- * a version says whether the partitioned table has the row.
+ * Refuses writes after the table was renamed, because the versions and the plan of the guard trigger are found by the
+ * table's name. A trigger on a partition has an argument, and checks the root table instead. A detached partition keeps
+ * its triggers for a moment. That does no harm: a version only records whether the partitioned table has the row.
  */
 export const refuseRenamed = (table: CollectionTable): string => `  if (case tg_nargs
     when 0 then tg_table_name <> ${quoteText(table.table)} or tg_table_schema <> ${quoteText(table.schema)}
@@ -25,10 +25,11 @@ export function refuseChangedKey({ collection, schema, table }: CollectionTable)
 }
 
 /**
- * Anyone with the TRIGGER privilege on a table could add a trigger that makes our sessions run a function of his own,
- * with all privileges of pgquorum's role. The guard trigger makes our writes fail in that case. It must run before all
- * other triggers. Triggers run in the byte order of their names, and `!` is the first visible character. A name that is
- * chosen to sort before it gains nothing: the same privilege allows to replace the guard (docs/operating/security.md).
+ * Anyone with the TRIGGER privilege on a table could add a trigger that makes our sessions run a function of their own,
+ * with all privileges of pgquorum's role. The guard trigger makes our writes fail in that case. The guard must run
+ * before all other triggers. Triggers run in the byte order of their names, and `!` is the first visible character. An
+ * attacker gains nothing from a name that sorts even earlier, because the TRIGGER privilege already allows replacing
+ * the guard (docs/operating/security.md).
  */
 export const guardName = '!pgquorum_guard';
 export const guardFunctionName = (table: Pick<CollectionTable, 'collection'>): string =>
@@ -38,7 +39,10 @@ export const guardFunctionName = (table: Pick<CollectionTable, 'collection'>): s
 export const insertingSetting = ({ collection }: CollectionTable): string =>
   `pgquorum.inserting_${collection}`;
 
-/** This trigger must see the text as the triggers of users have left it, and `~` is the last visible character. */
+/**
+ * The trigger that removes outdated embeddings must run after the triggers of users, which may change the text.
+ * Triggers run in the order of their names, and `~` is the last visible character.
+ */
 export const textTriggerName = '~pgquorum_text';
 
 /** Condition: the trigger `g` has the name of one of ours. */
@@ -49,9 +53,10 @@ export const isOwnTriggerSql = String.raw`(g.tgname like 'pgquorum\_%'
 export const isUsersTriggerSql = `not g.tgisinternal and not ${isOwnTriggerSql}`;
 
 /**
- * The check is an immutable function of a constant. So Postgres evaluates it when it plans the statement, and later
- * executions cost nothing. Postgres plans again when the table gets a new trigger, and a trigger cannot be added while
- * somebody writes. `pg_partition_root` is immutable too, so a plain table does not call it for each write.
+ * The function of the guard trigger. Its check for foreign triggers is an immutable function of a constant, so Postgres
+ * evaluates the check when it plans the statement, and later executions cost nothing. This is safe: Postgres plans
+ * again when the table gets a new trigger, and a trigger cannot be added while somebody writes. `pg_partition_root` is
+ * immutable too, so it is not called for each write to a plain table.
  */
 export function guardFunction(table: CollectionTable, ownRole: string): string {
   const target = quoteTable({ schema: table.schema, name: table.table });

@@ -19,7 +19,7 @@ export interface NodeIndexState extends IndexState {
 export const indexStateColumns = `i.quantization, i.waiting::float8, i.waiting_max::float8 as "waitingMax",
   round(i.build_progress::numeric, 3)::float8 as "buildProgress", i.build_waits as "buildWaits", i.problem`;
 
-/** SQL: the bytes of the generations of the collection with this name. */
+/** SQL: the size in bytes of all generations of a collection's asynchronous index. `collection` is its name, as SQL. */
 export const generationBytesSql = (collection: string): string =>
   `(select coalesce(sum(pg_total_relation_size(to_regclass(format('pgquorum.index_%s_%s', part, g.number)))), 0)
     from pgquorum.index_generation g, unnest('{graph, tail}'::text[]) part where g.collection = ${collection})`;
@@ -39,7 +39,7 @@ export const embeddingStateColumns = `i.waiting::float8, i.failed::float8, i.fai
   round(1000 * greatest(0, date_part('epoch', clock_timestamp() - i.since))) as "waitsMs",
   case when i.waiting > 0 or not i.is_scanned then i.problem end as problem`;
 
-/* Vector indexes through which searches find only a part of the rows, as health shows them. */
+/* Broken vector indexes, as health shows them. A search through such an index finds only some of the rows. */
 
 /** A row of pgquorum.index_check. */
 export interface BrokenIndex {

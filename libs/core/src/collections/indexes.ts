@@ -22,8 +22,8 @@ export const indexParts = [...singleParts, 'ranges'] as const;
 export type IndexPart = (typeof indexParts)[number];
 
 /**
- * Indexes on metadata and text have the names that Postgres itself would choose, because `<collection>_metadata` may be
- * another collection.
+ * The indexes on metadata and text end in `_idx`, as Postgres would name them. Without that suffix, the name
+ * `<collection>_metadata` could be taken by the table of another collection.
  */
 export const indexName = (
   { table }: Pick<CollectionTable, 'table'>,
@@ -38,8 +38,8 @@ export const isOfDefinition = (table: Pick<CollectionTable, 'table'>, name: stri
   singleParts.some((part) => name === indexName(table, part)) || isRangeIndexName(table, name);
 
 /**
- * These indexes are not copied with their table, but built from the rows of each node. An IVFFlat index that was built
- * without rows is worse than no index.
+ * Whether each node builds this index from its own rows, instead of copying it with the table's definition. An IVFFlat
+ * index that was built without rows is worse than no index.
  */
 export const isBuiltSeparately = (table: Pick<CollectionTable, 'table'>, name: string): boolean =>
   name === nextIndexName(table) || isOfDefinition(table, name);
@@ -58,7 +58,7 @@ export function opclassOf(definition: Vectors, quantization?: Quantization): str
   return `${vectorType}_${metricOperators[metric].opclass}`;
 }
 
-/** SQL: what the index holds of a vector. These are the expressions of pgvector's manual, so SQL users know them. */
+/** SQL: what the index holds of a vector. The expressions are those of pgvector's manual. */
 export function quantizedSql(vector: string, dimension: number, quantization: Quantization = 'none'): string {
   switch (quantization) {
     case 'none':

@@ -44,19 +44,22 @@ export const publishedTablesSql = (collection: string): string =>
     left join pg_publication_rel m on m.prrelid = t.oid
     and m.prpubid = (select p.oid from pg_publication p where p.pubname = n.publication)`;
 
-/** Records publication entries and partitions. Run this after the collection has its row and is in the publication. */
+/**
+ * Stores the table's publication entries and partitions in pgquorum.collection. Run this after the collection's row
+ * there is inserted, and the table is in the publication.
+ */
 const recordPublished = (table: CollectionTable): string =>
   `update pgquorum.collection c set published = array(select t.member from (${publishedTablesSql('c')}) t),
     partitions = pgquorum.partitions_of(c.relation) where c.name = ${quoteText(table.collection)}`;
 
-/** The owner of the database may read our tables only while it may read the tables of all collections. */
+/** Lets the owner of the database read our tables, but only while it may read the tables of all collections. */
 const reconcileDumpRights = 'select pgquorum.reconcile_dump_rights()';
 
 export const tableComment =
   'A pgquorum collection: write it with any SQL client, on any node. pgquorum.search() uses its vector index. ' +
   'ORDER BY embedding <=> ... reads all rows, unless the collection is created or changed with --index hnsw.';
 
-/** Creates the table of a collection, if it is not an attached one. It has no indexes but its key yet. */
+/** Creates the table of a collection, if it is not an attached one. So far its only index is the primary key. */
 export function createTableStatements(table: CollectionTable, definition: CollectionDefinition): string[] {
   const target = quoteTable({ schema: table.schema, name: table.table });
   const type = `${typeSql[definition.vectorType]}(${definition.dimension})`;
@@ -117,7 +120,7 @@ export const reinstallStatements = (
   ownRole: string,
   epoch: number,
 ): string[] => [
-  // The new versions cover the versions that this node wrote before, so their hlc must be greater.
+  // The clocks of the new versions cover what this node wrote before, so their hlc must be greater than the old ones.
   `update pgquorum.collection set lowest_hlc = (select coalesce(max(v.hlc), 0) + 1 from ${versionTable(table)} v)
     where name = ${quoteText(table.collection)}`,
   retireGenerationsSql(table.collection),
@@ -163,7 +166,7 @@ export const createVersionsSql = (
   unopposed bigint${keyLimit(widened(inVersions(table)))}
 ) with (fillfactor = 50)`;
 
-/** The first statement adds the primary key. */
+/** Creates the indexes of the version table. The first statement adds the primary key. */
 export function versionIndexStatements(table: CollectionTable): [string, string] {
   const version = versionTable(table);
   const keys = keyColumnsSql(inVersions(table));
@@ -186,7 +189,7 @@ function watchStatements(
       'Versions and tombstones of collection ${table.collection}. Only pgquorum writes this table.'`,
     `comment on column ${version}.unopposed is
       'The counter of the last operation on CRDT fields that found no open conflict of its key.'`,
-    // The WAL then has the version that each write replaced, which is its base (changelog/wal/join.ts).
+    // With this setting the WAL also has the old version that each write replaced: its base (changelog/wal/join.ts).
     `alter table ${version} replica identity full`,
     ...versionTriggerStatements(table),
     ...triggerStatements(defined, definition.conflicts, ownRole),
@@ -199,8 +202,8 @@ function watchStatements(
 }
 
 /**
- * An index entry can have 2704 bytes. Conflict records and dead letters are indexed by the name of the collection and
- * the text of the key.
+ * The length of a key is limited because an index entry can have at most 2704 bytes. Conflict records and dead letters
+ * are indexed by the name of the collection and the text of the key.
  */
 const keyTextBytesMax = 2500;
 const shortKeyTypes = /^(smallint|integer|bigint|boolean|uuid|date|time|real|double)/;
@@ -231,8 +234,8 @@ export const detachStatements = (table: CollectionTable): string[] => [
 ];
 
 /**
- * Like `detachStatements`, but takes no lock that blocks the readers of the table. So its triggers stay, and do
- * nothing. `dropTriggerStatements` removes them.
+ * Like `detachStatements`, but takes no lock that blocks the readers of the table. The triggers therefore stay, with
+ * functions that do nothing. `dropTriggerStatements` removes them later.
  */
 export const releaseStatements = (table: CollectionTable): string[] => [
   unpublishSql(table),
@@ -281,8 +284,9 @@ const keepRequestFunctionName = (table: Pick<CollectionTable, 'collection'>): st
   `pgquorum.${quoteName(`keep_request_${table.collection}`)}`;
 
 /**
- * Creates the trigger of the version table. It remembers the request of a version that is replaced soon after it was
- * written: the request may have been repeated on another node, and that write may still be on its way.
+ * Creates the trigger of the version table. If a version is replaced soon after it was written, the trigger saves its
+ * request id in pgquorum.request. The request may have been retried on another node, and the write of that retry must
+ * be recognized when it arrives.
  */
 function versionTriggerStatements(table: CollectionTable): string[] {
   const [version, name] = [versionTable(table), keepRequestFunctionName(table)];

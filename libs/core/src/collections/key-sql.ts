@@ -2,8 +2,8 @@
  * How SQL names the key columns of a collection, in its table and in its version table. Pure.
  *
  * The version table has the key columns, and columns of its own such as `origin`. A key column with one of these names
- * gets another name there. So whoever names the key of a version must pass `inVersions(table)` to the functions here
- * and to those built on them, and must join versions with rows by `isVersionOfSql`.
+ * gets another name there. So code that refers to the key of a version must pass `inVersions(table)` to the functions
+ * here and to those built on them, and must join versions with rows by `isVersionOfSql`.
  *
  * A column that we select next to key columns needs a name that begins with `__`. No key column has such a name.
  */
@@ -32,7 +32,7 @@ export const inVersions = <T extends Keyed>(table: T): T =>
     ? table
     : { ...table, key: table.key.map((column) => ({ ...column, name: nameInVersions(column) })) };
 
-/** For a collection as capture describes it. */
+/** The key columns of a collection, from the description that the capture of changes has of it. */
 export const keyedBy = (source: {
   readonly keyColumns: readonly string[];
   readonly keyTypes: readonly string[];

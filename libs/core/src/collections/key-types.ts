@@ -1,9 +1,10 @@
 /**
  * The types in which pgquorum holds keys, and their texts. Version tables, triggers and casts use the widest type of
  * the key's kind: bigint for all integers, text for text and varchar, and the others without length or precision. So
- * the owner of a table can widen its key at any time, and nothing of ours has to follow. A key has the same text in
- * both types, and therefore the same shard. Postgres compares the types of one kind with each other through their
- * indexes. A domain counts as the type under it. The function pgquorum.key_type has the same rule. Pure.
+ * the owner of a table can widen its key at any time, and no object of pgquorum has to change. A key has the same text
+ * in the narrow and in the wide type, and therefore the same shard. Postgres compares the types of one kind with each
+ * other through their indexes. A domain counts as its base type. The function pgquorum.key_type has the same rule.
+ * Pure.
  */
 
 const integers: readonly string[] = ['smallint', 'integer', 'bigint'];
@@ -15,7 +16,7 @@ export function widestType(type: string): string {
   return /^character varying(\(\d+\))?$/.test(type) ? 'text' : type.replace(/\([\d,-]+\)/, '');
 }
 
-/** Stands for any type in the statements of schema/changes/templates.ts. */
+/** A placeholder for the type of a key column, in the statements of schema/changes/templates.ts. */
 export const anyType = (at: number): string => `pgquorum_type_${at}_`;
 const mayBe = (type: string, name: string): boolean =>
   type.startsWith('pgquorum_type_') || type.replace(/^pg_catalog\.|"/g, '').startsWith(name);
@@ -33,8 +34,9 @@ export const keyPartTextSql = (type: string, value: string): string => {
 };
 
 /**
- * The settings on which the texts of these types depend, as clauses of a function. pgquorum's own sessions have them
- * all. Each one costs time in every call.
+ * The `set` clauses for a function that casts keys of these types to text. They fix the settings on which the text
+ * depends. Only the needed ones are returned, because each costs time in every call. pgquorum's own sessions have all
+ * these settings already.
  */
 export function keyFormats(types: readonly string[]): string {
   const has = (name: string): boolean => types.some((type) => mayBe(type, name));

@@ -1,6 +1,6 @@
 /**
- * Makes triggers and versions follow the partitions that somebody has added or taken away on one node. A replicated
- * schema change does this in its own transaction. The functions are in migrations/000004_writes.sql.
+ * Updates triggers and versions after somebody has added or removed partitions on one node. A replicated schema change
+ * does this in its own transaction. The functions are in migrations/000004_writes.sql.
  */
 import type pg from 'pg';
 import { notSupported } from '../platform/requests/fields.ts';
@@ -15,7 +15,7 @@ export async function repartitioned(client: pg.Client): Promise<string[]> {
   return rows.map(({ name }) => name);
 }
 
-/** Reads all keys if a partition has gone, so it may take long. Throws if the table is locked. */
+/** Reads all keys if a partition was removed, so this may take long. Throws if the table is locked. */
 export const followPartitions = (client: pg.Client, collection: string): Promise<void> =>
   transaction(client, async () => {
     await client.query(`set local lock_timeout = '2s'; set local statement_timeout = 0`);
@@ -26,12 +26,13 @@ export const followPartitions = (client: pg.Client, collection: string): Promise
     );
   });
 
-/** Stands for a partition whose oid was never seen. No table has this oid: it is Postgres's `InvalidOid`. */
+/** A placeholder for a partition whose oid was never seen. No table has this oid: it is Postgres's `InvalidOid`. */
 const lostPartitionOid = 0;
 
 /**
- * A partition that comes and goes between two calls of `followPartitions` leaves no trace but versions without rows.
- * This function records it as `lostPartitionOid`. `followPartitions` finds it gone, and writes their tombstones.
+ * A partition that is attached and removed between two calls of `followPartitions` leaves only versions without rows.
+ * This function records a partition with the oid `lostPartitionOid`. The next `followPartitions` finds that partition
+ * missing, and turns those versions into tombstones.
  */
 export async function noteLostPartition(client: pg.Client, collection: string): Promise<void> {
   await client.query(
@@ -42,7 +43,10 @@ export async function noteLostPartition(client: pg.Client, collection: string): 
   );
 }
 
-/** The rows that come or go with a partition are written on one node, whichever nodes hold the leases of the shards. */
+/**
+ * Throws if the collection's table is partitioned. Such a table cannot be leased: attaching or detaching a partition
+ * writes all its rows on one node, whichever nodes hold the leases of their shards.
+ */
 export async function refuseLeasedPartitions(client: pg.Client, collection: string): Promise<void> {
   const { rows } = await client.query(
     'select from pgquorum.collection c join pg_partitioned_table p on p.partrelid = c.relation where c.name = $1',

@@ -1,12 +1,13 @@
 /**
  * The index of one of a definition's `rangeFields`: its name, its keys, and the condition that it serves. Pure.
  *
- * It is a B-tree with two keys, one for numbers and one for texts. A key has a limited size, and a write must never
- * fail for it. So numbers are rounded and texts are cut, which keeps their order but may make neighbors equal. A row
- * with an array on the field's path has several values. It gets the number NaN, and every lookup finds it. So a lookup
- * finds at least the rows that pass, and the filter decides.
+ * The index is a B-tree with two keys, one for numbers and one for texts. An index key has a limited size, and a write
+ * must never fail because of that limit. So numbers are rounded and texts are cut, which keeps their order but may make
+ * neighbors equal. A row with an array on the field's path has several values. Such a row is indexed as NaN, and every
+ * lookup includes NaN. A lookup may thus find too many rows, but never too few. The filter is checked again on the
+ * rows.
  *
- * The keys use only functions of Postgres, so that the index outlives an uninstall.
+ * The keys use only functions of Postgres, so that the index stays if pgquorum is uninstalled.
  */
 import { createHash } from 'node:crypto';
 import { quoteText } from '../postgres/identifier.ts';
@@ -16,7 +17,7 @@ export const rangeFieldsMax = 16;
 
 type Named = Pick<CollectionTable, 'table'>;
 
-/** A field's name may be too long for the name of an index. */
+/** Uses a hash of the field's name, because the name itself may be too long for the name of an index. */
 export const rangeIndexName = ({ table }: Named, field: string): string =>
   `${table}_r${createHash('sha256').update(field).digest('hex').slice(0, 8)}_idx`;
 

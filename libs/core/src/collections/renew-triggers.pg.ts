@@ -1,7 +1,7 @@
 /**
- * Replaces the trigger functions of the collections on one node if the current code generates another text. Otherwise
- * only new collections would get improvements. The triggers stay, and every session uses the new function from its next
- * statement on.
+ * Replaces the trigger functions of the collections on one node if this release generates other source code for them.
+ * Without this, only new collections would get the improvements of a release. The triggers stay, and every session uses
+ * the new function from its next statement on.
  */
 import type pg from 'pg';
 import { awaitAll } from '../postgres/await-all.ts';
@@ -47,7 +47,8 @@ const bodyOf = (statement: string): string =>
 
 /**
  * Returns the names of the collections whose functions were replaced. Usually nothing is outdated, and then this takes
- * no lock. Without `waits`, it does nothing while somebody changes collections, which a migration does for long.
+ * no lock. If `waits` is false, this does nothing while another session holds the collections lock. A migration may
+ * hold that lock for a long time.
  */
 export async function renewTriggers(client: pg.Client, { waits = true } = {}): Promise<string[]> {
   if ((await outdated(client)).length === 0) return [];
@@ -63,8 +64,8 @@ export async function renewTriggers(client: pg.Client, { waits = true } = {}): P
 }
 
 /**
- * Makes the trigger functions of a collection follow its definition and the generations of its vector index. The caller
- * has changed these in the same transaction, and holds the collections lock.
+ * Replaces the trigger functions of a collection after its definition or the generations of its vector index have
+ * changed. The caller has made that change in the same transaction, and holds the collections lock.
  */
 export async function replaceTriggerFunctions(client: pg.Client, name: string): Promise<void> {
   const [collection, { rows }] = await awaitAll([

@@ -55,7 +55,7 @@ export const idSql = (table: CollectionTable, alias: string): string => keyTextS
 export const columnTextSql = (alias: string, column: string | null): string =>
   column === null ? 'null::text' : `${alias}.${quoteName(column)}::text`;
 
-/** Refuses an id that is not the canonical text of a key. It would belong to another shard than its row. */
+/** Refuses an id that is not the canonical text of a key. Such an id would hash to another shard than its row. */
 export function checkId(table: CollectionTable, id: string): void {
   const parts = table.key.length === 1 ? [id] : partsOf(table, id);
   for (const [at, text] of parts.entries()) {
@@ -98,7 +98,7 @@ const patterns: Readonly<Record<string, RegExp>> = {
   bpchar: /(?<! )$/,
 };
 
-/** A cast would round a value that has more digits than its column, and the row would get another key. */
+/** Also refuses a number with more digits than its column has. A cast would round it, and so change the key. */
 function numberProblem(type: string, text: string): string | null {
   const [, whole, fraction = ''] = /^(?!-0$)-?(0|[1-9]\d*)(?:\.(\d*[1-9]))?$/.exec(text) ?? [];
   if (whole === undefined) return 'must be a number without exponent or needless zeros, such as 1.5';

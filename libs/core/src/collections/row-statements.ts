@@ -79,8 +79,8 @@ export function updateRowSql(
 }
 
 /**
- * Advances the sequence of dots beyond what the key has seen of this node, as the triggers do. So a dot is never used
- * twice. $1 the key's texts.
+ * Advances the sequence pgquorum.dot beyond the highest counter of this node that the key has seen, as the triggers do.
+ * This makes sure that no dot (the id of a write) is used twice. $1 the key's texts.
  */
 export const advanceDotSql = (table: CollectionTable): string =>
   `select pgquorum.advance_dot((coalesce(v.seen, v.clock) ->> n.number::text)::bigint) from ${versionTable(table)} v,

@@ -77,7 +77,7 @@ export async function lockEntry(
   place: { readonly collection: string; readonly shard: number },
 ): Promise<{ entry: ShardEntry; role: ShardRole } | null> {
   const values = [place.collection, place.shard];
-  // Waits until no writer has the shard: each writer holds this lock in shared mode until the end of its transaction.
+  // Waits until no transaction writes to the shard. Each writer holds this lock in shared mode until it ends.
   await client.query(`select pgquorum.take_shard_lock(${locks.shard('$1', '$2')})`, values);
   const role = await client.query<{ role: ShardRole }>(
     'select role from pgquorum.shard_role where collection = $1 and shard = $2 for update',
@@ -122,8 +122,9 @@ export async function putEntry(client: Client, entry: ShardEntry, role: ShardRol
 }
 
 /**
- * Writes the map in the transaction that creates the collection. A replica gets all rows, by the change logs or by a
- * copy of the whole collection. A node to which a shard is moving gets them by that move.
+ * Writes the map in the transaction that creates the collection. A node that the map lists as a replica gets that role
+ * at once: it receives all rows by the change logs, or by a copy of the whole collection. A node to which a shard is
+ * moving gets the role `joining`, and receives the rows by that move.
  */
 export async function putMap(client: Client, me: string, map: ShardMap): Promise<void> {
   const roleIn = ({ replicas, next }: ShardEntry): ShardRole =>
@@ -135,7 +136,8 @@ const briefWait = { settings: { lock_timeout: '2s' } };
 
 /**
  * Stores those entries that are newer than the ones on this node, and returns them. Each entry has its own transaction,
- * because writers hold locks on the roles. If one of them does so for long, this throws after it has done the others.
+ * because it must wait for the writers of its shard. If that wait times out for an entry, this stores the other entries
+ * and then throws.
  */
 export async function adoptEntries(client: Client, me: string, entries: ShardMap): Promise<ShardEntry[]> {
   const known = new Map((await readMaps(client)).map((entry) => [placeOf(entry), entry.epoch]));

@@ -2,7 +2,8 @@
  * How the rows of a collection belong to tenants. Pure.
  *
  * Invariant: the tenant of a row is the beginning of its key, and nothing else decides. Nodes write concurrently, so no
- * check before a write could keep equal ids of two tenants apart. Different keys do.
+ * check before a write could keep equal ids of two tenants apart. With the tenant in the key, the two rows have
+ * different keys.
  *
  * The **stored id** is the text of the whole key: `acme/7`, or `["acme","7"]` in an attached table. A caller that acts
  * as a tenant sends and gets the **plain id**, `7`. Wherever `tenant` is null, the caller does not act as a tenant.
@@ -25,7 +26,7 @@ export function checkTenant({ table, definition }: Collection, tenant: string | 
   if (tenant === null) return;
   const denied = (why: string) => new PgquorumError('permission_denied', `tenant ${tenant}: ${why}`);
   if (definition.tenant === undefined) throw denied(`collection ${table.collection} has no tenants`);
-  // Postgres would read 07 as 7, and give one tenant the rows of another.
+  // The tenant must be written in its canonical form. Postgres would read 07 as 7, and give tenant 07 the rows of 7.
   const problem = keyPartProblem(table.key[0]!, tenant);
   if (table.attached !== undefined && problem !== null) throw denied(problem);
 }
@@ -34,7 +35,7 @@ export function checkTenant({ table, definition }: Collection, tenant: string | 
 export const prefixOf = ({ attached }: CollectionTable, tenant: string): string =>
   attached === undefined ? `${tenant}/` : `["${tenant}",`;
 
-/** The result still has to be checked like any id. */
+/** Converts a plain id to a stored id. The caller must still validate the result, like any id. */
 export function storedId(table: CollectionTable, tenant: string | null, plain: string): string {
   if (tenant === null) return plain;
   const prefix = prefixOf(table, tenant);
@@ -47,7 +48,10 @@ export function storedId(table: CollectionTable, tenant: string | null, plain: s
 export const isOfTenant = (tenant: string | null, stored: string): boolean =>
   tenant === null || stored.startsWith(`${tenant}/`) || stored.startsWith(`["${tenant}",`);
 
-/** Every id that a tenant gets passes through here. So a mistake elsewhere fails the request, and leaks nothing. */
+/**
+ * Converts a stored id to a plain id, and throws if it belongs to another tenant. Every id that a tenant receives
+ * passes through here, so a mistake elsewhere fails the request instead of leaking a row.
+ */
 export function plainId(tenant: string | null, stored: string): string {
   if (tenant === null) return stored;
   if (!isOfTenant(tenant, stored))
@@ -88,7 +92,7 @@ export function checkTenantField(metadata: unknown, field: string, tenant: strin
   );
 }
 
-/** Adds the tenant to the whole metadata of a row. Anything but an object is left to the check of metadata. */
+/** Adds the tenant field to the metadata of a row. A value that is no object is left for the validation to refuse. */
 export function withTenantField(metadata: unknown, field: string | undefined, stored: string): unknown {
   if (field === undefined) return metadata;
   const tenant = tenantOfId(stored);
@@ -97,13 +101,13 @@ export function withTenantField(metadata: unknown, field: string | undefined, st
   return isObject(metadata) && !isRawNumber(metadata) ? { [field]: tenant, ...metadata } : metadata;
 }
 
-/** Holds for every writer, including SQL clients and resolvers. */
+/** A check constraint, so that the rule holds for every writer, including SQL clients and resolvers. */
 export const tenantConstraintSql = (field: string): string =>
   `constraint "the id is <tenant>/<id>, and the metadata has the same tenant" check (
     id ~ ${quoteText(`^${tenantNameSource}/.`)} and strpos(id, '/') <= ${tenantLengthMax + 1}
     and (metadata ->> ${quoteText(field)}) is not distinct from split_part(id, '/', 1))`;
 
-/** Condition: the row or the version `alias` belongs to the tenant. The primary key serves it. */
+/** Condition: the row or the version `alias` belongs to the tenant. It can use the primary key's index. */
 export function ofTenantSql(
   collection: Collection,
   tenant: string,

@@ -1,9 +1,9 @@
 /**
  * The trigger functions that give a version to every write of any SQL client, as SQL text. Pure.
  *
- * Invariant: after a statement, every key that it touched has one version with a new dot. The clock of that version
- * covers all that this node has seen of the key. One statement per trigger does this for all keys at once. The reasons
- * for its form:
+ * Invariant: after a statement, every key that it touched has one version with a new dot (the id of a write: node
+ * number and counter). The clock of that version covers all that this node has seen of the key. One statement per
+ * trigger does this for all keys at once. The reasons for the form of that statement:
  * - It uses distinct keys. Cascades can put one key twice into a transition table, and an updated key is in both the
  *   old and the new one.
  * - `deleted` depends on whether the table has the row, never on the kind of trigger. Writable CTEs and users' triggers
@@ -13,7 +13,7 @@
  * - The triggers are AFTER triggers. A BEFORE trigger would give a version to an `on conflict do nothing` that changes
  *   nothing.
  *
- * The other reason is speed (bench/trigger-cost.bench.ts). An upsert of one row calls two of these functions, and each
+ * The form also serves speed (bench/trigger-cost.bench.ts). An upsert of one row calls two of these functions, and each
  * statement inside a function costs as much as writing a row. So there are few statements, and none of them collects
  * results. The function itself checks whether replication is writing. A WHEN clause would be parsed again by every
  * statement of the user, which took 4 us per trigger, a fifth of the total. Sessions keep the plans, and may make them
@@ -48,9 +48,9 @@ export interface TriggerOptions {
   readonly rules: ConflictRules;
   /** The role as which pgquorum's own sessions log in. */
   readonly ownRole: string;
-  /** Those of the vector index on this node. A new collection has none. */
+  /** The generations of the asynchronous vector index on this node. A new collection has none. */
   readonly generations?: readonly Generation[];
-  /** The columns of a table with counters or merged columns. Null until the functions are renewed for it. */
+  /** The columns of a table with counters or merged columns. Null until renew-triggers.pg.ts has read them. */
   readonly shape?: TableShape | null;
 }
 
@@ -65,8 +65,8 @@ export const triggerFunctionName = (
 ): string => `pgquorum.${quoteName(`bump_${event}_${table.collection}`)}`;
 
 /**
- * The key columns of the version table, where they can have no alias. pgquorum.follow_rename distinguishes them from
- * the columns of the user's table by this comment, and everywhere else by the alias `v`.
+ * The key columns of the version table, for places where SQL allows no alias. Each gets an SQL comment as a prefix, by
+ * which pgquorum.follow_rename distinguishes it from a column of the user's table. Elsewhere the alias `v` does that.
  */
 const versionKeys = (table: CollectionTable): string => keyColumnsSql(inVersions(table), '/* v */');
 
@@ -130,7 +130,7 @@ const identityStatements = (
   end if;
 `;
 
-/** The default of the column `epoch` is that of the collection. The trigger of a leased one sets a higher epoch. */
+/** The column `epoch` defaults to the collection's epoch. Only the triggers of a leased collection set a higher one. */
 const versionColumns = ({ isLeased }: CollectionTable): string =>
   `${isLeased ? 'epoch, ' : ''}rank, hlc, origin, counter, clock, seen, deleted, applied, shard, request, crdt`;
 const writerEpoch = (shard: string): string => `(__epochs ->> (${shard})::text)::bigint`;
@@ -173,7 +173,7 @@ const newIncarnationSql = (node: string, counter: string): string =>
   `jsonb_build_object(${node} || '.' || ${counter}, '{}'::jsonb)`;
 
 /**
- * Whether this node ever purged a tombstone. This comes from a sequence, so that inserts cost nothing extra if nothing
+ * Whether this node ever purged a tombstone. It is read from a sequence, so that inserts cost nothing extra if nothing
  * was purged.
  */
 const anythingPurged = `pg_sequence_last_value('pgquorum.floor') > 1`;
@@ -220,14 +220,17 @@ const readRequest = (table: CollectionTable, event: TriggerEvent): string => `
 const requestOfSql = (table: CollectionTable, prefix: string): string =>
   `case when __requests is null then __request else (__requests ->> ${keyTextSql(table, prefix)})::uuid end`;
 
-/** Where columns merge, a key may have open conflicts although its version has seen everything. */
+/**
+ * SQL: the open conflict records of a key. They must be looked up in a collection with merged columns: there a key may
+ * have open conflicts although its column `seen` is null.
+ */
 const openRecordsSql = (table: CollectionTable, keyed: CollectionTable, prefix: string): string =>
   `pgquorum.conflict c where c.collection = ${quoteText(table.collection)} and c.state = 'open'
     and c.key = ${keyTextSql(keyed, prefix)}`;
 
 /**
- * Most statements touch one key. Then one plain insert or update writes its version. This statement writes nothing, and
- * so leaves the work to the bulk statement, if:
+ * The fast path for a statement that touches one key, as most do: one plain insert or update writes the version. It
+ * writes nothing, and leaves the work to `bulkStatements`, if:
  * - the user's statement touched more than one key;
  * - the written row does not exist any more;
  * - an insert finds a tombstone;
@@ -242,7 +245,7 @@ function oneKeyStatement(
   changes?: string,
 ): string {
   const version = versionTable(table);
-  // Only the key columns, because any other column may have the name of a variable.
+  // Selects only the key columns, because any other column may have the name of one of our variables.
   const keys = `(select ${keyColumnsSql(table)} from ${quoteTable({ schema: table.schema, name: table.table })})`;
   const others = `not exists (select from (${touchedKeys(table, event).replace(' union ', ' union all ')}) k
     where not (${oneMatch(table, 'k')}))`;
@@ -294,7 +297,7 @@ function oneKeyStatement(
 /**
  * A write supersedes the open conflicts of its keys, except with the strategy vector-clock. With that strategy,
  * conflicts stay open through any number of writes, until a call resolves them. So a key with too many open conflicts
- * accepts no further writes. The rows that lost a clash stay open with every strategy.
+ * accepts no further writes. A conflict over a unique value (a clash) stays open with every strategy.
  */
 function handleOpenConflicts(
   table: CollectionTable,
@@ -353,13 +356,17 @@ function redrawCounters(table: CollectionTable, event: TriggerEvent, { strategy 
 `;
 }
 
-/** This `when` is never true. Its call records the lost writes, which data/writes/lost-writes.ts reads. */
+/**
+ * A branch of a `case` that is never taken. It only calls the function that records lost writes, which
+ * data/writes/lost-writes.ts reads.
+ */
 const recordLostWrites = (table: CollectionTable): string => `
       when not pgquorum.note_lost_writes(${quoteText(table.collection)}, ${keyTextSql(inVersions(table), 'v.')},
       v.clock, v.seen) then null`;
 
 /**
- * The changes are passed in the column `crdt`. A new version stores them there, as a state that describes no version.
+ * The insert passes the changed columns to its `on conflict` clause in the column `crdt`. If the key has no version
+ * yet, the value is stored there as it is. It then describes no version.
  */
 const changesAsState = `case when k.__changes is not null then jsonb_build_object('columns', k.__changes) end`;
 
@@ -434,9 +441,9 @@ ${redrawCounters(table, event, rules)}${handleOpenConflicts(table, event, { rule
  * Refuses update, delete and truncate on a node that holds only some shards, because they would miss the rows of the
  * other shards. A session can declare that it means only the local shards (pgquorum.refuse_part).
  *
- * An insert with `on conflict do update` names its keys, so `refuseElsewhere` is enough for it. Its update trigger runs
- * between the guard, which has noted the insert, and its insert trigger. Only the statement's text distinguishes it
- * from a `merge` that inserts.
+ * An insert with `on conflict do update` names its keys, so `refuseElsewhere` is enough for it. The update trigger
+ * recognizes such an insert by a setting, which the guard trigger sets before and the insert trigger clears afterwards.
+ * A `merge` that inserts has the setting too, so the text of the statement is also checked.
  */
 function refusePart(table: CollectionTable, event: TriggerEvent): string {
   if (table.nonHostWrites === undefined) return '';
@@ -466,8 +473,8 @@ const requireWriter = (table: CollectionTable, event: TriggerEvent): string =>
 
 /**
  * Replication itself writes the versions of the rows that it writes. But its writes can cause others, through
- * foreign-key actions and users' triggers, and it must know about those. Where this is possible, it sets
- * `pgquorum.touched`, and the triggers append the keys of each statement to that setting
+ * foreign-key actions and users' triggers, and replication must know which keys these touch. If such writes can happen,
+ * replication sets `pgquorum.touched`, and the triggers append the keys of each statement to that setting
  * (replication/apply/transaction/caused-changes.ts).
  */
 const recordTouchedKeys = (table: CollectionTable, event: TriggerEvent): string => `
@@ -483,8 +490,8 @@ export const isKeyedSql = (id: string): string => `(get_byte(uuid_send(${id}), 6
 
 /**
  * Stores what a request wrote, so that a retry finds it. Without an idempotency key, requests are repeated for minutes
- * only. For them the version is enough until it is replaced (see install.ts). With CRDT fields, a node must also
- * remember what the write had seen.
+ * only. For such a request, the id in the version is enough. A trigger saves it when the version is replaced
+ * (install.ts). With CRDT fields, a node must also remember what the write had seen.
  */
 const rememberRequest = (table: CollectionTable, event: TriggerEvent, rules: ConflictRules): string =>
   `  if __requests is not null or ${rules.strategy === 'crdt' ? '__request is not null' : isKeyedSql('__request')} then
@@ -517,14 +524,15 @@ function modelRank({ models }: ConflictRules): string {
 }
 
 /**
- * A key keeps its rank if a write names no model, so the new embedding would get the label of the old one. Such a write
- * counts as one of the first model, unless that is also the newest (replica/models.ts). An update that leaves the
- * embedding as it is needs no model. Restores and resolvers set `pgquorum.keeps_model`: they know the ranks.
+ * Refuses a write of an embedding that names no model. The key would keep its rank, so the new embedding would be
+ * labeled with the model of the old one. Such a write is allowed only if the key has no later model than the first, and
+ * the collection has several models (replica/models.ts). An update that leaves the embedding as it is needs no model.
+ * Restores and resolvers skip the check with `pgquorum.keeps_model`, because they know the ranks.
  */
 function requireModel(table: CollectionTable, event: TriggerEvent, { models }: ConflictRules): string {
   const column = embeddingColumn(table);
   if (models === undefined || column === null) return '';
-  // The owner of an attached table may rename or drop the column.
+  // In an attached table the column is read through JSON, because the owner may rename or drop it.
   const embedding =
     table.attached === undefined ? `r.${quoteName(column)}` : `to_jsonb(r) ->> ${quoteTextInBody(column)}`;
   const of = (rows: string): string =>
@@ -558,10 +566,10 @@ const metadataLevelsMax = 500;
 function unreadableMetadata(
   table: CollectionTable,
 ): { readonly maybeSql: (alias: string) => string; readonly refusal: string } | null {
-  // The owner of an attached table may rename or drop its columns. Writes must still work then.
+  // Attached tables are not checked: the owner may rename or drop the column, and writes must still work then.
   if (table.attached !== undefined) return null;
   const column = 'metadata';
-  // A value that was copied from another table may still be compressed.
+  // A compressed value counts as long, whatever its size. A value copied from another table may still be compressed.
   const isLong = (alias: string): string =>
     `(pg_column_size(${alias}.${column}) > ${surelySmallBytes}
       or pg_column_compression(${alias}.${column}) is not null)`;
@@ -582,7 +590,10 @@ function unreadableMetadata(
   };
 }
 
-/** A truncate has to see every row that it removes. A detached partition has no rows of the collection. */
+/**
+ * Refuses a truncate that cannot see every row that it removes. Skips a detached partition, because its rows no longer
+ * belong to the collection.
+ */
 const truncateChecks = (table: CollectionTable): string =>
   `  if tg_nargs > 0 and pg_partition_root(tg_relid) is null then return null; end if;
   if current_setting('transaction_isolation') <> 'read committed' then
@@ -607,7 +618,11 @@ ${unreadable === null ? '' : '  __unreadable := true;\n'}${bulkStatements(table,
   end if;${unreadable === null ? '' : `\n${unreadable.refusal}`}`;
 }
 
-/** The owner may alter the table at any time. Until the function is renewed, it does not name the columns. */
+/**
+ * Writes the versions for an update of a table with merged columns. The fast statements name each column, so they run
+ * only while the table has the columns in `shape`. After an `alter table`, a slower general statement runs until the
+ * function is renewed.
+ */
 function mergedStatements(table: CollectionTable, options: TriggerOptions): string {
   const { rules, shape = null } = options;
   const general = bulkStatements(table, 'update', options, changesSql(rules, null));
@@ -620,8 +635,8 @@ ${general}
 }
 
 /**
- * The versions of a derived write (model/versioning/derived.ts). They keep their rank and their epoch. Where columns
- * merge, the embedding counts as a part of the write that changed the text.
+ * Writes the versions for a derived write, which only adds an embedding (model/versioning/derived.ts). They keep their
+ * rank and their epoch. Where columns merge, the embedding counts as a part of the write that changed the text.
  */
 function derivedStatements(table: CollectionTable, { rules, ownRole }: TriggerOptions): string {
   const keys = keyColumnsSql(table);
@@ -655,7 +670,7 @@ function indexStatements(
 
 const noteUnconfirmed = ` __unconfirmed := coalesce(pg_sequence_last_value('pgquorum.unconfirmed_dot'), 0);`;
 
-/** Says near the beginning of a function for which columns it was made (renew-triggers.pg.ts). */
+/** An SQL comment at the start of a function, with the fingerprint of the table's columns (renew-triggers.pg.ts). */
 export const shapeLine = (fingerprint: string): string => `\n-- columns ${fingerprint}.`;
 
 /**
@@ -723,7 +738,10 @@ const transitionTables: Readonly<Record<TriggerEvent, string>> = {
   truncate: '',
 };
 
-/** Creates the functions without the triggers. They must be replaced when the rules or the generations change. */
+/**
+ * Creates the functions without the triggers. The functions must be replaced when the conflict rules or the generations
+ * of the vector index change.
+ */
 export const triggerFunctions = (table: CollectionTable, options: Required<TriggerOptions>): string[] =>
   triggerEvents.map((event) => triggerFunction(table, event, options));
 

@@ -19,7 +19,10 @@ export interface StampedTable extends CollectionTable {
   readonly updatedAt: string | null;
 }
 
-/** The hlc of such a version. A time in the future counts as now. A missing or infinite time gives the lowest hlc. */
+/**
+ * SQL: the hlc for a row that has no version yet. A time in the future counts as now. A missing or infinite time gives
+ * the lowest hlc.
+ */
 export function unversionedHlcSql({ collection, updatedAt }: StampedTable, alias: string): string {
   const lowest = `(select c.lowest_hlc from pgquorum.collection c where c.name = ${quoteText(collection)})`;
   const floor = `greatest((n.floors ->> ${quoteText(collection)})::bigint, ${lowest}, 0)`;
@@ -42,7 +45,8 @@ const targetOf = (table: CollectionTable): string => quoteTable({ schema: table.
 
 /**
  * Gives versions to those rows of `source` that have none. `source` has the alias t and the table's columns. `fresh`
- * contains the rows with their new dots, `inserted` the keys that got them. With `isKept`, the versions are not sent.
+ * contains the rows with their new dots, `inserted` the keys that got them. With `isKept`, the versions are not sent to
+ * other nodes.
  */
 export const stampCtes = (table: StampedTable, source: string, { more = '', isKept = false } = {}): string =>
   `fresh as materialized (
@@ -79,8 +83,8 @@ export const keyTextsSql = (table: CollectionTable, alias: string): string =>
   `array[${keyPartTextsSql(table, alias)}]`;
 
 /**
- * Gives versions to one batch of rows. If `hashed` names columns, the new versions are returned with the hashes of
- * their rows.
+ * Gives versions to one batch of rows. If `hashed` is a list of columns, the new versions are returned with the hashes
+ * of their rows.
  */
 export function stampNextSql(
   table: StampedTable,
@@ -148,9 +152,9 @@ export const keepHereSql = (table: CollectionTable): string =>
  * Versions in key order with the hashes of their rows, as input for `adoptSql` on another node. The first parameter is
  * the number of that node, the others are as in nextRowsSql.
  *
- * A version's clock covers all earlier writes under the same node number. If the other node was the last to write a
- * row, the new row there must get a dot of this node. With a dot of its own number, it would look like a later version
- * of the old row, and no node would keep the old row.
+ * A version's clock covers all earlier writes under the same node number. So if the other node was the last to write a
+ * key, its replacement row must get a dot of this node. With a dot of the other node, that row would look like a later
+ * version of the old row, and no node would keep the old row.
  */
 export function versionsToAdoptSql(
   table: CollectionTable,
@@ -176,7 +180,8 @@ export function versionsToAdoptSql(
  * For a table that replaced the collection's table on this node. $1 the result of versionsToAdoptSql on another node.
  * - Rows that are equal on both nodes get the version from the other node.
  * - Rows whose key is deleted there get a version that has seen the deletion, so they stay.
- * - Rows that differ get a version that competes with the other one. It loses if the row has no time of its own.
+ * - Rows that differ get a version that competes with the other one. It loses if the table has no column with the time
+ *   of the last write.
  *
  * Returns one row for each key that got a version.
  */

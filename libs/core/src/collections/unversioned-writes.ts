@@ -36,7 +36,7 @@ export interface ChildTable {
 
 /**
  * Tables that inherit from tables of collections. Queries on the collection return their rows, but other nodes do not
- * have these rows. Partitions count until they have the triggers of their collection, and while they are unfit.
+ * have these rows. A partition is listed only while it lacks the triggers of its collection, or cannot be replicated.
  */
 export const childTablesSql = `(select coalesce(json_agg(json_build_object('collection', c.name, 'table',
   format('%I.%I', n.nspname, r.relname), 'parent', format('%I.%I', c.table_schema, c.table_name),

@@ -1,9 +1,9 @@
 /**
  * The objects of the asynchronous vector index, as SQL text (docs/internals/vector-index.md). Pure.
  *
- * An entry is the key of a row and a code of its vector. The triggers append entries to the tail, and the replicator
- * moves them into the graph, whose table has an HNSW index. No entry of the graph is ever updated or deleted: a new
- * generation replaces the whole index. So vacuum has nothing to do in a graph.
+ * An entry is the key of a row and a code: its vector, possibly quantized. The triggers append entries to a table
+ * called the tail. The replicator moves them into the graph, a table with an HNSW index. No entry of the graph is ever
+ * updated or deleted: a new generation replaces the whole index. So vacuum has nothing to do in a graph.
  *
  * Invariant: in every snapshot in which a generation is building or ready, each row that has a vector has an entry with
  * its present code, either in the graph's table or in the tail beyond the watermark.
@@ -57,7 +57,7 @@ export const generationTablePattern = '^index_(graph|tail)_[0-9]+$';
 export const entryColumnsSql = (keyLength: number): string =>
   [...Array.from({ length: keyLength }, (_, at) => `key${at}`), 'code'].join(', ');
 
-/** About how large a code is. */
+/** The approximate size of a code (a vector as the index stores it), in bytes. */
 export function codeBytes(vectors: Vectors, quantization: Quantization): number {
   const { dimension } = vectors;
   const bytes = { vector: 4 * dimension, halfvec: 2 * dimension, bit: dimension / 8, sparsevec: 1000 };
@@ -69,7 +69,10 @@ export const candidatesPower = 0.25;
 
 const halfMax = 65_504;
 
-/** SQL: the code of a vector. Every vector that the column takes has one, so neither a write nor a build can fail. */
+/**
+ * SQL: the code of a vector, which is what the index stores. Every vector that the column accepts can be converted, so
+ * neither a write nor a build can fail.
+ */
 export function codeSql(vectors: Vectors, quantization: Quantization, vector: string): string {
   const { vectorType, dimension, metric } = vectors;
   if (vectorType === 'sparsevec')
@@ -98,7 +101,7 @@ export const fetchedSql = ({ vectorType, dimension }: Vectors, column: string): 
  */
 const copiesMax = 10;
 
-/** SQL: the condition of the HNSW index. */
+/** SQL: the predicate of the partial HNSW index. It leaves out further copies of a code. */
 export const isLinkedSql = `copy <= ${copiesMax}`;
 
 /** SQL: adds the entries that a query returns to the graph's table. Concurrent writers may repeat a `copy` number. */
@@ -134,7 +137,7 @@ export function createGenerationSql(
     from ${nearestOf(`${graph} where ${isLinkedSql}`, '*')} g left join lateral (select * from ${graph} c
       where g.copy = ${copiesMax} and c.digest = g.digest and c.copy >= ${copiesMax} offset 0) c on true
     order by g.distance)`;
-  // Codes stay in their rows, as long as these fit on a page.
+  // Keeps Postgres from moving codes to TOAST, as long as their rows fit on a page.
   const options = 'toast_tuple_target = 8160';
   const about = `a vector index of collection ${table.collection}. Only pgquorum writes this table.`;
   return [
@@ -150,8 +153,9 @@ export function createGenerationSql(
       as ${quoteText(`select ${codeSql(vectors, quantization, '$1')}`)}`,
     `create function ${digestFunction(number)}(${codeType}) returns bigint language sql immutable parallel safe
       as 'select pg_catalog.hash_array_extended(array[${send}($1)], 0)'`,
-    // Postgres inlines this, and merges the two sorted parts. So a caller reads only as much of the graph as it needs.
-    // Without the last limit, far entries of the tail would follow the last one that was read from the graph.
+    // Postgres inlines this function, and merges the sorted results of the graph and the tail. So a caller reads only
+    // as much of the graph as it needs. Without the last limit, far entries of the tail would follow the last one that
+    // was read from the graph.
     `create function ${nearestFunction(number)}(near ${vectorType}, wanted integer) returns table (${columns})
       language sql stable as ${quoteText(
         `select ${entry} from (${ofGraph}
@@ -170,7 +174,7 @@ export const dropGenerationSql = (number: number): string =>
    drop table if exists ${graphTable(number)}, ${tailTable(number)};
    delete from pgquorum.index_generation where number = ${number}`;
 
-/** For a transaction that also replaces or drops the trigger functions. */
+/** Marks a collection's generations as unused. The transaction must also replace or drop the trigger functions. */
 export const retireGenerationsSql = (collection: string): string =>
   `update pgquorum.index_generation set collection = null where collection = ${quoteText(collection)}`;
 
@@ -186,8 +190,8 @@ export function entriesOfSql(
 }
 
 /**
- * The part of a trigger function that gives entries to new codes. `except` sorts. A join could keep a plan that was
- * made for one row, and would then take quadratic time.
+ * The part of a trigger function that adds index entries for new or changed vectors. It finds them with `except`, which
+ * sorts. A join could keep a plan that was made for one row, and would then take quadratic time.
  */
 export function appendStatements(
   table: CollectionTable,
@@ -211,12 +215,12 @@ export function appendStatements(
   end if;\n`;
 }
 
-/** Postgres stores a larger value outside its row. */
+/** Postgres moves a value that is larger than this out of its row, to TOAST. */
 const toastedBytes = 2000;
 
 /**
- * An update of other columns keeps the pointer to such a vector. From Postgres 17 on that can be seen without reading
- * the vector twice.
+ * Skips `statements` if an update has kept the TOAST pointer of each vector, which means that no vector has changed.
+ * That avoids reading the old and the new vector. It needs Postgres 17.
  */
 function unlessSameToast(table: CollectionTable, { vectors }: Generation, statements: string): string {
   const pointer = `pg_column_toast_chunk_id(n.${quoteNameInBody(vectors.column)})`;

@@ -60,7 +60,7 @@ export function upsertStatement(table: CollectionTable, vectorType: VectorType):
 
 /**
  * Existing rows of an attached table are updated, not upserted: the table may have other columns without which no row
- * can be inserted. Metadata that is null leaves the column unchanged. Everything runs in one statement with one
+ * can be inserted. If the given metadata is null, the column stays unchanged. Everything runs in one statement with one
  * snapshot: two statements would both miss a row that is inserted between them.
  */
 function upsertAttached(table: CollectionTable, vectorType: VectorType): NamedStatement {
@@ -113,7 +113,7 @@ export const lockRowsStatement = (
       order by ${keyColumnsSql(table, 't.')} for ${strength}`,
   );
 
-/** Notes the number of deleted rows for `deletedVersionsStatement`. */
+/** Also stores the number of deleted rows in a setting, which `deletedVersionsStatement` reads. */
 export const deleteStatement = (table: CollectionTable): NamedStatement =>
   statement(
     `with gone as (
@@ -121,7 +121,7 @@ export const deleteStatement = (table: CollectionTable): NamedStatement =>
       select g.id, set_config('pgquorum.gone', (select count(*) from gone)::text, true) from gone g`,
   );
 
-/** The versions of keys, as VersionColumns with id and deleted. `own`: this transaction wrote it. */
+/** The versions of keys, as VersionColumns with id and deleted. `own`: this transaction wrote the version. */
 export const versionsStatement = (table: CollectionTable): NamedStatement => statement(versionsSql(table));
 
 const versionsSql = (table: CollectionTable): string =>
@@ -130,9 +130,9 @@ const versionsSql = (table: CollectionTable): string =>
     from ${versionTable(table)} v where ${hasAnyIdSql(inVersions(table), 'v')}`;
 
 /**
- * Like versionsStatement, but refuses the commit if this transaction wrote fewer versions than rows, or
- * began after the time $2, in ms. So the commit can be sent together with it. `confirmedSql` is a condition on
- * pgquorum.node, as `n`.
+ * Like versionsStatement, but refuses the commit if this transaction wrote fewer versions than rows, or began after the
+ * time $2, in ms. The gateway can therefore send the commit without waiting for this result. `confirmedSql` is a
+ * condition on pgquorum.node, as `n`.
  */
 const provenVersions = (table: CollectionTable, rows: string, confirmedSql: string): NamedStatement =>
   statement(
@@ -175,8 +175,8 @@ export const ranksStatement = (table: CollectionTable): NamedStatement =>
   );
 
 /**
- * What a request has written on this node to these keys, and the version if it is still the current one. Operations on
- * CRDT fields are stored with hlc 0. The keys that it has left as they were come first.
+ * Selects what a request has written to these keys on this node, with the version if that is still the current one.
+ * Operations on CRDT fields are stored with hlc 0. The keys that the request has left unchanged come first.
  */
 export const requestStatement = (
   table: CollectionTable,

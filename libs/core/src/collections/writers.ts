@@ -2,7 +2,8 @@
  * The leases of shards. Pure.
  *
  * In a leased collection, the node that holds the lease of a shard takes all its writes. Other collections have
- * transaction leases: the node that holds one runs the transactions with locking reads, and other writes go anywhere.
+ * transaction leases: the node that holds such a lease runs the transactions with locking reads, and other writes go
+ * anywhere.
  */
 
 export const shardLeasePrefix = 'pgquorum:shard:';
@@ -18,7 +19,9 @@ export const shardLeasesOf = ({ name, epoch }: Named): string => `${shardLeasePr
 export const shardLease = (collection: Named, shard: number): string =>
   `${shardLeasesOf(collection)}${shard}`;
 
-/** The collections that every node holds share one transaction lease. So a transaction on them stays on one node. */
+/**
+ * All collections without a replication factor share one transaction lease, so a transaction on them needs one node.
+ */
 export const sharedTransactions: Named = { name: 'transactions.shared', epoch: 0 };
 export const transactionsPrefix = 'transactions/';
 
@@ -38,8 +41,9 @@ export const transactionLease = (collection: Placed, shard: number): string =>
   shardLease(transactionGroup(collection), transactionShard(collection, shard));
 
 /**
- * A setting of the topology: the list of the groups that transactions have needed, each as its `groupText`. Nodes hold
- * only these transaction leases, so a cluster without locking reads pays nothing.
+ * The name of a setting in the topology. It lists the lease groups (`transactionGroup`) that transactions have needed
+ * so far, each as its `groupText`. Nodes hold only the transaction leases of these groups, so a cluster without locking
+ * reads has no cost from them.
  */
 export const neededGroupsSetting = 'transaction leases';
 export const groupText = ({ name, epoch }: Named): string => `${name} ${epoch}`;
@@ -51,7 +55,7 @@ export interface ShardWriter {
 }
 
 export interface Writers {
-  /** The index of the leases on the node that was asked. */
+  /** The Raft index of the last lease command that the queried node has applied. */
   readonly index: number;
   /** Shards that have no writer now are missing. */
   readonly byShard: Readonly<Record<number, ShardWriter>>;

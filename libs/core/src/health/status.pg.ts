@@ -25,8 +25,8 @@ import { livenessNamed } from '../cluster/topology/door.ts';
 
 const keptDefaultMs = 250;
 /**
- * While idle, a reading is kept this many times longer. Each sample of a replicator still gets one
- * (traffic/samples.ts).
+ * While the cluster is idle, a reading is kept this many times longer. That is still short enough for one reading in
+ * each sample period (traffic/samples.ts).
  */
 const idleTimes = 4.7;
 /** How long readiness waits for all nodes. Load balancers often wait for only a second. */
@@ -82,12 +82,12 @@ export class StatusBoard {
     return this.#readNow();
   }
 
-  /** Nobody writes, all is well, and that has been so for a while. */
+  /** True if nobody has written for a while, and all edges are active without lag. */
   get isIdle(): boolean {
     return this.#isUnchanged && this.#nodes.all.some((node) => node.isIdle);
   }
 
-  /** For loops: like `read`, but while the cluster is idle, a reading serves for longer. */
+  /** For loops: like `read`, but while the cluster is idle, a cached reading is used for longer. */
   readRarely(): Promise<ClusterStatus> {
     const kept = this.#kept;
     const isGood =

@@ -1,4 +1,4 @@
-/** Reads the versions of the cluster and its processes, and ends an upgrade if they allow it. */
+/** Reads the versions of the cluster and its processes, and finishes an upgrade if all processes are new enough. */
 import type { Nodes } from '../cluster/nodes/door.pg.ts';
 import { goneAfterS } from '../cluster/versions/processes.pg.ts';
 import { adoptOwnVersion } from '../cluster/versions/raise.pg.ts';
@@ -10,7 +10,7 @@ import { awaitAll } from '../postgres/await-all.ts';
 import { readReport } from './status/report.pg.ts';
 
 export interface VersionsView extends Versions {
-  /** Processes that report to these nodes may be missing. */
+  /** The nodes that did not answer. Processes that report to them may be missing from the list. */
   readonly unreachable: readonly string[];
 }
 
@@ -33,7 +33,7 @@ export async function readVersions({ all }: Nodes): Promise<VersionsView> {
   return { ...joinVersions(answers.flat()), unreachable: unreachable.toSorted() };
 }
 
-/** Raises the cluster version to the highest one that a process knows, if all of them do. It may be repeated. */
+/** Raises the cluster version to the newest one that any process knows, if all processes know it. Safe to repeat. */
 export async function raiseVersion(nodes: Nodes, by: string): Promise<VersionsView> {
   const found = await readVersions(nodes);
   const wanted = Math.max(programVersions.newest, upgradeOf(found)?.newestVersion ?? 0);

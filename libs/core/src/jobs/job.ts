@@ -1,6 +1,6 @@
 /**
- * Long work. A user starts a job on one node, the job's home. One of the replicators that serve this node runs it.
- * State, progress and checkpoint of the job are in a row on the home. Pure.
+ * A job is long-running work. A user starts a job on one node, the job's home. One of the replicators that serve this
+ * node runs it. State, progress and checkpoint of the job are in a row on the home. Pure.
  *
  * Each kind of job has one definition (`defineJob`). Code that starts the job and code that runs it get their types
  * from there.
@@ -30,9 +30,9 @@ export interface JobProgress {
   /** Null if unknown. */
   readonly total: number | null;
   readonly unit: string;
-  /** Estimated from how fast it went lately. Only set while the job runs. */
+  /** Estimated from the recent rate of progress. Only set while the job runs. */
   readonly secondsLeft?: number;
-  /** How fast it went lately. Set together with `secondsLeft`. */
+  /** The recent rate of progress. Set together with `secondsLeft`. */
   readonly perSecond?: number;
 }
 
@@ -257,7 +257,10 @@ export function mergePages(
   };
 }
 
-/** The error for a job that has not failed. The job runs again in a few seconds, however often that takes. */
+/**
+ * A job throws this error to wait for something. It is no failure: the job runs again in a few seconds, as often as
+ * needed.
+ */
 export const jobWaits = (detail: string, cause?: unknown): PgquorumError =>
   new PgquorumError('not_ready', detail, { cause, extra: { waits: true } });
 

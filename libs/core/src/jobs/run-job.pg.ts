@@ -209,8 +209,8 @@ class JobRun {
   }
 
   /**
-   * Work without checkpoints starts from zero each time. It only counts as progress when it gets further than any run
-   * before.
+   * Stores the progress. Work without checkpoints starts from zero in each run, so the counts of failures are reset
+   * only when it gets further than any earlier run.
    */
   async #report(progress: ReportedProgress, checkpoint: unknown): Promise<void> {
     this.#abort.signal.throwIfAborted();
@@ -262,7 +262,8 @@ class JobRun {
     const { failure } = outcome;
     const error = errorOf(failure);
     const { kind, error: before } = this.#claimed;
-    // Nothing failed. The job runs again after a pause, however often that takes. It logs the reason once.
+    // The job is waiting, and has not failed. It runs again after a pause, as often as needed. The reason is logged
+    // once.
     if (isJobWaiting(failure)) {
       if (before?.detail !== error.detail)
         this.#options.logger.info({ job: id, kind, err: failure }, 'a job waits and will be retried');

@@ -26,7 +26,7 @@ const awaitedMax = 10;
 export interface RunnerOptions {
   readonly home: ClusterNode;
   readonly nodes: readonly ClusterNode[];
-  /** Jobs of other kinds wait for a runner that has them. */
+  /** The kinds of jobs that this runner can run. Jobs of other kinds wait for another runner. */
   readonly works: JobWorks;
   readonly atOnceMax: number;
   /**
@@ -60,7 +60,7 @@ export async function runJobs(options: RunnerOptions, schedule: Schedule): Promi
   const ending = AbortSignal.any([schedule.signal, stop.signal]);
   const running = new Map<string, Promise<void>>();
   const others = new OthersJobs(options);
-  /** The callers whose jobs have run, the latest last. */
+  /** The callers whose jobs have run, the most recent at the end. */
   let served: string[] = [];
   try {
     await every(schedule, async () => {

@@ -19,8 +19,8 @@ export function takeSample(nodeMs: number, sentMs: number, answeredMs: number): 
 }
 
 /**
- * The newest samples, oldest first. Samples that contradict the newest one are dropped: the clock was set in between.
- * Otherwise an old sample with a short round trip would hide the change.
+ * The newest samples, oldest first. Samples that contradict the newest one are dropped, because the node's clock was
+ * set in between. If they were kept, an old sample with a short round trip would hide that the clock was set.
  */
 export function withSample(samples: readonly ClockSample[], newest: ClockSample): ClockSample[] {
   const agrees = (sample: ClockSample) =>

@@ -1,11 +1,10 @@
 /**
  * Decides whether a write or a read has enough replicas. A shard has one set of replicas. While that set changes, the
- * shard has two sets, the old one and the new one, and each needs a majority.
+ * shard has two sets, the old one and the new one, and a quorum needs a majority of each.
  *
  * Two successive sets differ by one node (a move, or a node that joins, leaves or is lost;
  * membership/leaving/remove-work.pg.ts). So majorities of both always overlap. Every node that is counted has checked,
- * in its own transaction, that the caller has the same sets as the node itself
- * (replica/expected-topology.ts). Pure.
+ * in its own transaction, that it knows the same replica sets as the caller (replica/expected-topology.ts). Pure.
  */
 import { levels, type Consistency } from '../platform/config/choices.ts';
 
@@ -22,7 +21,10 @@ export function isMet(level: Consistency, sets: ReplicaLists, nodes: ReadonlySet
   });
 }
 
-/** How many replicas are needed, as a receipt shows it. With two sets, the larger number. */
+/**
+ * How many replicas are needed, as reported to the caller. While the shard has two sets, this is the larger of the two
+ * numbers.
+ */
 export const requiredOf = (level: Consistency, sets: ReplicaLists): number =>
   level === 'one' ? 1 : Math.max(...sets.map((set) => (level === 'all' ? set.length : majorityOf(set))));
 

@@ -10,7 +10,7 @@ const formats = {
 export type FloatType = keyof typeof formats;
 export const isFloatType = (type: string): type is FloatType => Object.hasOwn(formats, type);
 
-/** Minus zero is written as `0`, because it is the same key. */
+/** Minus zero is written as `0`, because -0 and 0 are the same primary key. */
 export function floatText(type: FloatType, value: number): string {
   if (value === 0 || !Number.isFinite(value)) return String(value);
   if (value < 0) return `-${floatText(type, -value)}`;

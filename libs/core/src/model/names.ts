@@ -8,7 +8,10 @@ export const publicationName = 'pgquorum';
 /** The publication without the tables of sharded collections. */
 export const thinPublicationName = 'pgquorum_thin';
 export const publicationNames = [publicationName, thinPublicationName];
-/** A `thin` edge reads the thin publication (cluster/topology/edges.ts). */
+/**
+ * An edge is the replication from one node to another. A `thin` edge reads the thin publication
+ * (cluster/topology/edges.ts).
+ */
 export type EdgeKind = 'full' | 'thin';
 /** The tables of the schema pgquorum that are in the publication, apart from the version tables. */
 export const ownPublishedTables = [
@@ -50,7 +53,7 @@ export const archiveSlotPattern = '^pgquorum_.+_[0-9]+_a_[0-9a-f]+$';
 export const topicName = (cluster: string, originName: string): string => `pgquorum.${cluster}.${originName}`;
 
 /**
- * The topic in another format for other consumers, beside the topic that the nodes read. Names of nodes contain no
+ * A second topic with the same changes in another format, for consumers outside the cluster. Names of nodes contain no
  * dots.
  */
 export const formatTopicName = (cluster: string, originName: string, format: string): string =>

@@ -5,7 +5,7 @@ import type { NodeNumber } from './clocks/dot.ts';
 export interface FoundNode {
   readonly name: string;
   readonly number: NodeNumber;
-  /** Null if the node could not get a spare number yet. */
+  /** The number that the node takes after its server was restored or promoted. Null if it has none yet. */
   readonly spare: NodeNumber | null;
 }
 
@@ -13,7 +13,7 @@ type Numbers = Omit<FoundNode, 'name'>;
 
 /**
  * Gives the initial nodes of a cluster their numbers and spare numbers, in the order of the list. A node keeps the
- * numbers that it got in an attempt that was interrupted. Later nodes get theirs from the topology.
+ * numbers that it got in an attempt that was interrupted. Nodes that join later get their numbers from the topology.
  */
 export function assignNumbers(known: readonly (Numbers | null)[]): Numbers[] {
   const given = known.flatMap((one) =>

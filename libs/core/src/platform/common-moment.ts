@@ -1,10 +1,10 @@
 /**
- * Makes the regular work of a process, and of all processes on a machine, begin at the same moments. A statement costs
- * four times as much processor time if the process wakes up for it alone, compared with twenty statements that are sent
- * at once (bench/README.md). An idle cluster does nothing but such work. Pure.
+ * Makes the regular work of a process, and of all processes on a machine, begin at the same moments. This saves
+ * wake-ups: a statement for which the process wakes up alone costs four times as much processor time as one of twenty
+ * that are sent together (bench/README.md). An idle cluster does only such regular work. Pure.
  */
 
-/** Work that is repeated more often is not delayed. */
+/** Rounds begin at multiples of this time. Work with a shorter interval is not aligned. */
 const stepMs = 500;
 /** A timer may fire this much too early. That must not cause a second round at the same moment. */
 const earlyMs = 20;

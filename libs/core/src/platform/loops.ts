@@ -1,6 +1,6 @@
 /**
  * The three ways to repeat work: `every` runs rounds until a signal aborts, `until` polls, and `retry` repeats work
- * that has failed. A house rule keeps other code from writing such loops by hand (test/tidy/loops.ts).
+ * that has failed. A test checks that no other code writes such loops by hand (test/tidy/loops.ts).
  */
 import { monotonicMs, pause, sleep, wallClockMs } from './runtime.ts';
 import { toCommonMoment } from './common-moment.ts';
@@ -36,7 +36,10 @@ export async function every(
 
 /** How long to pause between attempts, and when to give up. The first attempt is always made. */
 export interface Patience {
-  /** The pause. A function gets the number of earlier pauses, for `backoffMs`, and may add jitter with `jittered`. */
+  /**
+   * The pause between attempts. A function gets the number of earlier pauses, for `backoffMs`, and may add jitter with
+   * `jittered`.
+   */
   readonly everyMs: number | ((pauses: number) => number);
   /** The most attempts, including the first. */
   readonly attempts?: number;
@@ -44,7 +47,7 @@ export interface Patience {
   readonly withinMs?: number;
   /** The deadline of a request. No attempt begins after it, and no pause lasts beyond it. Its signal acts as `stop`. */
   readonly deadline?: { readonly atMs: number; readonly signal?: AbortSignal };
-  /** Gives up at once, without a pause, unless more than this time would be left until `deadline` after the pause. */
+  /** The time that an attempt needs. If a pause would leave no more than this until `deadline`, gives up at once. */
   readonly reserveMs?: number;
   /** Gives up when this aborts. */
   readonly stop?: AbortSignal | undefined;

@@ -1,6 +1,6 @@
 /**
- * The only source of time, timers and randomness in the product. A house rule keeps it so (test/tidy/banned.ts).
- * loops.ts builds on it. Secrets do not come from here, but from node:crypto.
+ * The only source of time, timers and randomness in the product. A test enforces this (test/tidy/banned.ts). loops.ts
+ * builds on it. Secrets do not come from here, but from node:crypto.
  *
  * Tests can let the monotonic clock and the timers run faster, which shortens all timeouts and pauses by one factor.
  * The wall clock always runs at its real speed, because it is compared with the clocks of servers.
@@ -8,7 +8,7 @@
 import { randomBytes, randomUUID } from 'node:crypto';
 import { setTimeout as realSleep } from 'node:timers/promises';
 
-/** Node would fire a longer timer at once. */
+/** The longest delay of a timer. Node.js fires a timer with a longer delay at once. */
 const timerMsMax = 2 ** 31 - 1;
 
 let speed = 1;

@@ -5,7 +5,7 @@
 
 type Results<T extends readonly unknown[]> = { -readonly [K in keyof T]: Awaited<T[K]> };
 
-/** Waits for all of them, even after the first failure. Then throws that failure. */
+/** Waits for all promises, even after one has failed. Then throws the first failure in the list. */
 export async function awaitAll<T extends readonly unknown[]>(sent: readonly [...T]): Promise<Results<T>> {
   const results: PromiseSettledResult<unknown>[] = await Promise.allSettled(sent);
   const failed = results.find((result) => result.status === 'rejected');

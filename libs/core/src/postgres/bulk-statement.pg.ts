@@ -2,7 +2,7 @@
  * A prepared statement whose parameters are arrays of a megabyte or more: the rows of a batch. The driver would copy
  * each parameter into newly allocated memory before it sends it. The allocations and their garbage collections took a
  * third of a replicator's time, and a quarter of a gateway's. So the Bind message is written directly from the rows
- * into a buffer, which is used again after the socket has taken it.
+ * into a buffer, which is used again after the socket has sent its contents.
  */
 import type pg from 'pg';
 import { arrayBytes, writeArray, type ColumnArray } from './binary-array.ts';

@@ -1,7 +1,7 @@
 /**
  * The classification of errors: of the driver, of a server, and of pgquorum itself. Every error has exactly one kind.
- * Code that reacts to an error asks this file, or names the codes it expects with `hasCode` or `hasCondition`. It
- * defines no predicate of its own (test/tidy/banned.ts). Pure.
+ * Code that reacts to an error uses the functions of this file, or names the codes it expects with `hasCode` or
+ * `hasCondition`. Such code must not define a predicate of its own (test/tidy/banned.ts). Pure.
  */
 import type { ErrorCode } from '../platform/errors/codes.ts';
 import { hasCode, hasRetryCode, isPgquorumError, type PgquorumError } from '../platform/errors/error.ts';
@@ -22,9 +22,9 @@ export type ErrorKind =
   | 'deadlock'
   /** The node does not hold or write the shard, or has another epoch of the shard map. */
   | 'stale-map'
-  /** The statement was made for another state of the table, or the table is gone. */
+  /** The statement was built for another definition of the table, or the table is gone. */
   | 'stale-definition'
-  /** The node cannot tell whether a lease is held. Another node may. */
+  /** The node cannot tell whether a lease is held. Another node may know. */
   | 'stale-leases'
   /** A write has named an older embedding model than its key already has. */
   | 'later-model'
@@ -96,7 +96,10 @@ const driverMessages = [
   /timeout expired|query read timeout|not queryable/i,
 ];
 
-/** Only the code of an error of pgquorum counts. Its text may quote a request, or the error of another connection. */
+/**
+ * A PgquorumError is classified by its code only, because its text may quote a request, or the error of another
+ * connection.
+ */
 export function classify(error: unknown): ErrorKind {
   if (isPgquorumError(error)) return kindOfCode[error.code] ?? 'other';
   const sqlstate = sqlStateOf(error);

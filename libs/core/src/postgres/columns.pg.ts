@@ -1,6 +1,7 @@
 /**
- * Describes the columns of tables. Dropped columns and system columns are left out. A statement computes only the facts
- * that its caller names. No fact calls a function of pgquorum, so all work in a database that is not a node yet.
+ * Describes the columns of tables. Dropped columns and system columns are left out. A fact is one property of a column,
+ * such as its type. A statement computes only the facts that its caller names. No fact calls a function of pgquorum, so
+ * all facts can be read in a database that is not a node yet.
  */
 import type pg from 'pg';
 import { comparableSql } from './expressions.ts';
@@ -44,7 +45,7 @@ const declared = {
   name: fact<string>('att.attname'),
   /** Stays the same when the column is renamed. */
   number: fact<number>('att.attnum'),
-  /** As SQL writes it under the search path, with its modifier: `vector(3)`, `text`. */
+  /** The type as SQL writes it under the current search path, with its modifier: `vector(3)`, `text`. */
   type: fact<string>('format_type(att.atttypid, att.atttypmod)'),
   /** Like `type`, but for a domain its base type, with the length or precision of the domain. */
   plainType: fact<string>(`case when att.atttypid < 16384 then format_type(att.atttypid, att.atttypmod)
@@ -53,7 +54,7 @@ const declared = {
   baseType: ofType<string>(
     `case typ.typtype when 'd' then ${underDomains('b.typname')} else typ.typname end::text`,
   ),
-  /** Negative if there is none. */
+  /** The type modifier. Negative if there is none. */
   modifier: fact<number>('att.atttypmod'),
   isDomain: ofType<boolean>(`typ.typtype = 'd'`),
   /** The type's binary output function, schema-qualified. Null if the type has none. */
@@ -71,9 +72,9 @@ const declared = {
   identity: fact<string>('att.attidentity'),
   /** The default, or the expression of a generated column. Locks the table, so it waits behind an `alter table`. */
   defaultSql: ofDefault('pg_get_expr(d.adbin, d.adrelid)'),
-  /** `defaultSql` in the comparable form (expressions.ts). Only these two facts lock the table. */
+  /** `defaultSql` in the comparable form (expressions.ts). Only this fact and `defaultSql` lock the table. */
   comparableDefault: ofDefault(comparableSql('pg_get_expr(d.adbin, d.adrelid, true)')),
-  /** Null if it is the default of the type. */
+  /** The storage mode. Null if it is the default of the type. */
   storage: ofType<string | null>('nullif(att.attstorage, typ.typstorage)'),
   comment: fact<string | null>('col_description(att.attrelid, att.attnum)'),
 };

@@ -27,13 +27,13 @@ export interface ConnectOptions {
   /** How long to wait for the connection (timeouts.ts). */
   readonly patience?: ConnectPatience;
   /**
-   * The longest time that the server may take for a statement. The round trips are added. An unresponsive node (a cut
-   * cable, a frozen machine) sends no error.
+   * The longest time that the server may take for a statement. The time for the network round trips is added. This
+   * limit is needed because an unresponsive node (a cut cable, a frozen machine) sends no error.
    */
   readonly answerWithinMs?: number;
   /**
-   * Leaves all settings at the server's defaults. Used to read these defaults, and because poolers refuse to pass
-   * settings on. Do not write on such a connection.
+   * Leaves all settings at the server's defaults. Use it to read these defaults, or to connect through a pooler, which
+   * refuses to pass settings on. Do not write on such a connection.
    */
   readonly plain?: boolean;
   /** Speaks the replication protocol, for the database of the address. */
@@ -68,14 +68,15 @@ const sessionOptions =
   '-c timezone=UTC -c bytea_output=hex';
 
 /**
- * JIT is off too: if a table must be read whole nevertheless, its cost is so high that Postgres would compile the
- * statement.
+ * JIT is off too. With `enable_seqscan` off, a plan that still needs a sequential scan gets such a high cost that
+ * Postgres would compile the statement.
  */
 const byKeyOptions = '-c enable_seqscan=off -c jit=off';
 
 /**
- * The client sends first, so the first answer on a new socket takes one round trip, also through a proxy. So does a
- * refused connection to a machine whose server is stopped.
+ * Measures the round trip to the node on a new socket. The client sends first, so the first answer takes one round
+ * trip, also through a proxy. If the server is stopped, its machine refuses the connection, which also takes one round
+ * trip.
  */
 function measureRoundTrip(node: Pick<NodeAddress, 'url'>, socket: Socket): Socket {
   let sentMs = monotonicMs();
@@ -98,8 +99,8 @@ const timeoutsOf = (node: Pick<NodeAddress, 'url'>, { patience, answerWithinMs }
 
 /**
  * A server does not notice that its client has given up while a statement waits for a lock. Without a `lock_timeout`,
- * each new attempt would leave one more session behind. It is longer than the client's timeout, so no caller gets its
- * error.
+ * each new attempt would leave one more session behind. The `lock_timeout` is longer than the client's timeout, so no
+ * caller ever sees a lock timeout from it.
  */
 const abandonedOptions = (
   node: Pick<NodeAddress, 'url'>,
@@ -176,7 +177,7 @@ export async function checkExpected(
     )
     .catch((cause: unknown) => {
       if (isConnectionError(cause)) throw cause;
-      return { rows: [] }; // it has no schema of pgquorum, or this role may not read it
+      return { rows: [] }; // the database has no schema pgquorum, or this role may not read it
     });
   const node = found.rows[0];
   if (node?.cluster !== cluster || node.name !== name || removed.includes(node.number))
@@ -197,7 +198,7 @@ export function describeOther(
   return 'the database at its address belongs to a removed node that had the same name';
 }
 
-/** Takes a place for the connection before it is opened, and returns the place when the connection has ended. */
+/** Opens the connection, and counts it against the server's limit (`places`) until it has ended. */
 export async function openCounted({ places, expected }: Server, client: pg.Client): Promise<pg.Client> {
   const leave = await places?.take();
   if (leave !== undefined) client.once('end', leave);
@@ -206,7 +207,7 @@ export async function openCounted({ places, expected }: Server, client: pg.Clien
     if (expected !== undefined) await checkExpected(client, expected);
     return client;
   } catch (cause) {
-    await client.end().catch(() => undefined); // it never opened, or leads to another database
+    await client.end().catch(() => undefined); // the client never connected, or leads to another database
     leave?.();
     throw cause;
   }
@@ -236,7 +237,7 @@ export async function connect(node: Server, options: ConnectOptions): Promise<pg
   try {
     await openCounted(node, client);
   } catch (cause) {
-    // For example `overloaded`: this process has no place for the connection.
+    // For example `overloaded`: this process has reached its limit of connections to the node.
     if (isPgquorumError(cause) && cause.code !== 'node_unreachable') throw cause;
     throw new PgquorumError(
       'node_unreachable',
@@ -251,7 +252,7 @@ export async function connect(node: Server, options: ConnectOptions): Promise<pg
 /** Closes a connection. If the server does not answer within a second, destroys the socket. */
 export async function closeClient(client: pg.Client): Promise<void> {
   const killTimer = setTimer(() => destroySocket(client), 1000);
-  await client.end().catch(() => undefined); // it may be lost already
+  await client.end().catch(() => undefined); // the connection may be lost already
   clearTimer(killTimer);
 }
 
@@ -273,7 +274,10 @@ export async function withConnection<T>(
   }
 }
 
-/** A server session keeps its statements and plans until it ends, also those of dropped collections. */
+/**
+ * Pooled connections are replaced after this time, because a server session keeps its prepared statements and plans
+ * until it ends, also those of dropped collections.
+ */
 const sessionSecondsMax = 1800;
 
 /** For the configuration of a pool: checks each new connection as `openCounted` does. */

@@ -1,10 +1,12 @@
 /**
  * Limits the connections of a process to one node to the size of its pool. Requests use the pool. Some work needs a
- * connection for longer: writes to further replicas, following changes, work on a table. Such work takes a place away
- * from the pool for that time. If necessary, the pool closes one of its own connections first.
+ * connection for longer: writes to further replicas, following changes, work on a table. Such work opens its own
+ * connection, and the pool's limit is lowered by one for that time. If necessary, the pool closes one of its own
+ * connections first.
  *
- * A connection that was cut off still counts for a moment, because the server needs that time to notice. Otherwise the
- * server could have twice as many connections each time that all requests run out of time.
+ * A connection that this process has cut off still counts for a moment, because the server needs time to notice that it
+ * is gone. Otherwise, when all requests time out together, the server could have the old and the new connections at
+ * once.
  */
 import type pg from 'pg';
 import { AdmissionQueue } from '../platform/requests/admission-queue.ts';
@@ -15,7 +17,7 @@ import { noConnection } from './session.pg.ts';
 
 export interface BudgetOptions {
   readonly pool: pg.Pool;
-  /** How many places may be taken away from the pool at once. */
+  /** The most connections that may be open outside the pool at once. */
   readonly othersMax: number;
 }
 
@@ -24,9 +26,8 @@ const clientCheckMs = 100;
 const lingerMs = 3 * clientCheckMs;
 
 /**
- * Makes the server stop working for us soon after we are gone: a statement that waits for a lock, and a connection
- * whose network failed without an error. On some platforms the server cannot detect this and refuses the setting. Then
- * this has no effect.
+ * Makes the server notice soon that this client is gone, even while a statement waits for a lock, or after the network
+ * has failed silently. On some platforms the server cannot detect this and refuses the setting, which is ignored.
  */
 export function detectLostClient(client: pg.PoolClient): void {
   for (const settings of [

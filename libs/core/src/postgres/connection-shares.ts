@@ -2,17 +2,17 @@
 import type { Settings } from '../platform/config/settings.ts';
 
 /**
- * For health checks and status. Nothing else may use these connections: otherwise a busy node would look like a lost
- * one.
+ * The connections that are reserved for health checks and status. If other work could use them, a busy node would look
+ * like a lost one.
  */
 export const statusConnections = 2;
 
 export interface ConnectionShares {
-  /** Size of the pool for requests. Other work may take some of these places. */
+  /** Size of the pool for requests. Work that needs a connection of its own reduces the pool meanwhile. */
   readonly poolMax: number;
-  /** How many of these places other work may take for longer than a request. Requests always keep the rest. */
+  /** How many connections of `poolMax` other work may hold for longer than a request. Requests always keep the rest. */
   readonly othersMax: number;
-  /** How many of the places for other work may be used for writes to further replicas. */
+  /** How many connections of `othersMax` may be used for writes to further replicas. */
   readonly fanOutMax: number;
 }
 
@@ -31,14 +31,15 @@ export function connectionShares({
 export const runsAtOnce = 8;
 
 /**
- * Each of these transactions may have one connection and one prepared transaction on a node. The connections are not
- * part of `connectionsPerNode`.
+ * The most transactions that a gateway has open at once. Each may have one connection and one prepared transaction on a
+ * node. The connections are not part of `connectionsPerNode`.
  */
 export const transactionsAtOnce = ({ openTransactionsMax }: Pick<Settings, 'openTransactionsMax'>): number =>
   openTransactionsMax + runsAtOnce;
 
 /**
- * The replication origins that all gateways share on a node. An origin occupies shared memory on the server and its
- * standbys forever, so their number must not grow with the number of gateways. Further deliveries use no origin.
+ * The number of replication origins on a node that all gateways share when they deliver writes to it. An origin
+ * occupies shared memory on the server and its standbys forever, so their number must not grow with the number of
+ * gateways. If all are in use, a delivery runs without an origin.
  */
 export const briefOriginsMax = 2;

@@ -1,4 +1,4 @@
-/** SQL expressions that several rooms put into their statements. Every role may run them. Pure. */
+/** SQL expressions that several modules put into their statements. Every role may run them. Pure. */
 import { quoteText } from './identifier.ts';
 
 /** SQL: a timestamp as ms since 1970. */
@@ -15,7 +15,8 @@ export const reachesSuperuserSql = (role: string): string =>
       'pg_write_server_files')))`;
 
 /**
- * SQL: the slots in synchronized_standby_slots that no standby reads. Nothing is read from a failover slot meanwhile.
+ * SQL: the slots in synchronized_standby_slots that no standby reads. While there is such a slot, the server sends
+ * nothing from logical failover slots.
  */
 export const absentStandbysSql = `array(select wanted.name
   from regexp_split_to_table(current_setting('synchronized_standby_slots', true), ',') listed,
@@ -23,7 +24,10 @@ export const absentStandbysSql = `array(select wanted.name
   where wanted.name <> '' and not exists (select from pg_replication_slots s
     where s.slot_name = wanted.name and s.slot_type = 'physical' and s.active))`;
 
-/** SQL: a StandbyFacts. A walsender for a standby has no database. */
+/**
+ * SQL: describes the connected physical standbys, as a `StandbyFacts` in JSON. Their walsenders are those without a
+ * database.
+ */
 export const standbysSql = `(select jsonb_build_object('absent', ${absentStandbysSql},
     'count', count(*), 'withSlot', count(s.slot_name), 'withFeedback', count(coalesce(s.xmin, s.catalog_xmin)),
     'synchronizing', (select count(*) from pg_stat_activity a where a.application_name like '%slotsync worker'))
@@ -49,7 +53,7 @@ export const columnsFingerprintSql = (relation: string): string =>
 
 const arrayCasts = String.raw`(::character varying(?:\(\d+\))?)::text\M|(\])::text\[\]`;
 
-/** SQL: `definition` must be in the pretty form. */
+/** SQL: the definition without the casts described above. `definition` must be in the pretty form. */
 export const comparableSql = (definition: string): string =>
   `regexp_replace(${definition}, ${quoteText(arrayCasts)}, ${quoteText(String.raw`\1\2`)}, 'g')`;
 

@@ -13,7 +13,10 @@ export const flushSql = `select pg_logical_emit_message(true, 'pgquorum', 'flush
  */
 export const flushIfBehindSql = `${flushSql} where pg_current_wal_flush_lsn() < pg_current_wal_insert_lsn()`;
 
-/** The same, for any session. It does not wait for a synchronous standby. */
+/**
+ * Like `flushIfBehindSql`, but works with any `synchronous_commit` of the session. It does not wait for a synchronous
+ * standby.
+ */
 export const flushLocallyIfBehindSql = `select set_config('synchronous_commit', 'local', true)
   from (${flushIfBehindSql}) flushed`;
 

@@ -16,7 +16,7 @@ export function quoteText(value: string): string {
   return value.includes('\\') ? ` E${quoted.replaceAll('\\', '\\\\')}` : quoted;
 }
 
-/** For the body of a function in dollar quotes, which a dollar sign in the text could end. */
+/** Like `quoteText`, for use inside a dollar-quoted function body. It escapes `$`, which could end the body. */
 export const quoteTextInBody = (value: string): string =>
   `E'${value.replaceAll('\\', '\\\\').replaceAll("'", "''").replaceAll('$', '\\044')}'`;
 

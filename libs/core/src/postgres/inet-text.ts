@@ -1,4 +1,4 @@
-/** The text that a cast in Postgres gives an inet value. It always has the length of the mask. Pure. */
+/** Formats an inet value as a cast to text does in Postgres: always with the length of the mask. Pure. */
 import { isIP, SocketAddress } from 'node:net';
 
 /** Node and Postgres shorten an IPv6 address by the same rule. */

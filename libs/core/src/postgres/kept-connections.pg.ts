@@ -11,7 +11,7 @@ import { destroySocket } from './driver/fields.pg.ts';
 import type { Loan } from './sessions.pg.ts';
 import { connectTimeoutMs } from './timeouts.ts';
 
-/** For each server and application. */
+/** The most idle connections that are kept for each server and application name. */
 const idleMax = 3;
 
 export class KeptConnections implements AsyncDisposable {
@@ -62,14 +62,14 @@ export class KeptConnections implements AsyncDisposable {
   }
 }
 
-/** The server may have restarted or stopped answering since the connection was last used. */
+/** Tests a kept connection. The server may have restarted or stopped answering since the connection was last used. */
 async function answers(client: pg.Client, withinMs: number): Promise<boolean> {
   const timer = setTimer(() => destroySocket(client), withinMs);
   try {
     await client.query('select');
     return true;
   } catch {
-    return false; // a new connection finds the reason
+    return false; // the caller opens a new connection, which reports the reason
   } finally {
     clearTimer(timer);
   }

@@ -5,7 +5,7 @@ import { quoteText } from './identifier.ts';
 export interface HoldingSession {
   /** 0 for a prepared transaction. */
   readonly pid: number;
-  /** The name of the prepared transaction that this is, or that it waits for. */
+  /** The name of the prepared transaction that holds the lock, or that the session waits for. */
   readonly prepared?: string | null;
   readonly role: string | null;
   readonly application: string | null;
@@ -23,7 +23,9 @@ export const preparedHolderSql = (relation: string): string => `(select x.gid fr
     where own.transactionid = x.transaction and own.pid is null and held.relation = ${relation}) desc, x.prepared
   limit 1)`;
 
-/** See cluster/transactions/prepared.pg.ts. */
+/**
+ * The transaction id in the name of a prepared transaction, if pgquorum made it (cluster/transactions/prepared.pg.ts).
+ */
 const ownIdOf = (name: string): string | undefined => /^pgquorum:([0-9a-f-]{36}):/.exec(name)?.[1];
 
 export function describePrepared(name: string | null = null): string {
@@ -32,7 +34,10 @@ export function describePrepared(name: string | null = null): string {
   return id === undefined ? `the prepared transaction ${quoteText(name)}` : `transaction ${id} of pgquorum`;
 }
 
-/** Committing or rolling back one of our own parts by hand would break the atomicity of its transaction. */
+/**
+ * A prepared transaction of pgquorum is one part of a transaction on several nodes. Ending it by hand would break
+ * atomicity, so the advice for it differs.
+ */
 export function howToEndPrepared(name: string | null = null): Advice {
   if (name === null) return { next: 'try again: the prepared transaction has just ended' };
   const id = ownIdOf(name);

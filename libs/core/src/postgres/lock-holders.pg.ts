@@ -31,15 +31,15 @@ export async function listLockHolders(
  * never become free.
  *
  * A live holder regularly sends a statement on that connection. A waiting process polls for such signs of life, and
- * ends the session after a number of polls in a row without one. It counts polls instead of time: after a whole machine
- * has slept, no holder is taken for dead. A holder whose session is ended by mistake loses only the lock.
+ * ends the session after a number of polls in a row without one. It counts polls instead of time, so that no holder is
+ * taken for dead after the whole machine was suspended. A holder whose session is ended by mistake loses only the lock.
  */
 
 const holdsKeySql = (key: string): string =>
   `l.locktype = 'advisory' and l.objsubid = 1 and l.granted and ((l.classid::bigint << 32) | l.objid::bigint) = ${key}`;
 /**
- * Whether a session ($2, its pid) holds the lock with a key ($1). Every new session of an edge runs this, so it reads
- * as little as possible.
+ * Whether a session ($2, its pid) holds the lock with a key ($1). Every new session that applies changes runs this, so
+ * it reads as little as possible.
  */
 export const holdsSql = `select from pg_lock_status() l where l.pid = $2::int and ${holdsKeySql('$1::bigint')}`;
 /**
@@ -48,11 +48,11 @@ export const holdsSql = `select from pg_lock_status() l where l.pid = $2::int an
  */
 export const holdsLockSql = (key: string): string =>
   `${holdsKeySql(key)} and l.database = (select d.oid from pg_database d where d.datname = current_database())`;
-/** $1 the key. */
+/** The condition `holdsLockSql`, with the key in $1. */
 const holding = holdsLockSql('$1::bigint');
 const holderSql = `select l.pid, a.backend_start::text || a.state_change::text as activity from pg_locks l
   left join pg_stat_activity a on a.pid = l.pid where ${holding}`;
-/** Only sessions of our own role, because we may not end others. */
+/** Terminates the sessions that hold the lock, but only those of our own role, because we may not terminate others. */
 const endHoldersSql = `select pg_terminate_backend(l.pid) from pg_locks l join pg_stat_activity a on a.pid = l.pid
   and a.usename = current_user where ${holding} and l.pid <> pg_backend_pid()`;
 

@@ -14,21 +14,28 @@ import { clearTimer, monotonicMs, setTimer, wallClockMs, type Timer } from '../p
 import { closeClient, connect } from './connect.pg.ts';
 import { sqlStateOf } from './sqlstate.ts';
 
-/** Renews several times within the period after which other processes consider a silent holder frozen. */
+/**
+ * How often the session sends a statement. That must happen several times before other processes would consider it
+ * frozen.
+ */
 const renewEveryMs = 2000;
-/** An answer is valid for this time, because loops may call `check` before each short round. */
+/**
+ * After a successful check, `check` sends no statement for this time, because loops may call `check` before each short
+ * round.
+ */
 const answerValidMs = 900;
 const answerWithinMs = 10_000;
 /**
- * For a machine that disappears without closing its connections. The server then closes them before other processes
- * would consider the holder frozen.
+ * TCP keepalives, in case the holder's machine disappears without closing its connections. The server then closes them
+ * before other processes would consider the holder frozen.
  */
 export const keepAliveSql =
   'set tcp_keepalives_idle = 3; set tcp_keepalives_interval = 2; set tcp_keepalives_count = 2';
 
 /**
- * The sessions that the locks of a process share. Edges have a separate session, because they run statements on it. If
- * such a statement hangs, the other locks must not be lost.
+ * The sessions that the locks of a process share. The locks of edges (the replication from each other node) have a
+ * separate session, because edges also run statements on it. If such a statement hangs, the other locks must not be
+ * lost.
  */
 const sessions = {
   locks: new WeakMap<NodeAddress, Promise<LockSession>>(),
@@ -41,8 +48,8 @@ export class LockSession {
   readonly #lost = new AbortController();
   #renewing: Timer | undefined;
   /**
-   * Postgres grants the same lock to one session any number of times. Without this set, two loops of one process could
-   * both get it.
+   * The keys that this session holds. Postgres grants the same lock to one session any number of times, so without this
+   * set two loops of one process could both get a lock.
    */
   readonly #held = new Set<string>();
   readonly #onClosed: () => void;
@@ -117,13 +124,16 @@ export class LockSession {
     signal.throwIfAborted();
     const pass = (notice: pg.Notification): void =>
       void (notice.channel === channel && listener(notice.payload));
-    // Each edge listens, and a cluster may have many nodes.
+    // No limit on listeners: there is one for each other node, and a cluster may have many nodes.
     this.#client.setMaxListeners(0).on('notification', pass);
     signal.addEventListener('abort', () => this.#client.off('notification', pass), { once: true });
     await this.query(`listen ${channel}`);
   }
 
-  /** Throws if the connection is gone. Callers share the statement, because their rounds begin at the same moment. */
+  /**
+   * Throws if the connection is gone. Concurrent callers share one statement, because periodic loops call this at the
+   * same moment.
+   */
   async check(): Promise<void> {
     this.lost.throwIfAborted();
     if (monotonicMs() - this.#answeredMs < answerValidMs) return;
@@ -138,7 +148,7 @@ export class LockSession {
 
   #renewLater(): void {
     const renew = () => {
-      void this.check().catch(() => undefined); // whoever uses the session learns it from `lost`
+      void this.check().catch(() => undefined); // users of the session learn of a failure from `lost`
       this.#renewLater();
     };
     this.#renewing = setTimer(renew, toCommonMoment(renewEveryMs, wallClockMs())).unref();
@@ -154,7 +164,7 @@ export class LockSession {
       held = rows[0]!.held;
       return held;
     } catch (cause) {
-      // A statement that is cancelled may have taken the lock already.
+      // A cancelled statement may have taken the lock already, so close the session to release it.
       this.#lose(cause);
       throw cause;
     } finally {

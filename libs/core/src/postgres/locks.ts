@@ -12,9 +12,9 @@
  */
 
 /**
- * These locks come first. Each gives one process the right to do something for a node, for any length of time
- * (node-lock.pg.ts). Their keys are random and stored in pgquorum.lock. An edge is named by its change log and the
- * number of its origin.
+ * These locks are taken before all others. Each gives one process the right to do something for a node, for any length
+ * of time (node-lock.pg.ts). Their keys are random and stored in pgquorum.lock. An edge (the replication from one
+ * origin to this node) is named by its change log and the number of its origin.
  */
 export type NodeLockName =
   /** Runs the node's member of the Raft group. */
@@ -23,7 +23,7 @@ export type NodeLockName =
   | `edge ${string} ${number}`
   /** Copies the changes that an edge has missed. */
   | `copy ${string} ${number}`
-  /** Fills a joining node from one peer, while the other peers wait. */
+  /** Copies the rows to a joining node from one peer, while the other peers wait. */
   | 'fill'
   /** Sends the node's WAL to its Kafka topic. */
   | 'feed'
@@ -31,11 +31,11 @@ export type NodeLockName =
   | 'note capture'
   /** Publishes the node's topic again in another format. */
   | `publish ${string}`
-  /** Applies parked changes again. */
+  /** Retries the changes that could not be applied at first and were set aside (parked). */
   | 'parked'
   /** Opens a node that was prepared for pg_upgrade. */
   | 'reopen'
-  /** Completes a node that has joined. */
+  /** Runs the last steps of a node's join. */
   | 'finish join'
 
   /** Compares the node's share of all shards with the other nodes. */
@@ -76,13 +76,16 @@ export const locks = {
   sequences: keyOf('sequences'),
   /** For the job that builds indexes of a collection, on the node where it builds them. */
   indexes: (collection: string): string => keyOf('indexes of', collection),
-  /** For the backup that has begun the archive with this slot, until the backup is whole or has failed. */
+  /** For the backup that has begun the archive with this slot, until the backup is complete or has failed. */
   archive: (slot: string): string => keyOf('archive', slot),
   /** For the reader of a replication slot, on the connection that reads it. */
   slot: (name: string): string => keyOf('slot', name),
   /** For creating or dropping the slot that keeps changes for streams. */
   anchor: keyOf('anchor'),
-  /** On the schema node, for the job that registers a new node. Schema changes and `pgquorum migrate` share it. */
+  /**
+   * On the schema node, for the job that registers a new node. Schema changes and `pgquorum migrate` take it in shared
+   * mode.
+   */
   joining: keyOf('joining'),
   /** Shared by backups while they have a snapshot. `pgquorum migrate` takes it exclusively. Taken without waiting. */
   snapshots: keyOf('snapshots'),
@@ -94,11 +97,17 @@ export const locks = {
   collections: keyOf('collections'),
   /** Writers of a shard share this lock. A change of the shard's entry takes it exclusively. */
   shard: (collection: string, shard: string): string => `pgquorum.shard_lock_key(${collection}, ${shard})`,
-  /** Writers of a leased collection share this lock. A hand-over takes it exclusively. */
+  /** Writers of a leased collection share this lock. Handing the writes over to another node takes it exclusively. */
   writers: (collection: string): string => `pgquorum.writer_lock_key(${collection})`,
-  /** For a write that records where unconfirmed writes began (pgquorum.unconfirmed_number). */
+  /**
+   * For a write that records where writes began after a server start that is not confirmed yet
+   * (pgquorum.unconfirmed_number).
+   */
   unconfirmed: keyOf('unconfirmed writes'),
-  /** Fenced transactions share this lock while they commit. A change of a lease's holder takes it exclusively. */
+  /**
+   * Transactions that depend on a lease (fenced transactions) share this lock while they commit. A change of a lease's
+   * holder takes it exclusively.
+   */
   leases: 'pgquorum.lease_lock_key()',
 } as const;
 

@@ -106,7 +106,7 @@ async function runOne(client: ClientBase, migration: Migration): Promise<void> {
       'insert into pgquorum.migration (number, name, checksum, min_version) values ($1, $2, $3, $4)',
       [migration.number, migration.name, migration.checksum, programVersions.oldest],
     );
-    // This comes last, because requests wait for its locks until the commit.
+    // The migration's own SQL runs last, because requests wait for its locks until the commit.
     await client.query(migration.sql);
   } catch (cause) {
     if (isConnectionError(cause)) throw cause;

@@ -27,7 +27,8 @@ export interface AppliedMigration {
   readonly number: number;
   readonly checksum: string;
   /**
-   * Programs that do not know this cluster version cannot work with the schema. Null if a development build made it.
+   * Programs that do not know this cluster version cannot work with the schema. Null if a development build applied the
+   * migration.
    */
   readonly minVersion: number | null;
 }
@@ -38,7 +39,7 @@ export const appliedSql = `select m.number, m.checksum, to_jsonb(m) -> 'min_vers
 
 /**
  * The migrations that are still to apply, in order. The database may have later ones, from the next release. Throws if
- * one of those does not allow this program, or if a file was edited or is missing.
+ * such a migration needs a newer program, or if a file was edited or is missing.
  */
 export function pendingMigrations(
   known: readonly Migration[],

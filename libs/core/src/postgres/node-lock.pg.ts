@@ -6,14 +6,15 @@
  * - A holder that freezes keeps its connection. A live holder regularly sends a statement on it. Waiting processes end
  *   the connection of a holder that has been silent too long (lock-holders.pg.ts).
  * - Any role that may connect can take advisory locks. So the key is random, and stored in a row that only we can
- *   change (pgquorum.lock). If another role has the lock, a waiting process draws a new key. A process that gets the
- *   lock checks that its key is still valid. Both lock the row.
- * - Other sessions of a holder may outlive the lock. Where that must not happen, the session becomes a member (`join`).
- *   The next holder first ends all remaining members, and a session that tries to join later is refused. A statement
- *   on the connection of the lock itself (`query`) cannot outlive the lock either.
+ *   change (pgquorum.lock). If another role has the lock, a waiting process generates a new key. A process that gets
+ *   the lock checks that its key is still valid. Both steps lock that row.
+ * - Other sessions of a holder may outlive the lock. Where that must not happen, the session registers as a member of
+ *   the lock (`join`). The next holder first ends all remaining members, and a session that tries to join later is
+ *   refused. A statement on the connection of the lock itself (`query`) cannot outlive the lock either.
  *
- * So two holders never write through members at the same time. For a moment, a holder may not know that the server has
- * closed its connection. So everything that it does outside of members is checked again in the transaction that writes.
+ * So two holders never write through member sessions at the same time. For a moment, a holder may not know that the
+ * server has closed its connection. So everything that it does on other sessions is checked again in the transaction
+ * that writes.
  */
 import type pg from 'pg';
 import type { NodeAddress } from '../platform/config/settings.ts';
@@ -26,13 +27,16 @@ import { holdsLockSql, holdsSql, SilentHolder } from './lock-holders.pg.ts';
 import { transaction } from './transaction.pg.ts';
 
 /**
- * How long one attempt waits for the lock. If the lock is released meanwhile, the attempt gets it at once. With
- * `log_lock_waits`, the server logs a wait of a second.
+ * How long one attempt waits for the lock. If the lock is released meanwhile, the attempt gets it at once. The time is
+ * below one second, because with `log_lock_waits` the server would log every longer wait.
  */
 const attemptMs = 625;
 const silentPollsMax = 16;
 const pauseMs = 20;
-/** Also ends a member that stops in the middle of a transaction and keeps users' rows locked. */
+/**
+ * The settings of a member session. The timeout ends a session that stops in the middle of a transaction and keeps
+ * users' rows locked.
+ */
 const memberSql = `${keepAliveSql}; set idle_in_transaction_session_timeout = 8000`;
 
 const isValidSql = `${holdsSql} and exists (select from pgquorum.lock k where k.key = $1::bigint)`;
@@ -41,8 +45,8 @@ export interface NodeLockOptions {
   /** Called if another process already has the lock. */
   readonly onStandby?: (() => void) | undefined;
   /**
-   * Shares this connection with other locks of this process. If that connection is lost, all these locks are lost. Use
-   * it for work that restarts easily.
+   * Holds the lock on this shared session, together with other locks of this process. If that connection is lost, all
+   * these locks are lost. Use it for work that restarts easily.
    */
   readonly beside?: SharedSession;
 }
@@ -70,8 +74,8 @@ export class NodeLock {
   }
 
   /**
-   * Runs `work` while this process has the lock. Standby is healthy, too. The lock is released afterwards, also if the
-   * work cannot begin.
+   * Runs `work` while this process has the lock. Waiting for the lock counts as healthy too, because another process
+   * does the work. The lock is released afterwards, also if the work cannot begin.
    */
   static async hold(
     node: NodeAddress,
@@ -134,7 +138,7 @@ export class NodeLock {
         }
       }
     } catch (cause) {
-      // The session stays open for other locks, so it must not keep this one.
+      // The session stays open for other locks, so this lock must be released explicitly.
       await holder.leave(taken);
       throw cause;
     }
@@ -149,7 +153,7 @@ export class NodeLock {
     options: NodeLockOptions,
   ): Promise<NodeLock | null> {
     const client = await LockSession.connect(node, `pgquorum lock ${resource}`);
-    // Without this, the statement that waits for the lock would delay the shutdown.
+    // Close the connection on abort. Otherwise the statement that waits for the lock would delay the shutdown.
     const close = () => void closeClient(client);
     signal.addEventListener('abort', close, { once: true });
     try {
@@ -290,8 +294,8 @@ export const nodeLockKeySql = (resource: string): string =>
   `(select e.key from pgquorum.lock e where e.resource = ${resource}::text)`;
 
 /**
- * Members have the name of their lock in their application name. Other roles cannot imitate them, because the role is
- * checked too. An application name has at most 63 bytes.
+ * A member session has a hash of the lock's name at the end of its application name. Other roles cannot imitate them,
+ * because the role is checked too. An application name has at most 63 bytes.
  */
 const memberSuffixSql = (resource: string): string =>
   `' #' || to_hex(hashtextextended(${resource}::text, 0))`;
@@ -320,7 +324,7 @@ async function keyOf(client: Querying, resource: string): Promise<string> {
 
 /**
  * Returns null if the key is no longer valid. Called by a session that has the lock. Waits if another session is
- * drawing a new key.
+ * replacing the key.
  */
 async function validate(client: Querying, resource: string, key: string): Promise<Held | null> {
   const { rows } = await client.query<{ pid: number }>(
@@ -333,12 +337,14 @@ async function validate(client: Querying, resource: string, key: string): Promis
 const strangerSql = `select from pg_locks l join pg_stat_activity a on a.pid = l.pid and a.usename <> current_user
   where ${holdsLockSql('$1::bigint')}`;
 
-/** Draws a new key if a session of another role has the lock, since we cannot end that session. */
+/**
+ * Replaces the key with a new random one if a session of another role has the lock, since we cannot end that session.
+ */
 async function replaceStrangersKey(client: pg.Client, resource: string, key: string): Promise<void> {
   if ((await client.query(strangerSql, [key])).rowCount === 0) return;
   await transaction(client, async () => {
     await client.query('select from pgquorum.lock where resource = $1 for update', [resource]);
-    // From here on, no process of ours that gets the lock can find its key valid.
+    // The row is locked now, so no process of ours can validate the old key meanwhile. Check the holder again.
     if ((await client.query(strangerSql, [key])).rowCount === 0) return;
     await client.query(`update pgquorum.lock set key = ${randomKeySql} where resource = $1 and key = $2`, [
       resource,

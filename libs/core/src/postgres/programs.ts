@@ -1,4 +1,7 @@
-/** Finds and runs pg_dump and pg_restore. They get the address in their environment, which other users cannot read. */
+/**
+ * Finds and runs pg_dump and pg_restore. They get the connection parameters in environment variables, which other users
+ * cannot read.
+ */
 import { execFile } from 'node:child_process';
 import { mkdtemp, readdir, rm, writeFile } from 'node:fs/promises';
 import { tmpdir } from 'node:os';
@@ -17,7 +20,10 @@ export interface Program {
 const execute = promisify(execFile);
 const outputBytesMax = 256 * 1024 * 1024;
 
-/** Variables such as PGSERVICE would lead the program to another server than the driver. */
+/**
+ * The environment for the programs. Variables such as PGSERVICE are removed, because with them a program could connect
+ * to another server than the driver does.
+ */
 const inherited = (): NodeJS.ProcessEnv => ({
   ...Object.fromEntries(
     Object.entries(process.env).filter(([name]) => !/^(PG|AWS_)/.test(name) || name === 'PGPASSFILE'),
@@ -25,7 +31,7 @@ const inherited = (): NodeJS.ProcessEnv => ({
   LC_ALL: 'C',
 });
 
-/** The folders of Debian, Red Hat and Homebrew. Each has several versions. */
+/** The folders in which Debian, Red Hat and Homebrew install Postgres, one for each version. */
 async function usualFolders(): Promise<string[]> {
   const below = async (parent: string, pattern: RegExp) =>
     (await readdir(parent).catch(() => []))
@@ -101,7 +107,7 @@ export async function runProgram(
   } catch (cause) {
     signal?.throwIfAborted();
     const { stderr, message } = cause as Error & { stderr?: Buffer };
-    // Later lines may quote rows.
+    // Use only one line of the error, because later lines may quote rows.
     const said = /error: (.*)/.exec(String(stderr))?.[1] ?? message.split('\n')[0]!;
     throw new PgquorumError(
       temporaryTrouble.some((one) => one.test(said)) ? 'not_ready' : 'pg_dump_failed',

@@ -1,6 +1,6 @@
 /**
  * Converts a database error that ends a request into the error that the caller gets. The result never contains row
- * data: Postgres quotes rows in `detail`, so this is left out. Pure.
+ * data: Postgres quotes rows in `detail`, so `detail` is left out. Pure.
  */
 import type { ErrorCode } from '../platform/errors/codes.ts';
 import { isPgquorumError, PgquorumError } from '../platform/errors/error.ts';
@@ -20,7 +20,9 @@ interface DatabaseError {
   readonly routine?: string;
 }
 
-/** Halves of surrogate pairs, and NUL. JavaScript and JSON allow them, jsonb and text do not. */
+/**
+ * The answer for a string with an unpaired surrogate or a NUL. JavaScript and JSON allow them, jsonb and text do not.
+ */
 const unstorable = [
   'invalid_request',
   'a string contains a character that the database cannot store',
@@ -113,7 +115,8 @@ export function requestError(cause: unknown, collection?: string): unknown {
       return collection === undefined ? cause : make('collection_not_found', `collection ${collection}`);
     case 'undefined_column':
       return collection === undefined ? cause : make('table_changed', missingColumn(message, collection));
-    // Postgres checks bits, and pgvector the other types. The collection was just recreated with another dimension.
+    // A vector has the wrong dimension: Postgres reports that for bits, and pgvector for the other types. The
+    // collection was just recreated with another dimension.
     case 'string_data_length_mismatch':
       return make(...otherDimension);
     case 'data_exception':
@@ -121,15 +124,15 @@ export function requestError(cause: unknown, collection?: string): unknown {
         ? make(...otherDimension)
         : cause;
     case 'program_limit_exceeded':
-      // Numbers may be much longer as text in Postgres than in the request.
+      // The metadata can be too large only in Postgres, which may write numbers with many more digits than the request.
       if (message.startsWith('the column metadata')) return make('invalid_metadata', message);
-      // An index that users created, and that the collection's definition does not know.
+      // This error comes from an index that a user created, and that the collection's definition does not know.
       return /non-zero elements/.test(message)
         ? make('invalid_vector', 'embedding: has more nonzero elements than an index of the table can store')
         : cause;
     case 'invalid_text_representation':
       return message.startsWith('invalid input syntax for type json') ? make(...unstorable) : cause;
-    // For example a key that is widened on other nodes, but not yet on this one.
+    // For example, the type of a key column was widened on other nodes, but not yet on this one.
     case 'string_data_right_truncation':
     case 'numeric_value_out_of_range':
       return tooLargeError(cause as DatabaseError);
@@ -156,7 +159,7 @@ export function requestError(cause: unknown, collection?: string): unknown {
 
 function tooLargeError(cause: DatabaseError): unknown {
   const { message } = cause;
-  // The index of this node has half precision, and the definition does not say so.
+  // An index on this node uses half precision, although the collection's definition does not say so.
   if (message.endsWith('out of range for type halfvec'))
     return new PgquorumError(
       'invalid_vector',

@@ -1,6 +1,6 @@
 /**
- * Finds out what the role of this session may do, by trying it. The catalog does not always know: providers give rights
- * in their own ways. For example, on RDS a role may replicate although its `rolreplication` is false.
+ * Finds out what the role of this session may do, by trying it. The catalog does not always know: cloud providers grant
+ * rights in their own ways. For example, on RDS a role may replicate although its `rolreplication` is false.
  *
  * Only the rights of other roles are read from the catalog, because this session cannot act as them.
  */
@@ -14,7 +14,8 @@ type Client = Pick<pg.Pool, 'query'>;
 
 /**
  * Returns for each statement whether the server permits it. A statement that fails for another reason counts as
- * permitted, so the server must check the privilege first. A read-only transaction checks none for DDL.
+ * permitted, so use only statements for which the server checks the privilege first. In a read-only transaction, DDL
+ * fails before any privilege is checked.
  *
  * Each statement is rolled back, and waits for no lock. Its error neither aborts the caller's transaction nor goes to
  * the server's log.
@@ -47,13 +48,16 @@ export const trials = {
   createSchema: 'create schema pgquorum_trial',
   createInPublic: 'create table public.pgquorum_trial ()',
   createTemporary: 'create temporary table pgquorum_trial ()',
-  /** No slot can have this name. */
+  /** Drops nothing, because no slot can have this name. */
   useSlots: `select pg_drop_replication_slot('no such slot')`,
   /** The server checks the owner before it locks. The lock blocks neither reads nor writes. */
   ownRelation: (quoted: string): string => `alter table ${quoted} reset (fillfactor)`,
 } as const;
 
-/** The keys are the signatures of the functions. No origin can have this name. The session must not have an origin. */
+/**
+ * Statements that test the rights on the functions for replication origins, by function signature. They change nothing,
+ * because no origin can be named `pg_trial`. The session must not have an origin.
+ */
 export const originTrials = {
   'pg_replication_origin_create(text)': `select pg_replication_origin_create('pg_trial')`,
   'pg_replication_origin_oid(text)': `select pg_replication_origin_oid('pg_trial')`,
@@ -75,7 +79,8 @@ export async function tryReplication(
   options: ConnectOptions,
 ): Promise<ReplicationFailure | null> {
   try {
-    // A WAL sender does not count as a connection. Its node need not be checked either.
+    // Passes only the URL: a WAL sender does not count against the connection limit, and the identity of the node need
+    // not be checked.
     await withConnection({ url: node.url }, { ...options, replication: true }, (client) =>
       client.query('IDENTIFY_SYSTEM'),
     );
@@ -102,13 +107,19 @@ const trySql = (scope: 'session' | 'local'): string =>
   `do 'begin set ${scope} session_replication_role = replica; exception when insufficient_privilege then null; end'`;
 const foundSql = `select current_setting('session_replication_role') = 'replica' as replica`;
 
-/** Sets the role for the rest of the session or of the transaction. Returns false if that is not permitted. */
+/**
+ * Sets `session_replication_role = replica` for the rest of the session or of the transaction. Returns false if that is
+ * not permitted.
+ */
 export async function becomeReplica(client: Client, scope: 'session' | 'local'): Promise<boolean> {
   await client.query(trySql(scope));
   return (await client.query<{ replica: boolean }>(foundSql)).rows[0]!.replica;
 }
 
-/** Call this inside a transaction. The transaction's settings stay as they were. */
+/**
+ * Whether the role may set `session_replication_role = replica`. Call this inside a transaction. The transaction's
+ * settings stay as they were.
+ */
 export async function mayBeReplica(client: Client): Promise<boolean> {
   const statements = [
     'savepoint replica_role',

@@ -1,5 +1,5 @@
 /**
- * Memory for large messages. It is used again after the socket has taken its contents, because new memory pages are
+ * Memory for large messages. It is used again after the socket has sent its contents, because new memory pages are
  * expensive.
  */
 

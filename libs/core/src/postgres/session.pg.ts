@@ -36,8 +36,8 @@ export interface SessionOptions {
    */
   readonly onLost?: (cut: () => void) => () => void;
   /**
-   * Whether the node is silent. Then all connections are busy because they wait for the node, not because there is too
-   * much work.
+   * Whether the node has stopped answering. If so, a full pool means that the connections are busy because they wait
+   * for the node, not because there is too much work.
    */
   readonly isSilent?: () => boolean;
   /** Called when the work was cut off. The server may continue with it for a while. */
@@ -47,8 +47,8 @@ export interface SessionOptions {
 }
 
 /**
- * The limit for queries of users. Their results are held in memory, which all requests share. Ten thousand vectors of
- * 1,000 dimensions fit.
+ * The limit on the size of results, for queries of users. Their results are held in memory, which all requests share.
+ * Ten thousand vectors of 1,000 dimensions fit.
  */
 export const forUsers = { bytesMax: 128 * 1024 * 1024 };
 

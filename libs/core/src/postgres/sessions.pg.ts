@@ -1,4 +1,4 @@
-/** Sessions on several nodes for one piece of work. None of them outlives it. */
+/** Sessions on several nodes for one piece of work. No session outlives that work. */
 import type pg from 'pg';
 import { hasCode, PgquorumError } from '../platform/errors/error.ts';
 import { isUnreachable } from './classify.ts';
@@ -59,7 +59,10 @@ export class Sessions<N extends Place> implements AsyncDisposable {
     return loan.client;
   }
 
-  /** Ends the session if its connection is borrowed. It must have no transaction, and no settings of its own. */
+  /**
+   * Returns a borrowed connection to its pool, and does nothing for any other. The connection must have no transaction,
+   * and no settings of its own.
+   */
   giveBack({ name, client }: Session<N>): void {
     const loan = this.#loans.get(client);
     if (loan === undefined) return;
@@ -104,7 +107,7 @@ export class Sessions<N extends Place> implements AsyncDisposable {
   async close(only?: string): Promise<void> {
     const closed = [...this.#opened].filter(([name]) => only === undefined || name === only);
     for (const [name] of closed) this.#opened.delete(name);
-    await Promise.all(closed.map(([, opening]) => opening.then(closeClient, () => undefined))); // it never opened
+    await Promise.all(closed.map(([, opening]) => opening.then(closeClient, () => undefined))); // never connected
   }
 
   [Symbol.asyncDispose](): Promise<void> {

@@ -145,7 +145,7 @@ export function byCondition<T>(
   return entry(sqlstate) ?? entry(sqlstate?.slice(0, 2) ?? null);
 }
 
-/** An unknown SQLSTATE is for the operator, so that no change is thrown away. */
+/** An unknown SQLSTATE gets the class `operator`, so that no change is thrown away. */
 export const classifySqlState = (sqlstate: string): ErrorClass =>
   byCondition<readonly [string, ErrorClass]>(conditions, sqlstate)?.[1] ?? 'operator';
 
@@ -158,7 +158,9 @@ export function sqlStateOf(error: unknown): string | null {
   return typeof code === 'string' && /^(?!E[A-Z]{4})[0-9A-Z]{5}$/.test(code) ? code : null;
 }
 
-/** The text of an error, to be stored as a problem. Health finds the cause by the SQLSTATE. */
+/**
+ * The text of an error, to be stored as a problem. It includes the SQLSTATE, by which the health check finds the cause.
+ */
 export function problemText(error: unknown): string {
   const sqlstate = sqlStateOf(error);
   const message = (error instanceof Error ? error.message : String(error)).slice(0, 500);

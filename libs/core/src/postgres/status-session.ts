@@ -1,4 +1,7 @@
-/** The session that a process has on a node for probes and status (cluster/nodes/node.pg.ts), as other work sees it. */
+/**
+ * The interface through which other work uses the session that a process keeps on each node for probes and status
+ * (cluster/nodes/node.pg.ts).
+ */
 import type { Prepared, Querying } from './driver/statements.pg.ts';
 
 export interface StatusSession {
@@ -7,22 +10,22 @@ export interface StatusSession {
   /** When a probe last found a change in anything but times and positions, by `monotonicMs()`. */
   readonly changedAtMs: number;
   /**
-   * Sends an `update` and a probe as one statement, which saves a probe. The parameters of the update begin with $3.
-   * Returns whether it has changed a row. The rules of `useStatus` apply.
+   * Sends an `update` and a probe as one statement, which saves a separate probe. The parameters of the update begin
+   * with $3. Returns whether it has changed a row. The rules of `useStatus` apply.
    */
   probeWith(update: Prepared): Promise<boolean>;
   /**
-   * Lends the session for a short statement that waits for no lock. The statement is given up after two seconds. It may
-   * run twice, and a crash of the server in the next moment may undo it.
+   * Lends the session for a short statement that waits for no lock. The statement times out after two seconds. It may
+   * run twice, and it may be lost if the server crashes right after its commit.
    */
   useStatus<T>(work: (client: Querying) => Promise<T>): Promise<T>;
 }
 
-/** An open, pipelined connection of other work, which statements for status may use. */
+/** An open connection in pipeline mode that belongs to other work, and that status queries may borrow. */
 export interface LentConnection {
   readonly client: Querying & { once(event: 'end', listener: () => void): unknown };
-  /** The other work has little to do. */
+  /** Whether the owner of the connection has little to do. */
   readonly isIdle: boolean;
-  /** How long such a statement may run. */
+  /** How long a status query may run on this connection. */
   readonly limitMs: number;
 }

@@ -1,6 +1,7 @@
 /**
  * The one place for timeouts that depend on distance. Each is the time that the server may take for its work, plus the
- * round trips that the work needs. So a far region does not exceed them, and a near node that hangs is noticed soon.
+ * round trips that the work needs. So a node in a far region does not time out, and a near node that hangs is noticed
+ * soon.
  *
  * connect.pg.ts measures the round trip whenever it opens a connection, also if that connection then times out.
  */
@@ -11,11 +12,14 @@ interface Located {
 
 /** For a server that has not answered yet, assume that it is on the other side of the earth. */
 const assumedRoundTripMs = 400;
-/** A server that takes longer is slow, not far. */
+/** Measured round trips are capped at this time. A server that takes longer is slow, not far away. */
 const roundTripMsMax = 1000;
-/** Distances that differ by less count as equal, because a busy machine changes a measurement by as much. */
+/** Round trips are compared in steps of this size, because a busy machine can change a measurement by as much. */
 const sameDistanceMs = 25;
-/** One for TCP, one to request TLS, up to two for TLS, one to start the session, two for SCRAM, and one to spare. */
+/**
+ * The round trips to open a connection: one for TCP, one to request TLS, up to two for TLS, one to start the session,
+ * two for SCRAM, and one to spare.
+ */
 const roundTripsToConnect = 8;
 
 /**
@@ -45,26 +49,29 @@ export function noteRoundTrip({ url }: Located, tookMs: number): void {
 export const connectTimeoutMs = (server?: Located, patience: ConnectPatience = 'usual'): number =>
   beginMs[patience] + roundTripsToConnect * roundTripMs(server);
 
-/** For a statement on an open connection that the server should finish within `workMs`. */
+/** The timeout for a statement on an open connection that the server should finish within `workMs`. */
 export const answerTimeoutMs = (server: Located, workMs: number): number => workMs + 2 * roundTripMs(server);
 
-/** For a few statements that may have to open their connection first. */
+/** The timeout for a few statements that may have to open their connection first. */
 export const sessionTimeoutMs = (server: Located | undefined, workMs: number): number =>
   workMs + (roundTripsToConnect + 4) * roundTripMs(server);
 
 /** The round trips that work on several nodes may need, each to the farthest of them. */
 const roundTripsOf = {
-  /** The pre-vote and the vote. */
+  /** A Raft election: the pre-vote and the vote. */
   election: 2,
-  /** To the leader, to a majority and back, and to all nodes. */
+  /** A Raft decision: to the leader, from there to a majority and back, and then to all nodes. */
   decision: 3,
-  /** A barrier is taken, and the changes before it are sent, applied and confirmed. */
+  /** A position in the change log is taken as a barrier, and the changes before it are sent, applied and confirmed. */
   catchUp: 6,
-  /** A change of collections keeps its locks for that long. An attach needs the most. */
+  /** A change of collections keeps its locks for up to this many round trips. Attaching a table needs the most. */
   change: 20,
 };
 
-/** For work on several nodes that needs `workMs` if they are near. Servers that have never answered do not count. */
+/**
+ * The timeout for work on several nodes that needs `workMs` if they are near. Servers that have never answered do not
+ * count.
+ */
 export function spreadTimeoutMs(
   servers: readonly Located[],
   work: keyof typeof roundTripsOf,

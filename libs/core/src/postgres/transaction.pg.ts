@@ -99,8 +99,8 @@ export interface CommitProgress {
 
 /**
  * Runs `work`, which begins a transaction itself, and then commits. If the server refuses the commit, for example
- * because of a deferred constraint, the caller gets the reason. `along` may send statements that leave together with
- * the commit and run after it.
+ * because of a deferred constraint, the caller gets the reason. `along` may send statements that go out in the same
+ * write as the commit, and run after it.
  */
 export const committing = <T>(
   client: pg.ClientBase,
@@ -115,9 +115,9 @@ export const committing = <T>(
   });
 
 /**
- * Like `committing`, but everything leaves together, and the server answers once. `send` begins the transaction and
- * sends all of its statements in one tick. Whatever must prevent the commit has to make one of them fail. After
- * `beginRefusable`, `commit` must be `commitUnlessRefused`.
+ * Like `committing`, but all statements and the commit are sent in one write, and the server answers once. `send`
+ * begins the transaction and sends all of its statements in one tick. A check that must prevent the commit has to make
+ * one of the statements fail. After `beginRefusable`, `commit` must be `commitUnlessRefused`.
  */
 export const committingAtOnce = <T>(
   client: pg.ClientBase,
@@ -149,7 +149,7 @@ async function sendCommit(
   throw new PgquorumError('internal', 'the transaction was rolled back instead of committed');
 }
 
-/** Rolls back after a failure. */
+/** Runs `work`, and rolls back if it fails. Does not roll back if the outcome of a commit is unknown. */
 async function rolledBack<T>(
   client: pg.ClientBase,
   progress: CommitProgress,
@@ -228,7 +228,7 @@ export function commitPipelined(client: pg.ClientBase): Promise<pg.QueryResult> 
   return committed;
 }
 
-/** `pgquorum.refuse_commit` replaces this portal. */
+/** The portal to which `commit` is bound. `pgquorum.refuse_commit` replaces it with an empty query (refusal.ts). */
 const commitPortal = { name: 'pgquorum_commit', text: 'commit' };
 
 /** Like `beginPipelined`. The transaction must be committed by `commitUnlessRefused`, and in no other way. */
@@ -248,7 +248,10 @@ export async function commitUnlessRefused(client: pg.ClientBase): Promise<pg.Que
 
 /* The server ends a session that is idle in a transaction, which is right if this process has frozen. */
 
-/** Sends empty queries while the sessions wait for other nodes. These show that the process has not frozen. */
+/**
+ * Sends empty queries while the sessions wait for other nodes. The queries keep the server's idle timeout from ending
+ * the sessions.
+ */
 export function keepAwake(clients: readonly pg.Client[], everyMs: number): Disposable {
   const free = new Set(clients);
   const timer = setRepeatingTimer(() => {

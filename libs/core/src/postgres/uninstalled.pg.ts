@@ -11,7 +11,7 @@ import { quoteText } from './identifier.ts';
 
 type Client = Pick<pg.ClientBase, 'query'>;
 
-/** It must not begin like the names of our own sessions. */
+/** The `application_name` that serves as the flag. It must not begin with `pgquorum`, as our own sessions do. */
 const flag = 'after pgquorum uninstall';
 
 export async function hasUninstallFlag(client: Client): Promise<boolean> {

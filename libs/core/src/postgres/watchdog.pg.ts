@@ -1,9 +1,9 @@
 /**
- * Runs statements that may take any time, because they wait for locks, for open transactions or for a slot. A deadline
- * would end them without need. Without a deadline, a lost answer would be waited for forever.
+ * Runs statements that may take any time, because they wait for locks, for open transactions or for a slot. A timeout
+ * would cancel them needlessly. But without a timeout, the client would wait forever for an answer that was lost.
  *
- * So this asks the servers, on separate connections, whether they are still working on the statements. If no server has
- * worked for them for a while, an answer was lost, and the connections are closed.
+ * So a watchdog asks the servers, on separate connections, whether they are still working on the statements. If no
+ * server has worked for them for a while, an answer was lost, and the connections are closed.
  */
 import type pg from 'pg';
 import type { NodeAddress } from '../platform/config/settings.ts';
@@ -19,7 +19,10 @@ export interface WatchedSession {
 }
 
 const pollEveryMs = 3000;
-/** One idle poll proves nothing: this process may have been paused just before it. */
+/**
+ * How many polls in a row must find the sessions idle. One is not enough: this process may have been paused between two
+ * statements.
+ */
 const idlePollsMax = 2;
 const askWithinMs = 3000;
 const pidWithinMs = 10_000;

@@ -36,7 +36,7 @@ export class WorkChecks implements AsyncDisposable {
     this.#node = node;
   }
 
-  /** Every caller must dispose of it. The last one closes the session. */
+  /** Returns the node's shared instance. Every caller must dispose of it, and the last one closes the session. */
   static on(node: NodeAddress): WorkChecks {
     const checks = shared.get(node) ?? new WorkChecks(node);
     shared.set(node, checks);
@@ -84,7 +84,7 @@ export class WorkChecks implements AsyncDisposable {
 
   async #close(opened: Promise<pg.Client> | null): Promise<void> {
     if (this.#client === opened) this.#client = null;
-    await opened?.then(closeClient, () => undefined); // it was never connected
+    await opened?.then(closeClient, () => undefined); // the connection never opened
   }
 
   async [Symbol.asyncDispose](): Promise<void> {

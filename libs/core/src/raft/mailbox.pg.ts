@@ -6,8 +6,8 @@
  * sender continues from them when it connects again. The table is unlogged. If the server crashes, both connect again
  * and begin with an empty table.
  *
- * NOTIFY only wakes the receiver earlier. It is sent apart from the rows, because it takes a lock of the whole server
- * until its transaction ends. Heartbeats do without it.
+ * NOTIFY only wakes the receiver earlier. It is sent in a transaction of its own, because it holds a server-wide lock
+ * until that transaction ends. Heartbeats are sent without NOTIFY.
  *
  * In an idle group, a far follower answers in place: it sets a flag in the row of the heartbeat, and the next heartbeat
  * fetches the acknowledgement. The leader then receives the last answer again, which is safe: any message may arrive
@@ -42,12 +42,15 @@ export interface MailboxOptions {
 }
 
 const channel = 'pgquorum_raft';
-/** A node that does not answer is left alone for this time. Its messages are dropped. */
+/** After a node fails to answer, nothing is sent to it for this time. Messages to it are dropped. */
 const retryPauseMs = 1_000;
 const waitingMax = 10_000;
-/** So many batches may be on their way to a far node. Further messages wait, and then go in one batch. */
+/** The most batches that may be on their way to a far node. Further messages wait, and then go in one batch. */
 const sendsMax = 8;
-/** A node that answers sooner gets one batch at a time. Larger batches save more there than the wait costs. */
+/**
+ * A node that answers within this time is near, and gets one batch at a time. The larger batches save more than the
+ * short wait costs.
+ */
 const nearMs = 10;
 const readMax = 1_000;
 const deleteEveryMs = 10_000;
@@ -57,7 +60,9 @@ const keptRows = 4;
 const inPlaceMax = 20;
 
 const lastSql = 'select coalesce(max(m.number), 0) as last from pgquorum.raft_message m where m.sender = $1';
-/** A process that has just lost control of the member may still send, and use the same numbers. */
+/**
+ * Conflicts are possible: a process that has just lost control of the member may still send, and use the same numbers.
+ */
 const insertSql = `insert into pgquorum.raft_message (sender, number, body)
   select $1, $2::bigint + b.place, b.body from unnest($3::text[]) with ordinality as b (body, place)
   on conflict do nothing`;
@@ -96,7 +101,10 @@ const kindOf = (envelope: Envelope) => (envelope.kind === 'message' ? envelope.m
 const isUrgent = (envelope: Envelope): boolean =>
   kindOf(envelope) !== 'heartbeat' && kindOf(envelope) !== 'heartbeat-answer';
 
-/** Such a message only carries the commit index. While proposals come, the next entries follow in a moment. */
+/**
+ * An append without entries only carries the commit index, so it may wait `lingerMs`. While proposals arrive, the next
+ * entries follow in a moment.
+ */
 const mayLinger = (envelope: Envelope): boolean =>
   envelope.kind === 'message' && envelope.message.kind === 'append' && envelope.message.entries.length === 0;
 const lingerMs = 5;
@@ -114,7 +122,7 @@ class Outbox {
   readonly #receive: (envelope: Envelope) => void;
   /** The last envelope from the node, if it answers a heartbeat, and the number of heartbeats since. */
   #answer: { readonly envelope: Envelope; beats: number } | undefined;
-  /** The number of the last message from the node, if the node fetches the answer to it. */
+  /** The number of the last message from the node, if that message may be answered in place, by a flag in its row. */
   #toAck: number | undefined;
   #pausedUntil = 0;
   /** The time that the last batch took. */
@@ -200,7 +208,8 @@ class Outbox {
   async #write(client: pg.Client, batch: readonly Envelope[]): Promise<void> {
     const bodies = batch.map(encode);
     const isRepeat = bodies.length === 1 && bodies[0] === this.#repeatable;
-    // While the last answer is on its way, it may still get lost.
+    // Answer in place only if nothing is in flight. The flag repeats the last answer, which may still get lost until it
+    // has arrived.
     if (isRepeat && this.#toAck !== undefined && this.#inFlight.size === 0) return this.#ack(this.#toAck);
     const values = [this.#sender, this.#last];
     this.#last += batch.length;
@@ -216,14 +225,15 @@ class Outbox {
         : undefined,
     ]);
     this.#tookMs = monotonicMs() - beganMs;
-    // The next connection reads the last number again.
+    // Throwing drops the connection. The next connection reads the last number again.
     if (inserted !== undefined && inserted.rowCount !== bodies.length)
       throw new PgquorumError('lock_lost', 'another process has sent messages for this member');
   }
 
   async #repeat(client: pg.Client, values: unknown[]): Promise<void> {
     const beats = this.#answer === undefined ? Infinity : ++this.#answer.beats;
-    // The answer that is sent as a message has a few heartbeats to arrive.
+    // At `inPlaceMax`, ask for the answer as a message. The next few heartbeats are answered in place again, while that
+    // message travels.
     const isInPlace = this.#tookMs >= nearMs && beats !== inPlaceMax && beats < inPlaceMax + keptRows;
     const { rows } = await runPrepared<{ isRepeated: boolean; isAnswered: boolean }>(client, {
       ...(isInPlace ? repeats.inPlace : repeats.plain),
@@ -260,7 +270,7 @@ export class PostgresMailbox implements RaftTransport {
     this.#options = options;
   }
 
-  /** Resolves when the mailbox receives, or its first attempt has failed. */
+  /** Resolves when the mailbox has begun to receive, or its first attempt has failed. */
   start(receive: (envelope: Envelope) => void): Promise<void> {
     this.#receive = receive;
     this.#receiving = this.#receiveAll();

@@ -11,7 +11,10 @@ import {
 import type { NodeId } from './core/quorum.ts';
 import type { Envelope } from './core/recovery.ts';
 
-/** It outlives its node. Several nodes may open it one after the other, and only the last one can write. */
+/**
+ * A disk in memory, which outlives its Raft node. Several nodes may open it one after the other, and only the last one
+ * can write.
+ */
 export class MemoryRaftDisk {
   #stored: StoredRaft | undefined;
   #epoch = 0;

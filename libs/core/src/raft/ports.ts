@@ -1,4 +1,7 @@
-/** A program gives these to a Raft node: a storage, a transport and a state machine. memory.ts has simple ones. */
+/**
+ * The interfaces that a program implements for a Raft node: a storage, a transport and a state machine. memory.ts has a
+ * simple storage and transport.
+ */
 import { noMembers } from './core/membership.ts';
 import type { Entry, HardState, LogPosition, Snapshot } from './core/message.ts';
 import type { Starts, Envelope } from './core/recovery.ts';
@@ -84,8 +87,9 @@ export interface StateMachine {
    */
   apply(command: Uint8Array, index: number): unknown;
   /**
-   * Called when the group has begun a new generation, before its first command. Commands before it may have been lost.
-   * `index` is above all of theirs. `leaps` is the number of generations by which the group has advanced.
+   * Called when the group has begun a new generation, before its first command. Earlier commands may have been lost.
+   * `index` is higher than the index of any of them. `leaps` is the number of generations by which the group has
+   * advanced.
    */
   beginGeneration?(index: number, leaps: number): void | Promise<void>;
   /** Everything that was applied so far. */

@@ -1,8 +1,8 @@
 /**
  * A node of a Raft group: gives the core (core/raft.ts) time, randomness, storage, transport and a state machine.
  *
- * A single loop does everything in order. What happens meanwhile (messages, ticks, calls) waits, and then goes into one
- * write together. If the storage or the state machine fails, the node stops: nobody knows what is written then.
+ * A single loop does everything in order. Messages, ticks and calls that arrive meanwhile are queued, and their results
+ * go into one write. If the storage or the state machine fails, the node stops: nobody knows what is written then.
  */
 import { PgquorumError } from '../platform/errors/error.ts';
 import { until } from '../platform/loops.ts';
@@ -62,11 +62,11 @@ export interface RaftNodeOptions<S extends StateMachine> {
 export interface Waiting {
   /** Another node knows of a promise that this one has lost. */
   readonly isContradicted: boolean;
-  /** Null unless this node and those who have answered are a majority. Otherwise it can `resume`. */
+  /** Set if this node and the nodes that have answered are a majority. Only then can the node `resume`. */
   readonly majority: {
-    /** By `monotonicMs()`. */
+    /** Since when they are a majority, by `monotonicMs()`. */
     readonly sinceMs: number;
-    /** The last entry that one of them has. */
+    /** The index of the last entry that any node of this majority has. */
     readonly index: number;
   } | null;
 }
@@ -78,15 +78,15 @@ const unknown = Symbol('unknown');
 
 /** A call that waits for its proposal. */
 interface Pending {
-  /** The term for which it was proposed last. Undefined if nobody has taken it yet. */
+  /** The term of the last attempt. Undefined if the core has not accepted the proposal yet. */
   term: number | undefined;
   readonly propose: () => void;
 }
 
 /**
- * A command counts only in the term for which it was proposed. So when an entry of a later term is applied, an earlier
- * proposal that was not applied is lost for certain, and can be proposed again. If it still arrives somewhere, it is
- * ignored.
+ * Prefixes a command with its key and term. A command counts only in the term for which it was proposed. So when an
+ * entry of a later term is applied, an earlier proposal that was not applied is lost for certain, and can be proposed
+ * again. If it still arrives somewhere, it is ignored.
  */
 function wrap(key: Buffer, term: number, command: Uint8Array): Buffer {
   const terms = Buffer.alloc(termBytes);
@@ -188,7 +188,7 @@ export class RaftNode<S extends StateMachine> implements AsyncDisposable {
     });
   }
 
-  /** As far as this node knows. */
+  /** The membership after the last entry that this node has applied. */
   get membership(): Membership {
     return this.#applied.membership;
   }
@@ -378,7 +378,10 @@ export class RaftNode<S extends StateMachine> implements AsyncDisposable {
     });
   }
 
-  /** A node that is not in the snapshot ignores it. Then a newer one is made, and the leader asks again. */
+  /**
+   * Returns the snapshot only if it lists all members, because a node ignores a snapshot that does not list it.
+   * Otherwise this requests a new snapshot, and the leader asks again later.
+   */
   #snapshotForAll(): Snapshot | undefined {
     const known = membersOf(this.#snapshot?.membership ?? noMembers);
     const hasAll = membersOf(this.membership).every((node) => known.includes(node));
@@ -475,9 +478,9 @@ export class RaftNode<S extends StateMachine> implements AsyncDisposable {
   }
 
   /**
-   * A commit index alone is not written: a node learns it again. A read is confirmed by a write, even if there is
-   * nothing to write, and so is an answer to a node that has started again. If another process has taken over this
-   * node, the write fails, and the read with it.
+   * Stores what `ready` has returned. A new commit index alone is not written, because a node can learn it again.
+   * Before it confirms a read or answers a restarted node, the node writes even if nothing has changed. If another
+   * process has taken over this node, that write fails, and so does the read.
    */
   async #write(raft: Raft, { mustSync, entries, snapshot, reads, messages }: Ready): Promise<void> {
     const { starts } = this.#recovery;
@@ -525,7 +528,10 @@ export class RaftNode<S extends StateMachine> implements AsyncDisposable {
     this.#reads = this.#reads.filter(({ index }) => index > applied);
   }
 
-  /** Followers that are a little behind still find their entries in the log. */
+  /**
+   * Takes a snapshot and compacts the log. Recent entries stay, so that followers that are a little behind need no
+   * snapshot.
+   */
   async #compactIfDue(raft: Raft): Promise<void> {
     const { snapshotThreshold, snapshotBytes } = this.#settings;
     const { index } = this.#applied;
@@ -584,7 +590,7 @@ class Waiters {
     for (const { resolve } of this.#waiting.get(name) ?? []) resolve(value);
   }
 
-  /** Everybody gets this error, now and later. */
+  /** Rejects all current and future waiters with this error. */
   fail(cause: Error): void {
     this.#failure ??= cause;
     for (const waiting of this.#waiting.values()) for (const { reject } of waiting) reject(this.#failure);

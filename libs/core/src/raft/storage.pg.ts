@@ -2,11 +2,11 @@
  * Keeps a Raft member in tables of its node's own database (migrations/000010_consensus.sql).
  *
  * - Each write is one statement, and so one transaction. It changes nothing if another process has opened the storage
- *   since: that one has increased the epoch. So a process that was frozen can neither vote nor confirm anything when it
- *   wakes.
+ *   since, because opening increases the epoch. So a process that was frozen can neither vote nor confirm anything when
+ *   it wakes.
  * - A database that was promoted, restored from a backup or copied to another server may lack the last votes. All of
  *   these begin with a start of its server. So after each start the member first asks the others (core/recovery.ts),
- *   unless its process remembers its last write and finds it.
+ *   unless its process remembers its last write and finds that write in the database.
  */
 import type pg from 'pg';
 import { PgquorumError } from '../platform/errors/error.ts';
@@ -42,8 +42,9 @@ interface Row {
 const answerWithinMs = 10_000;
 
 /**
- * Outlives a run of a member. It has the nonce of the last write, and of the next one while that may or may not be
- * committed. Each write replaces the nonce in the database. So a database that has one of these has all earlier writes.
+ * What a process remembers between runs of a member: the nonce of the last write, and of the next one while that may or
+ * may not be committed. Each write replaces the nonce in the database. So a database that has one of these has all
+ * earlier writes.
  */
 export interface RaftMemory {
   nonces: readonly string[];
@@ -60,7 +61,7 @@ const takeOverSql = `insert into pgquorum.raft as r (epoch, member, server_start
     lineage = case when r.nonce = any ($2) then excluded.lineage else r.lineage end
   returning r.*, r.server_started <> pg_postmaster_start_time() as may_have_lost`;
 
-/** The epoch stays, so that earlier processes remain locked out. */
+/** Resets the storage for a new member number. The epoch stays, so that earlier processes remain locked out. */
 const beginAnewSql = `with anew as (
   update pgquorum.raft set member = $1, server_started = pg_postmaster_start_time(), lineage = ${lineageSql},
     nonce = default,
@@ -73,7 +74,7 @@ delete from pgquorum.raft_entry where exists (select from anew)`;
 
 const entriesSql = 'select index, term, kind, data from pgquorum.raft_entry order by index';
 
-/** Entries that stay in place are overwritten, because a statement cannot delete a row and insert it again. */
+/** An entry whose index exists already is updated, because one statement cannot delete a row and insert it again. */
 const writeSql = `
   with owned as (
     update pgquorum.raft r set
@@ -159,7 +160,8 @@ export class PostgresRaftStorage implements RaftStorage {
   }: RaftWrite): Promise<void> {
     const rows = entries.map(rowOf);
     const lastKept = replaceFrom === undefined ? null : replaceFrom + entries.length - 1;
-    // A waiting member promises nothing. It keeps the stored nonce, because another process may remember it.
+    // A member that waits for the other voters makes no promises. It keeps the stored nonce, because another process
+    // may remember that nonce.
     this.#mayHaveLost &&= floor === undefined;
     const nonce = this.#mayHaveLost ? null : randomId();
     if (nonce !== null) this.#memory.nonces = [...this.#memory.nonces, nonce];

@@ -47,7 +47,10 @@ export class Ticker {
     clearTimer(this.#timer);
   }
 
-  /** Call this before a message is received, so that the time before it does not count as silence after it. */
+  /**
+   * Call this before a message is handled. It gives the ticks that are due, so that the time before the message does
+   * not count as silence after it.
+   */
   beforeReceive(raft: Raft, from: NodeId): void {
     if (raft.softState.role === 'leader') return;
     this.#giveDue(raft);

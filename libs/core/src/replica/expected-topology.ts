@@ -1,6 +1,7 @@
 /**
- * The topology that a gateway expects. Its shard map and its list of nodes may be a moment old. So each transaction
- * that depends on them names them, and a node that knows newer ones refuses it with `stale-map`. Pure.
+ * The topology that a gateway expects. Its shard map and its list of nodes may be a moment old. So a transaction that
+ * depends on them sends what the gateway expects. A node that knows a newer topology refuses the transaction with
+ * `stale-map`. Pure.
  */
 import type { RoutedNodes } from '../cluster/nodes/door.ts';
 import type { Fence } from '../cluster/topology/door.ts';
@@ -46,7 +47,7 @@ export const expectHolders = (
 ): ExpectedTopology =>
   collection.map === undefined ? allNodes(collection, nodes) : shardsOf(collection, items, 'holders');
 
-/** Keys for a read that only their holders may answer. */
+/** The arguments for a read of keys that only a node with their shards may answer. */
 export const expectedKeys = <T extends { readonly shard: ShardNumber }>(
   { collection, deadline }: { readonly collection: CollectionRow; readonly deadline: Deadline },
   items: readonly T[],
@@ -76,7 +77,10 @@ export function expectWriting(
   return expected;
 }
 
-/** A transaction must not run under the lease that a collection had before it got a replication factor. */
+/**
+ * Like `expectWriting`, but always checks whether the collection has a shard map. If it has just got a replication
+ * factor, the transaction must not run under the lease that the collection had before.
+ */
 export function expectInTransaction(
   ...[collection, items, context]: Parameters<typeof expectWriting>
 ): ExpectedTopology[] {

@@ -1,15 +1,16 @@
 /**
  * Lets requests for the same node share transactions.
  *
- * If no group runs, a request goes at the end of this turn of the event loop, with all others that came in the same
- * turn. Those that have to wait go together when the group has ended, or in another session if it takes long.
+ * A group is a set of requests that share one transaction. If no group runs, one starts at the end of this turn of the
+ * event loop, with all requests of that turn. Later requests form the next group. It starts when the running group has
+ * ended, or in another session if that group takes long.
  *
  * - Requests with a common key go one after the other, in the order in which they came, and never together.
  * - If a group fails, its two halves run again, and so on. In the end, only the request at fault fails.
  * - No transaction waits long for a lock. If a group gives up, each of its requests runs again alone. Those that meet
  *   the lock again take turns in sessions of their own, for as long as they have time. So a locked row holds up only
  *   its own requests, and locked tables do not keep the sessions that other collections need.
- * - A caller who leaves does not disturb the group.
+ * - A caller that stops waiting does not affect the other requests of its group.
  */
 import type { ErrorCode } from '../platform/errors/codes.ts';
 import { isPgquorumError, type PgquorumError } from '../platform/errors/error.ts';
@@ -24,7 +25,7 @@ export interface Grouped {
   readonly keys: readonly string[];
   readonly bytes: number;
   readonly deadline: Deadline;
-  /** Called when the caller leaves while a group is running: the group may still be committed. */
+  /** Called when the caller stops waiting while its group is running. The request may still be committed. */
   readonly inDoubt: () => void;
 }
 
@@ -42,8 +43,8 @@ export interface GroupQueueOptions<W extends Grouped, R> {
   readonly groupsMax: number;
   /**
    * A second group starts only if the first has run for this long, and each further one waits longer. A transaction
-   * costs as much as several rows, so more sessions mostly mean smaller groups. They help if groups take long: the node
-   * is far away, its disk is slow, or each row costs much. Default: 10.
+   * costs as much as several rows, so more sessions mostly mean smaller groups. More sessions help only if groups take
+   * long: the node is far away, its disk is slow, or each row costs much. Default: 10.
    */
   readonly apartMs?: number;
   /** The limit for requests that run alone, because they are too large for a group or their group has failed. */
@@ -53,11 +54,11 @@ export interface GroupQueueOptions<W extends Grouped, R> {
   readonly runGroup: (group: readonly W[], lockTimeoutMs: number) => Promise<R>;
   readonly runAlone: (one: W, lockTimeoutMs: number) => Promise<R>;
   readonly classify: (cause: unknown) => Failure;
-  /** A request waits here as long as it would for a connection of the node, and then fails in the same way. */
+  /** A request waits in this queue as long as it would wait for a connection to the node, and gets the same error. */
   readonly node: { readonly connectionWaitMs: number; allBusy(): PgquorumError };
 }
 
-/** The latest deadline of a group. Callers who leave do not end the transaction of the others. */
+/** The latest deadline in a group. A caller that stops waiting must not end the transaction of the others. */
 export function lastDeadline([first, ...others]: readonly Grouped[]): Deadline {
   if (others.length === 0) return first!.deadline;
   const { atMs, timeoutMs } = others.reduce(
@@ -80,10 +81,10 @@ interface Entry<W, R> {
 
 /** Limits of a group. */
 const groupMax = { keys: 1000, bytes: 8 * 1024 * 1024 };
-/** Requests beyond these limits run alone. Sharing would gain them little, and delay the others. */
+/** Requests beyond these limits run alone. They would gain little from a group, and would delay its other requests. */
 const sharedMax = { keys: 100, bytes: 1024 * 1024 };
 
-/** The longer time is for requests that are known to wait, and for large ones, which are expensive to repeat. */
+/** `long` is for requests that have already timed out on a lock, and for large ones, which are expensive to repeat. */
 const lockTimeoutMs = { short: 100, long: 500 };
 
 const isLarge = ({ keys, bytes }: Grouped): boolean =>
@@ -93,7 +94,7 @@ const isLarge = ({ keys, bytes }: Grouped): boolean =>
 interface SoloQueue<W, R> {
   readonly waiting: Entry<W, R>[];
   readonly runningMax: number;
-  /** Only orders the callers. Node.run keeps each of them to its share of the connections. */
+  /** Only decides which caller goes next. Node.run limits each caller to its share of the connections. */
   readonly running: Shares;
 }
 
@@ -145,8 +146,8 @@ export class GroupQueue<W extends Grouped, R> {
   }
 
   /**
-   * From now on the request ends with its deadline, or when its caller leaves. It also ends if no session becomes free
-   * soon. It may wait longer for earlier requests with its keys, and for a lock.
+   * Starts the timers of a request. It fails at its deadline, when its caller stops waiting, or if no session becomes
+   * free soon. The last limit does not apply while it waits for a lock, or for earlier requests with the same keys.
    */
   #watch(entry: Entry<W, R>): void {
     const { deadline, inDoubt } = entry.work;
@@ -177,7 +178,10 @@ export class GroupQueue<W extends Grouped, R> {
     entry.failed(reason);
   }
 
-  /** Removes a request while no loop runs over the lists. Its data is released at once, because it may be large. */
+  /**
+   * Fails a request, and removes it from the lists at once because its data may be large. Must not be called while a
+   * loop runs over the lists.
+   */
   #leaveNow(entry: Entry<W, R>, reason: PgquorumError): void {
     this.#leave(entry, reason);
     for (const list of [this.#ready, this.#alone.waiting, this.#locked.waiting]) {
@@ -240,7 +244,7 @@ export class GroupQueue<W extends Grouped, R> {
     const rest: Entry<W, R>[] = [];
     let keys = 0;
     let bytes = 0;
-    // The list may grow meanwhile: see #isLeft.
+    // The list may grow during this loop: #isLeft can make further requests ready.
     for (let at = 0; at < this.#ready.length; at += 1) {
       const entry = this.#ready[at]!;
       if (this.#isLeft(entry)) continue;
@@ -307,7 +311,7 @@ export class GroupQueue<W extends Grouped, R> {
       const result = await runAlone(entry.work, waitMs);
       this.#end(entry, () => entry.done(result));
     } catch (cause) {
-      // A user's trigger that does not want to wait (`nowait`) fails earlier.
+      // An error before the lock timeout is over comes from `nowait` in a user's trigger, and is not retried.
       if (classify(cause) === 'locked' && monotonicMs() - beganMs >= waitMs)
         this.#locked.waiting.push(...this.#waitAgain([entry]));
       else this.#end(entry, () => entry.failed(cause));
@@ -348,7 +352,7 @@ const outOfResources = ['disk_full', 'out_of_memory', 'configuration_limit_excee
 
 /** For a GroupQueue whose groups run on a node. */
 export function classifyGroupFailure(cause: unknown): Failure {
-  // This was thrown before the commit, and concerns the write of a single request.
+  // Such an error was thrown before the commit, and concerns the write of a single request.
   if (isPgquorumError(cause) && !sessionCodes.includes(cause.code)) return 'own';
   const sqlstate = sqlStateOf(cause);
   if (sqlstate === null || (isNodeFailure(cause) && !isCondition(sqlstate, ...outOfResources))) return 'all';

@@ -1,8 +1,8 @@
 /**
- * Decides whether writes beyond ONE wait until the change log has brought them from one node to another, or are sent
- * there directly. The log brings each write anyway, so waiting for it saves most of the work. But it may be slow (a
- * backlog, a broker) or stand still (no replicator runs). Each pair of nodes has its own latency. Pure: the caller
- * passes the time.
+ * Decides whether writes at a consistency level above ONE wait until the change log has brought them from one node to
+ * another, or are sent there directly. The log brings each write anyway, so waiting for it saves most of the work. But
+ * it may be slow (a backlog, a broker) or stand still (no replicator runs). Each pair of nodes has its own latency.
+ * Pure: the caller passes the time.
  */
 
 /** The weight of the last write in the smoothed times. */
@@ -35,12 +35,15 @@ export class LogLatency {
     return nowMs >= this.#bypassedUntilMs;
   }
 
-  /** How long a write usually waits for the confirmation that it has arrived. */
+  /** How long it usually takes until the receiving node confirms that a write has arrived. */
   get usualMs(): number {
     return this.#roundTripMs() + this.#lagMs;
   }
 
-  /** How long the query waits on the node. A large write may need more round trips than the query. */
+  /**
+   * How long the query for a write's arrival waits on the receiving node. The limit includes round trips, because a
+   * large write may need more of them than the query.
+   */
   get patienceMs(): number {
     const { times, minMs, maxMs, roundTrips } = patience;
     const workMs = Math.min(Math.max(times * this.#lagMs, times * this.#sendMs, minMs), maxMs);
@@ -51,7 +54,7 @@ export class LogLatency {
   arrived({ atMs, tookMs }: { readonly atMs: number; readonly tookMs: number }): void {
     const roundTripMs = this.#roundTripMs();
     this.#arrivedAtMs = atMs;
-    // After a bypass, the earlier times are out of date.
+    // After the log was bypassed, the earlier times are out of date, and the new time replaces them.
     const share = this.#bypassMs > bypassMs.first ? 1 : weight;
     this.#lagMs += (Math.max(0, tookMs - roundTripMs) - this.#lagMs) * share;
     const sendMs = Math.max(this.#sendMs, sendRoundTrips * roundTripMs);

@@ -1,7 +1,8 @@
 /**
  * The data of one node in memory, for memory.testing.ts. It uses the product's rules for local writes and for merging.
  * Each method is one transaction. It has no embeddings, and only the strategies `lww` and `crdt`. Only transactions
- * take locks (data/transactions/memory-node.testing.ts). Merges wait for those, and plain writes must not meet them.
+ * take locks (data/transactions/memory-node.testing.ts). Merges wait for these locks. Plain writes must not be run on
+ * locked keys.
  *
  * As in Postgres, a local commit waits for the disk, and the apply of the change log does not.
  */
@@ -125,7 +126,7 @@ export class MemoryStore {
     }
   }
 
-  /** Runs `work` as a transaction sees the node: with the keys that it has written. Its writes go only there. */
+  /** Runs `work` as inside an open transaction: it sees the keys in `own`, and its writes go only to `own`. */
   uncommitted<T>(own: Map<string, StoredKey>, work: () => T): T {
     const committed = this.tables;
     const keys = new Map([...committed.keys, ...own]);
@@ -142,7 +143,7 @@ export class MemoryStore {
     return changes.some(({ collection, key }) => this.locks.has(keyName(collection, key[0]!)));
   }
 
-  /** As the triggers do it. A null `row` deletes. */
+  /** Writes a row and its version, as the triggers do. A null `row` deletes. */
   write({ name, definition }: CollectionRow, item: KeyItem, row: Row, request: RequestIdentity): WriteChange {
     const before = this.key(name, item.id);
     const { state, sequence } = writeLocally(before, {
@@ -162,7 +163,7 @@ export class MemoryStore {
     return { ...this.state(name, item)!, requests: [] };
   }
 
-  /** Returns the dot of the operations. If the key already has those of this request, it returns their dot. */
+  /** Returns the dot of the operations. If this request has already run on the key, returns the dot of that run. */
   operate(
     { name, definition }: CollectionRow,
     item: KeyItem,
@@ -226,7 +227,7 @@ export class MemoryStore {
     };
   }
 
-  /** As apply does it. */
+  /** Merges a change of another node into its key, as replication does. */
   merge(change: WriteChange): void {
     const { collection, key, version, row, seen, losers } = change;
     const before = this.key(collection, key[0]!);
@@ -254,7 +255,7 @@ export class MemoryStore {
     this.tables.keys.set(keyName(collection, key[0]!), { ...state, requests, losses });
   }
 
-  /** Returns the record that the node has under that name afterwards. */
+  /** Stores the record unless the node has one of that name. Returns the record that the node has afterwards. */
   keep(record: RequestRecord): RequestRecord {
     const name = `${record.request} ${record.kind} ${record.name}`;
     if (!this.tables.records.has(name)) this.tables.records.set(name, record);

@@ -59,7 +59,7 @@ import {
   type WrittenKey,
 } from './writes.ts';
 
-/** The way from a gateway to a node. */
+/** The network connection from a gateway to a node. */
 export interface Link {
   /**
    * Runs `work` on the node, and brings back what it returns or throws. Rejects by itself if the node cannot be
@@ -423,7 +423,7 @@ export class MemoryReplica implements Replica {
       .flatMap((one) => (one.id === id ? { origin: null, counter: null, ...one } : []));
   }
 
-  /** As `requestStatement`. */
+  /** Returns the same as `requestStatement` does in Postgres. */
   #writesOf(collection: string, request: string, id: string): RecordedKey[] {
     const { winner, requests } = this.#store.key(collection, id);
     const writes = requests
@@ -441,7 +441,7 @@ export class MemoryReplica implements Replica {
     ];
   }
 
-  /** As `patchRecords`. */
+  /** Returns the same as `patchRecords` does in Postgres. */
   #patchesOf(collection: string, request: string, id: string): PatchRecord[] {
     const { winner, requests } = this.#store.key(collection, id);
     return requests

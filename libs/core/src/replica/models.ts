@@ -3,8 +3,8 @@
  * version.
  *
  * A vector without a model counts as a vector of the first model, like the rows from before the list existed. It never
- * counts as a vector of the newest model. So it is refused if the list has only one model, and on a key that has a
- * later model. Pure.
+ * counts as a vector of the newest model. So it is refused if the list has only one model, or if its key already has a
+ * later model than the first. Pure.
  */
 import { PgquorumError } from '../platform/errors/error.ts';
 import { invalid } from '../platform/requests/fields.ts';
@@ -48,7 +48,7 @@ export const rankLimit = (
   models: Models,
 ): number | null => model?.rank ?? (models !== undefined && embedding != null ? 1 : null);
 
-/** Null if the write named no model, or if the list known here is too short to have it. */
+/** Returns null if the write named no model, or if the list of models that this process knows lacks that rank. */
 export const modelOfRank = (rank: number | null, models: readonly string[]): string | null =>
   rank === null ? null : (models[rank - 1] ?? null);
 

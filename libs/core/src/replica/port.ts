@@ -1,6 +1,6 @@
 /**
- * The port to one node's keys and positions. Writes, reads by id and routing ask a node only through this interface.
- * So they know no SQL, and the simulation runs them as they are (docs/internals/simulation.md). Transactions have their
+ * The port to one node's keys and positions. Writes, reads by id and routing ask a node only through this interface. So
+ * their code has no SQL, and the simulation runs it unchanged (docs/internals/simulation.md). Transactions have their
  * part of the port in data/transactions/port.ts.
  *
  * postgres/replica.pg.ts implements it with Postgres, and memory.testing.ts in memory. Both pass the same contract
@@ -45,8 +45,9 @@ export interface Replicas<N extends RoutedNode = RoutedNode> {
 export interface Replica {
   readonly node: RoutedNode;
 
-  // Each of these commits all of its writes or none, and resolves when they are on disk. A new version has seen all
-  // that the node has of its key. A key that a request with an idempotency key has written before is not written again.
+  // Each of the next three methods commits all of its writes or none, and resolves when they are on disk. The clock of
+  // a new version covers all writes of its key that the node has. A repeated request with an idempotency key skips the
+  // keys that it has written before.
 
   upsert(group: WriteGroup<WriteItem>): Promise<NodeOutcome>;
   /** Keys that have no row are in no map of the outcome. */
@@ -56,10 +57,11 @@ export interface Replica {
 
   // Reads leave out keys that have neither a row nor a version.
 
-  /** For ONE. Returns null if the node lacks writes that the token names. */
+  /** For reads at consistency level ONE. Returns null if the node lacks writes that the token names. */
   readRows(keys: AskedKeys, options: RowOptions): Promise<ReadonlyMap<string, StoredRow> | null>;
   /**
-   * For the other levels. Resolves when the rows are on disk. Rejects if the node may have lost acknowledged writes.
+   * For reads at levels above ONE. Resolves when the rows are on disk. Rejects if the node may have lost acknowledged
+   * writes.
    */
   readDurableRows(keys: ExpectedKeys, options: RowOptions): Promise<DurableRows>;
   /**
@@ -67,14 +69,14 @@ export interface Replica {
    * when they are on disk.
    */
   readVersions(keys: VersionKeys, beforeFlush?: (digests: Digests) => void): Promise<Digests>;
-  /** Returns what has become of earlier writes, in their order. */
+  /** Returns what has become of earlier writes, in the order of `question.writes`. */
   readFates(question: FateQuestion): Promise<readonly Fate[]>;
 
-  /** Returns whole states by the text of their key. They are on disk, and the identity of the node is confirmed. */
+  /** Returns whole states by the text of their key, once they are on disk and the identity of the node is confirmed. */
   readStates(wanted: StatesWanted): Promise<ReadonlyMap<string, WriteChange>>;
   /**
-   * Resolves when the node has merged the states and has them on disk, with its winners of the keys `asked`. Rejects
-   * with RowsNeeded if it lacks values that a state has left out.
+   * Resolves when the node has merged the states and has them on disk. Returns its winning versions of the keys
+   * `asked`. Rejects with RowsNeeded if it lacks values that a state has left out.
    */
   mergeStates(
     collection: CollectionRow,
@@ -83,15 +85,15 @@ export interface Replica {
     asked?: readonly AwaitedKey[],
   ): Promise<Arrived>;
   /**
-   * Waits for a while until the change log has brought writes of `source`, and they are on disk. Never rejects. This
-   * proves something only if the identity of `source` is confirmed. Otherwise the node may know another write by the
-   * same name.
+   * Waits for a while until the change log has brought writes of `source`, and they are on disk. Never rejects. The
+   * result is reliable only if the identity of `source` is confirmed. Otherwise `source` may have been restored, and
+   * have used the same dot for two writes.
    */
   awaitWrites(source: RoutedNode, writes: AwaitedWrites, patient?: Patient): Promise<Arrived>;
   /** How fast the change log brings the writes of `source`. */
   latencyFrom(source: RoutedNode): LogLatency;
 
-  // These read and store the records of a request with an idempotency key.
+  // The following methods read and store the records of a request with an idempotency key.
 
   recallWrites(
     question: RequestQuestion,
@@ -100,14 +102,16 @@ export interface Replica {
   ): Promise<Recalled<RecordedKey>>;
   recallPatch(question: RequestQuestion, table: CollectionTable, id: string): Promise<Recalled<PatchRecord>>;
   recallRecords(question: RequestQuestion): Promise<Recalled<RequestRecord>>;
-  /** Stores a record that the change log then brings to the others. If there is one of that name, returns that one. */
+  /** Stores a record, which the change log then replicates. If one of that name exists already, returns that one. */
   createRecord(record: Omit<RequestRecord, 'atMs'>, deadline: Deadline): Promise<RequestRecord>;
-  /** Stores a record of another node. Returns false if the node has another plan of that name. */
+  /**
+   * Stores a record that another node has created. Returns false if it is a plan, and this node has a different one.
+   */
   copyRecord(record: RequestRecord, deadline: Deadline): Promise<boolean>;
 
   /**
-   * The number of the node, or null if its identity is not confirmed. A write that it has committed under this number
-   * has a name that no other write has.
+   * The number of the node, or null if its identity is not confirmed. The dot of a write that the node has committed
+   * under a confirmed number is unique.
    */
   confirmedNumber(deadline: Deadline): Promise<NodeNumber | null>;
   /** The end of the node's log. */
@@ -159,7 +163,7 @@ export interface DurableRows {
   readonly rows: ReadonlyMap<string, StoredRow>;
   /** Whether the node has applied the logs up to the positions in the token. */
   readonly reached: boolean;
-  /** Keys that were deleted and purged after the token's write. No version can show that write any more. */
+  /** Keys that were deleted and purged after the token's write, so that no version shows that write any more. */
   readonly purged: ReadonlySet<string>;
 }
 
@@ -172,9 +176,9 @@ export type Digests = ReadonlyMap<string, Digest>;
 export interface FateQuestion {
   readonly collection: CollectionRow;
   readonly deadline: Deadline;
-  /** `lease` is the resource that guards the shard of the key, if there is one. */
+  /** `lease` is the name of the lease that protects the shard of the key, if there is one. */
   readonly writes: readonly { readonly id: string; readonly dot: Dot; readonly lease?: string | undefined }[];
-  /** The id of their request, for `won`, `isSecond` and `isCarried`. */
+  /** The id of the request that made the writes. Needed for `won`, `isSecond` and `isCarried`. */
   readonly request?: string | undefined;
 }
 
@@ -185,13 +189,13 @@ export interface Fate {
   readonly clock: Clock | null;
   readonly hasSeen: boolean;
   readonly isLost: boolean;
-  /** A write that had seen this one has lost. */
+  /** A later write that had seen this write has lost a conflict. */
   readonly mayBeLost: boolean;
-  /** The writes of its request that won when they came to this node. */
+  /** The writes of the same request that were the winner when they arrived at this node. */
   readonly won: readonly Dot[];
-  /** It is the second write of its request. */
+  /** The same request has written the key before, on the same node (data/writes/superseded-writes.ts). */
   readonly isSecond: boolean;
-  /** A record of its request says that it needs no second write. */
+  /** A record of the request says that the winning version fulfils it, so the key need not be written again. */
   readonly isCarried: boolean;
   /** The number of the shard's writer generation. */
   readonly generation: number | null;
@@ -201,15 +205,15 @@ export interface StatesWanted {
   readonly table: CollectionTable;
   readonly keys: readonly KeyTexts[];
   /**
-   * Names of versions that are known to be on disk. If a state still has one of them, there is no need to wait for a
-   * flush.
+   * The versions that are known to be on disk, each as the text of its dot. If a state still has one of them, there is
+   * no need to wait for a flush.
    */
   readonly durable: ReadonlySet<string> | 'all';
   readonly deadline: Deadline;
   readonly expected: ExpectedTopology | null;
   /** The states are returned without these values, if that is possible. */
   readonly unchanged?: Unchanged | undefined;
-  /** The states name this request, also if its writes were replaced long ago. */
+  /** The id of a request that the states must list, even if its writes were replaced long ago. */
   readonly request?: string | undefined;
 }
 
@@ -223,8 +227,9 @@ export interface AwaitedKey extends KeyItem {
   /** The writes that a replica must have seen. Empty: whatever the source has. */
   readonly dots: readonly Dot[];
   /**
-   * The id of their request, if it has an idempotency key. A replica must remember it too, even if it has got the
-   * writes only inside a later one. Otherwise a retry that asks a majority could miss them, and write again.
+   * The id of the request that made the writes, if it has an idempotency key. A replica must remember this id too, even
+   * if it has received only a later write that replaced them. Otherwise a retry that asks a majority could miss the
+   * writes, and write again.
    */
   readonly request?: string | undefined;
 }
@@ -235,10 +240,15 @@ export interface AwaitedWrites {
   readonly keys: readonly AwaitedKey[];
 }
 
-/** The keys whose writes a node has, each with the node's winner. Null: the winner is the first of those writes. */
+/**
+ * The keys whose awaited writes a node has, each with its winning version there. Null: the first awaited write wins.
+ */
 export type Arrived = ReadonlyMap<AwaitedKey, Winner | null>;
 
-/** For writes that cannot be sent directly. The wait lasts until they arrive, or the caller calls these functions. */
+/**
+ * Makes `awaitWrites` wait without a time limit, for writes that cannot be sent directly. Each wait adds a function to
+ * this set, and the caller ends the wait by calling it.
+ */
 export type Patient = Set<() => void>;
 
 export interface RequestQuestion {

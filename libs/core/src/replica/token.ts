@@ -3,8 +3,8 @@
  * write.
  *
  * For a small batch the token has the version of each key. For a large one it has the WAL positions of the nodes that
- * committed it. Users treat it as opaque. Nobody learns anything from a forged token that they could not ask for
- * anyway, as long as it names only keys of their tenant. Pure.
+ * committed it. Users treat it as opaque. It is not signed: a forged token reveals nothing that the caller could not
+ * read anyway, as long as it names only keys of the caller's tenant. Pure.
  */
 import { z } from 'zod';
 import { PgquorumError } from '../platform/errors/error.ts';
@@ -43,7 +43,7 @@ export interface Token {
 const tokenWritesMax = 50;
 const tokenIdBytesMax = 4 * 1024;
 const tokenLengthMax = 64 * 1024;
-/** Enough for the longest lists. */
+/** The most JSON values in a token. Enough for the longest lists that `shape` allows. */
 const tokenValuesMax = 5000;
 
 const number = z.int().min(0).max(32_767);
@@ -105,8 +105,8 @@ export const fitsInToken = (ids: readonly string[]): boolean =>
   ids.length <= tokenWritesMax && Buffer.byteLength(JSON.stringify(ids)) <= tokenIdBytesMax;
 
 /**
- * Returns a token for the writes of both. Null stands for writes that could not be named, so null with anything is
- * null.
+ * Returns one token for the writes of both tokens. Null stands for writes that no token could name, so the result is
+ * null if either argument is.
  */
 export function joinTokens(a: Token | null, b: Token | null): Token | null {
   if (a === null || b === null) return null;
@@ -126,7 +126,10 @@ export function joinTokens(a: Token | null, b: Token | null): Token | null {
 export const tokenText = (token: Token | null): string | null =>
   token === null || (token.writes.length === 0 && token.positions.length === 0) ? null : encodeToken(token);
 
-/** The versions in a token say nothing about the keys of another collection. A token from SQL has only a position. */
+/**
+ * Refuses the token of another collection, whose versions say nothing about this one. A token from SQL (`*`) has only a
+ * position, and is valid for every collection.
+ */
 export function checkTokenOf(token: Token, collection: string): void {
   if (token.collection !== collection && (token.collection !== '*' || token.writes.length > 0))
     throw new PgquorumError('invalid_token', `token: belongs to collection ${token.collection}`);

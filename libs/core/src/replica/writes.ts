@@ -22,7 +22,9 @@ export interface KeyItem {
 export interface WriteItem extends KeyItem {
   /** In the binary format of its type. Null: no embedding. */
   readonly embedding: Buffer | null;
-  /** Set if the embedder of the collection makes the embedding. A transaction leaves that to the replicators. */
+  /**
+   * The text to embed, if the collection's embedder makes the embedding. In a transaction, the replicators do it later.
+   */
   readonly text?: string;
   /** JSON text of an object. Null: an existing row keeps its metadata. */
   readonly metadata: string | null;
@@ -56,11 +58,16 @@ export const patchesRow = ({ metadata, embedding }: PatchItem): boolean =>
   metadata !== null || embedding !== undefined;
 
 export interface RequestIdentity {
-  /** A uuid. Writes of a key under the same id merge as one, so requests with different bodies never share it. */
+  /**
+   * A uuid. Writes of a key under the same id count as one write, so requests with different bodies never share an id.
+   */
   readonly id: string;
   /** A uuid that stands for the idempotency key, whatever the body is. Default: `id`. */
   readonly keyId?: string;
-  /** Set if the user gave an idempotency key. The write is then done once, however often the request is repeated. */
+  /**
+   * The hash of the request's body. Set only if the user gave an idempotency key. The write is then done once, however
+   * often the request is repeated.
+   */
   readonly bodyHash: string | null;
   /** An earlier try of this request may have been committed. */
   readonly mayBeCommitted?: boolean;
@@ -70,7 +77,7 @@ export interface RequestIdentity {
   readonly lost?: ReadonlySet<string>;
 }
 
-/** About the size of the values that an item sends. */
+/** The approximate size of the values that an item sends. */
 export const bytesOf = (
   item: KeyItem & { embedding?: Buffer | null | undefined; metadata?: string | null },
 ): number => (item.embedding?.length ?? 0) + (item.metadata?.length ?? 0);
@@ -103,7 +110,10 @@ export interface RecordedWrite extends AlongWithRow {
   readonly clock: VersionColumns['clock'] | null;
 }
 
-/** A key that an earlier try has left as it was. It has a version if its write was skipped or carried. */
+/**
+ * A key that an earlier try has left unchanged. It has a version if the write was skipped, or if the winning version
+ * already fulfilled the request.
+ */
 export type UnchangedKey = { readonly id: string } & (
   { readonly origin: number; readonly counter: string } | { readonly origin: null; readonly counter: null }
 );
@@ -153,7 +163,7 @@ export interface WrittenPatch {
 export type FirstOutcome =
   | WrittenPatch
   | { readonly kind: 'refused'; readonly error: PgquorumError }
-  /** The node has not seen all that the patch `needs`. Nothing was written. */
+  /** The node has not seen all writes in the patch's `needs`. Nothing was written. */
   | { readonly kind: 'behind' };
 
 export type PatchOutcome =
@@ -189,9 +199,12 @@ export interface WriteGroup<T extends KeyItem> {
 /** The version that a key has on a node. */
 export type CurrentVersion = Pick<Version, 'dot' | 'clock' | 'request' | 'deleted' | 'crdt'>;
 
-/** Makes a group the second write of its only request (data/writes/superseded-writes.ts). */
+/**
+ * Marks a group as the second write of its only request, whose first write was superseded by another version
+ * (data/writes/superseded-writes.ts).
+ */
 export interface SecondWrite {
-  /** The first writes, by id. They must not stay as siblings of the second ones. */
+  /** The first writes, by id. They must not stay as open conflicts of the second writes. */
   readonly first: ReadonlyMap<string, Dot>;
   /** Called for each key, with its version. If it returns true, the key is left as it is. */
   readonly isDone: (id: string, current: CurrentVersion | undefined) => boolean;

@@ -1,7 +1,7 @@
 /**
  * The loop `topology` of a replicator. It brings its node up to date with decisions that the proposers could not apply
  * there: because the node was down, a table was locked, or the proposer died. Each collection has its own transaction.
- * One that cannot be changed now records the reason, and does not hold up the others.
+ * If a collection cannot be changed now, the loop records the reason, and continues with the others.
  *
  * The loop also proposes what only the node knows: that it has joined or has taken another number, and what schema
  * changes have done to its collections.
@@ -168,7 +168,9 @@ export interface ReconcileNodeOptions {
 /** Users have to wait behind a lock request that waits, so it must not wait long. */
 const briefWaitMs = 1000;
 
-/** A failed statement may have locked its table for long. The pause before the retry is its duration times this. */
+/**
+ * The pause before a retry is this many times as long as the failed attempt, which may have locked its table for long.
+ */
 const backoffFactor = 10;
 
 /** Returns false if a collection is still behind. */
@@ -212,8 +214,9 @@ async function reconcileCollections(
 }
 
 /**
- * Records a revision that only follows what schema changes have done here already. This needs no collections lock,
- * which a migration holds for long. A node that has just joined may have the table and still lack the collection.
+ * Marks a revision as reconciled if it only records what schema changes have already done on this node. This needs no
+ * collections lock, which a migration holds for long. Returns false if work is left: for example, a node that has just
+ * joined may have the table and still lack the collection.
  */
 async function markFollowed(client: pg.Client, decided: DecidedCollection): Promise<boolean> {
   const { name, epoch, revision, live, followed } = decided;
@@ -234,7 +237,7 @@ async function reconcileLate(
 ): Promise<void> {
   const settings = { lock_timeout: spreadTimeoutMs(peers, 'decision', briefWaitMs) };
   await transactionWith(client, { settings }, async () => {
-    // The proposer has this lock until it has committed. Usually nothing is left to do then.
+    // The process that proposed the change holds this lock until it has committed. Usually nothing is left to do then.
     await lockCollections(client);
     const done = await readReconciled(client, decided.name);
     if (done.revision >= decided.revision) return;
@@ -245,7 +248,7 @@ async function reconcileLate(
     const like = isNew ? await upToDatePeer(sessions, decided) : undefined;
     const reconcile = (): Promise<void> =>
       reconcileCollection(client, decided, { node, when: 'late', like, logger });
-    // One snapshot, so that the peer's table and its count of statements match.
+    // Read the peer in one snapshot, so that its table matches its count of `alter table` statements.
     await (like === undefined
       ? reconcile()
       : transactionWith(like, { isolation: 'repeatable read' }, reconcile));

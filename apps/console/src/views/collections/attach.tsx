@@ -15,7 +15,7 @@ import { useForm, type Form } from './form.ts';
 import { nameFor } from './values.ts';
 
 interface Refusal {
-  /** Missing for a key without topology:read. */
+  /** Missing if the API key lacks topology:read. */
   readonly node?: string | null;
   readonly reason: string;
   readonly wayOut: string;
@@ -35,7 +35,7 @@ const blank = {
   sequences: false,
 };
 
-/** The gateway reads all rows to compare the nodes. */
+/** A long deadline, because the gateway reads all rows to compare the nodes. */
 const patiently = { deadlineMs: 600_000 };
 
 function requestOf({
@@ -68,7 +68,7 @@ export function AttachDialog({ onClose }: { readonly onClose: () => void }) {
   const form = useForm(blank);
   const [last, setLast] = useState<{ readonly of: object; readonly outcome: Outcome }>();
   const [merge, setMerge] = useState('');
-  // A preview holds only for the fields that it was made with.
+  // A preview is valid only until the user changes a field of the form.
   const outcome = last?.of === form.values ? last.outcome : undefined;
   const preview = outcome && !('refusals' in outcome) ? outcome : undefined;
   const name = form.values.name || nameFor(form.values.table.split('.').at(-1)!);

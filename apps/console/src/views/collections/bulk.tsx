@@ -87,7 +87,7 @@ export function PatchDialog({ chosen, onClose }: { chosen: Chosen; onClose: () =
   );
 }
 
-/** Browsers move blobs to the disk when they grow, so the rows are collected in blobs. */
+/** Downloads the rows as a file. They are collected in blobs, because browsers move large blobs from memory to disk. */
 async function download({ collection, filter }: Chosen, signal: AbortSignal, onRows: (rows: number) => void) {
   const parts: Blob[] = [];
   const lines: string[] = [];

@@ -1,4 +1,4 @@
-/** The list of collections, and the route to the page of one. One request gives all that both show of their sizes. */
+/** The list of collections, and the route to a collection's page. One request loads the sizes for both. */
 import { Database, Link2, Plus, Upload } from 'lucide-preact';
 import { useState } from 'preact/hooks';
 import type { SizedCollection } from '#client/index.ts';

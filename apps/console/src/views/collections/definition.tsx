@@ -21,7 +21,7 @@ import { useForm, type Form } from './form.ts';
 import { readObject } from './values.ts';
 import { blankEmbedder, EmbedderFields, embedderOf } from './embedder.tsx';
 
-/** The fields for what can be changed later. An empty text leaves the choice to the gateway. */
+/** The form values for the settings that can be changed later. An empty value means the gateway's default. */
 function settingsOf(definition?: CollectionDefinition) {
   const { index = { type: 'async' }, textSearch: text, conflicts } = definition ?? {};
   return {
@@ -357,10 +357,10 @@ export function ChangeDialog({ collection, onClose }: { collection: Collection; 
   const first = settingsOf(definition);
   const form = useForm(first);
   const [replicas, setReplicas] = useState(String(definition.replicationFactor ?? ''));
-  // Each index that a request names is built again, so it names only what differs.
+  // Sends only the settings that differ, because the gateway rebuilds every index that a request names.
   const run = async (): Promise<void> => {
     const before = new Map(Object.entries(requestOf(first)));
-    // Another type of index may otherwise get another quantization than the form shows.
+    // If the index type changes, always send the quantization. The new type may have a different default.
     if (form.values.index !== first.index) before.delete('quantization');
     const changed = Object.entries(requestOf(form.values)).filter(
       ([key, value]) => JSON.stringify(value) !== JSON.stringify(before.get(key)),

@@ -139,7 +139,7 @@ const stateColumns: Column<VectorIndexState>[] = [
 
 function IndexStates({ name }: { readonly name: string }) {
   const loaded = useLoad((options) => client.collections.get(name, options), [], { everyMs: 15_000 });
-  // An alias may hide this collection, and the answer is then about another one.
+  // If an alias has the same name as this collection, the answer describes the alias's target. Ignore it then.
   const states = (loaded.data?.name === name && loaded.data.vectorIndex) || [];
   if (loaded.data !== undefined && states.length === 0) return null;
   return (

@@ -1,4 +1,4 @@
-/** The embedder of a collection: what it has left to do, and the forms that add it or move to another model. */
+/** The embedder of a collection: its backlog, and the forms that add an embedder or switch to another model. */
 import { Sparkles } from 'lucide-preact';
 import { useState } from 'preact/hooks';
 import type { Collection, EmbeddingState } from '#client/index.ts';
@@ -14,7 +14,7 @@ import { client, may } from '../../state/session.ts';
 import { follow } from './activity.tsx';
 import { useForm, type Form } from './form.ts';
 
-/** Undefined until the gateway has answered. */
+/** The configured embedding endpoints. Undefined until the gateway has answered. */
 export const useEndpoints = () => useLoad((options) => client.collections.embedders(options), []).data;
 
 export const NoEndpoint = () => (
@@ -26,7 +26,7 @@ export const NoEndpoint = () => (
   </Notice>
 );
 
-/** An empty text leaves the choice to the gateway. */
+/** The initial values of the embedder form. An empty value means the gateway's default. */
 export const blankEmbedder = {
   textIn: 'field' as 'field' | 'column',
   text: '',
@@ -46,7 +46,7 @@ const places = [
   { value: 'column', label: 'In a column' },
 ] as const;
 
-/** `asks` is where the text may be. It is empty if that is known already. */
+/** `asks` lists where the text to embed may be stored: in a field or a column. If empty, the form does not ask. */
 export function EmbedderFields({
   values,
   field,
@@ -113,7 +113,7 @@ const stateColumns: Column<EmbeddingState>[] = [
 
 function States({ name }: { readonly name: string }) {
   const { data } = useLoad((options) => client.collections.get(name, options), [], { everyMs: 5000 });
-  // An alias may hide this collection, and the answer is then about another one.
+  // If an alias has the same name as this collection, the answer describes the alias's target. Ignore it then.
   if (data?.name !== name || data.embedding === undefined) return null;
   return (
     <Table

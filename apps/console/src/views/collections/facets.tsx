@@ -1,4 +1,4 @@
-/** Counts the rows that pass the filter by the values of a field. A value leads to its rows. */
+/** Counts the rows that pass the filter, grouped by the values of a field. Each value links to its rows. */
 import { useState } from 'preact/hooks';
 import type { FacetValue } from '#client/index.ts';
 import { Select } from '../../parts/controls.tsx';

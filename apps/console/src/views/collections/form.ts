@@ -1,7 +1,7 @@
 /** The state of forms. */
 import { useLayoutEffect, useState } from 'preact/hooks';
 
-/** The fields of a form for values in the route. A new route replaces them, and the form keeps the focus. */
+/** Form state for values that are saved in the route. A route change resets it without remounting, so focus stays. */
 export function useDraft<T>(saved: T): [T, (draft: T) => void] {
   const [draft, setDraft] = useState(saved);
   useLayoutEffect(() => setDraft(saved), [JSON.stringify(saved)]);

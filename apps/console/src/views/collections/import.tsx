@@ -1,4 +1,4 @@
-/** Imports files that are dropped or chosen. The readers are loaded only then. */
+/** Imports files that the user drops or chooses. The code that parses files is loaded only when it is needed. */
 import { Upload } from 'lucide-preact';
 import { useEffect, useMemo, useState } from 'preact/hooks';
 import type { Collection } from '#client/index.ts';
@@ -51,7 +51,7 @@ export function DropArea({ onFiles }: { readonly onFiles: (files: readonly File[
 
 interface ImportProps {
   readonly files: readonly File[];
-  /** Without this, the dialog asks for a name. */
+  /** The collection to import into. Without it, the dialog asks for a name. */
   readonly into?: string;
   readonly known: readonly Collection[];
   readonly onFiles: (files: readonly File[]) => void;
@@ -76,7 +76,10 @@ export function ImportDialog(props: ImportProps) {
   );
 }
 
-/** A matrix and one other file belong side by side. Otherwise the files are imported one after the other. */
+/**
+ * If the files are one .npy matrix and one other file, they are read together, row by row. Otherwise the files are
+ * imported one after the other.
+ */
 function arranged(files: readonly File[]): { main: readonly File[]; side?: File } {
   const matrices = files.filter(
     ({ name }) => /\.npy(\.gz)?$/.test(name) && !/(^|[^a-z])ids?\.npy/i.test(name),
@@ -118,7 +121,7 @@ const Replacing = (props: { checked: boolean; onChange: (checked: boolean) => vo
   </Notice>
 );
 
-/** For a new collection of texts. */
+/** Lets the user choose the model that embeds the texts of a new collection. */
 function Endpoints({
   value = '',
   onChange,
@@ -209,7 +212,7 @@ function Columns({
   choice: Choice;
   onChange: (choice: Choice) => void;
 }) {
-  // The columns stay while the file is read again, so that the chosen field keeps the focus.
+  // Keeps the last known columns while the file is read again, so that the focused field does not disappear.
   const seen = useMemo(() => ({ columns: [] as readonly string[] }), []);
   const columns = (seen.columns =
     source?.columns ?? (error instanceof ColumnError ? error.columns : seen.columns));

@@ -1,4 +1,4 @@
-/** The picture of a neighbourhood. For the keyboard and for screen readers it is a list of the matches, by rank. */
+/** A scatter plot of the matches of a search. For the keyboard and for screen readers it is a list, by rank. */
 import { useId, useMemo, useState } from 'preact/hooks';
 import type { Embedding, Match } from '#client/index.ts';
 import { Select } from '../../parts/controls.tsx';
@@ -25,7 +25,7 @@ interface Place {
 const aspect = 4 / 3;
 const groupsMax = 6;
 
-/** Places in percent. The last one is that of the search's own vector, if it has one. */
+/** Computes the position of each match, in percent. The last position is that of the query vector, if there is one. */
 function layOut({ matches, origin, byAngle }: PictureProps): { places: Place[]; shown: number } {
   const embeddings = [
     ...matches.map(({ embedding }) => embedding!),
@@ -45,7 +45,7 @@ function layOut({ matches, origin, byAngle }: PictureProps): { places: Place[]; 
   return { places, shown };
 }
 
-/** The groups of a field, and the group of each match. Many numbers become ranges, and rare values one group. */
+/** Groups the matches by the value of a field. Many distinct numbers become ranges; rare values share one group. */
 function groupsOf(matches: readonly Match[], field: string): { labels: string[]; of: number[] } {
   const values = matches.map(({ metadata }) => fieldOf(metadata, field));
   if (values.every((value) => typeof value === 'number') && new Set(values).size > groupsMax) {

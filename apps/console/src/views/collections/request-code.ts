@@ -5,7 +5,7 @@ export interface Sent {
   readonly url: string;
   readonly collection: string;
   readonly request: SearchRequest;
-  /** The code then names a variable for the key. It never has the key itself. */
+  /** If true, the generated code reads the API key from a variable. It never contains the key itself. */
   readonly needsKey: boolean;
 }
 

@@ -52,7 +52,7 @@ export function RowDialog({ collection, id, onClose }: Props & { readonly id: st
         onClose();
       },
     });
-  // Without a version, a concurrent change could not be noticed.
+  // Editing needs the row's version, to detect a concurrent change.
   const isEditable = row?.version != null && (hasMetadata(definition) || definition.dimension > 0);
   const actions = row && (
     <>

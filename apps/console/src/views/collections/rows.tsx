@@ -115,7 +115,7 @@ function FilterForm({ text }: { readonly text: string }) {
   );
 }
 
-/** The gateway may end a page early, if few rows pass the filter. */
+/** Requests rows until the page is full. The gateway may return a short page if few rows pass the filter. */
 async function fullPage(
   name: string,
   text: string,
@@ -132,7 +132,7 @@ async function fullPage(
   return { ...page, isFirst: wanted.cursor === undefined };
 }
 
-/** It does not poll, because a filter may have to read the whole table. */
+/** The pages of rows. They are not polled, because a filter may have to read the whole table. */
 function Pages({ collection, filter }: { readonly collection: Collection; readonly filter: string }) {
   const { load, footer } = usePages(
     (page, options) => fullPage(collection.name, filter, page, options),
@@ -170,7 +170,7 @@ function columnsOf(
   { name, definition }: Collection,
   rows: readonly ListedVector[],
 ): (Column<ListedVector> | false)[] {
-  // Long texts come first, because they say best what a row is.
+  // Fields with long texts come first, because they describe a row best.
   const lengthOf = (field: string): number => {
     const value = fieldOf(rows.find(({ metadata }) => fieldOf(metadata, field) != null)?.metadata, field);
     return typeof value === 'string' ? Math.min(2, Math.ceil(value.length / 16)) : 0;
@@ -221,7 +221,7 @@ function columnsOf(
   ];
 }
 
-/** The first values of a vector. */
+/** A small bar chart of the first values of a vector. */
 export function Bars({ embedding }: { readonly embedding: EmbeddingInput | null }) {
   if (embedding === null) return <span class="muted">none</span>;
   const all = typeof embedding === 'object' && 'indices' in embedding ? embedding.values : embedding;

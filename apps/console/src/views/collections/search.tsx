@@ -1,4 +1,4 @@
-/** Searches like a row, by a vector or by text. The search is in the route, so a link repeats it. */
+/** Searches by an existing row, by a vector or by text. The search is stored in the route, so a link repeats it. */
 import { ScanSearch, Search as SearchIcon } from 'lucide-preact';
 import { useState } from 'preact/hooks';
 import type { CallOptions, Collection, Embedding, Match, SearchRequest } from '#client/index.ts';
@@ -44,7 +44,7 @@ async function run(
 ) {
   const embedding = by === 'vector' ? (readEmbedding(q, definition) ?? undefined) : undefined;
   const origin = { embedding: embedding as Embedding | undefined, id: by === 'row' ? q : undefined };
-  // The gateway returns the column of an embedder without being asked.
+  // With an embedder, the gateway always returns the text column, so the request need not name it.
   const { column } = definition.embedder ? {} : textSourceOf(definition);
   const request: SearchRequest = {
     ...(by === 'row' ? { id: q } : by === 'text' ? { text: q } : { embedding: origin.embedding! }),
@@ -54,7 +54,7 @@ async function run(
     fields: column !== undefined && definition.attached && by === 'text' ? [`$columns.${column}`] : undefined,
   };
   const startedAt = performance.now();
-  // The picture needs the vectors.
+  // Also request the embeddings, because the scatter plot needs them.
   const sent = { ...request, include: ['metadata', 'embedding'], allowPartial: true } as const;
   const answer = await client.vectors.search(name, sent, options);
   return { ...answer, request, origin, ms: performance.now() - startedAt };
@@ -251,7 +251,7 @@ function columnsOf(
 
 function Found({ collection, answer }: { collection: Collection; answer: Awaited<ReturnType<typeof run>> }) {
   const { matches, request, origin, partial, shardsSearched, shardsTotal, ms } = answer;
-  // A key without topology:read gets no names of nodes.
+  // `nodes` is missing if the API key lacks topology:read.
   const nodes = (answer.nodes as readonly string[] | undefined) ?? [];
   const [active, setActive] = useState<string>();
   const columns = columnsOf(collection, matches, { question: request.text, setActive });

@@ -67,14 +67,14 @@ export const fieldOf = (metadata: unknown, name: string): unknown =>
 export const valueText = (value: unknown): string =>
   typeof value === 'string' ? value : (JSON.stringify(value) ?? '');
 
-/** The longest text in the metadata. It is most likely the one that tells people what the row is. */
+/** A caption for a row: its `title` or `name`, or else the longest text in its metadata. */
 export const captionOf = (metadata: unknown): string => {
   const { title, name, ...others } = fieldsOf(metadata);
   const texts = Object.values(others).filter((value) => typeof value === 'string');
   return valueText(title ?? name ?? texts.toSorted((a, b) => b.length - a.length)[0]).slice(0, 300);
 };
 
-/** Where the text is that a search by text reads. */
+/** The metadata field or the column that a search by text reads. */
 export const textSourceOf = ({
   embedder,
   textSearch,
@@ -89,11 +89,11 @@ export function passageOf(definition: CollectionDefinition, { metadata, columns 
 const passageLengthMax = 320;
 
 /**
- * Takes an excerpt of the passage around the first word that matches the question, and splits it into pieces. The
+ * Takes an excerpt of the passage around the first word that matches the search text, and splits it into pieces. The
  * pieces at odd indexes are the matching words.
  */
 export function markedPieces(passage: string, question: string): string[] {
-  // Short words are mostly articles and the like. The last letters of a long one may be an ending.
+  // Skips short words, which are mostly articles. Cuts up to two letters off the others, to match other word endings.
   const stems = (question.match(/[\p{L}\p{N}]{4,}/gu) ?? []).map((word) =>
     word.slice(0, Math.max(4, word.length - 2)),
   );
@@ -124,7 +124,7 @@ export function readObject(label: string, text: string): Values {
   return value;
 }
 
-/** An empty filter is left out, because a table without metadata refuses even that. */
+/** Returns undefined for an empty filter, because a table without metadata refuses every filter, even `{}`. */
 export function readFilter(text: string): Values | undefined {
   const filter = readObject('The filter', text);
   return Object.keys(filter).length === 0 ? undefined : filter;
@@ -146,7 +146,7 @@ export const exampleVector = ({ vectorType, dimension }: CollectionDefinition): 
       ? '{"indices": [0, 2], "values": [0.5, 1]}'
       : `[0.1, 0.2, …] with ${dimension} numbers`;
 
-/** The JSON merge patch that makes `after` of `before`. It has only the fields that differ. */
+/** The JSON merge patch that turns `before` into `after`. It has only the fields that differ. */
 export function mergePatch(before: Values, after: Values): Values {
   const removed = Object.keys(before).filter((name) => !Object.hasOwn(after, name));
   const changed = Object.entries(after).flatMap(([name, value]): [string, unknown][] => {

@@ -1,4 +1,4 @@
-/** The loser beside the winner. */
+/** Shows the losing and the winning row of a conflict side by side. */
 import type { Collection, Conflict, Version } from '#client/index.ts';
 import { countText, plural, timeText } from '../../parts/format.ts';
 import { Badge, Card, classes } from '../../parts/layout.tsx';
@@ -18,7 +18,7 @@ export interface Compared {
   readonly collection: Collection | undefined;
 }
 
-/** The row of the winner is gone once the key has been written again. */
+/** Whether the winner is still the current row. After a later write to the key, the winning row is not stored. */
 export const winnerStands = ({ current, winner }: Conflict): boolean => current?.version.text === winner.text;
 
 export const rowsOf = ({ loser, current }: Conflict): Record<Side, Row | null> => ({
@@ -26,7 +26,7 @@ export const rowsOf = ({ loser, current }: Conflict): Record<Side, Row | null> =
   winner: (current?.row ?? null) as Row | null,
 });
 
-/** An attached table has its own names for these columns, or lacks them. */
+/** The name of the embedding or metadata column. An attached table may use other names, or lack the column (null). */
 export const columnOf = (
   collection: Collection | undefined,
   role: 'embedding' | 'metadata',

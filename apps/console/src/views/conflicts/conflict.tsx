@@ -1,4 +1,4 @@
-/** One conflict, and the decisions about it. Each decision names the version that the user has seen. */
+/** One conflict, and the actions that decide it. Each action sends the row version that the user has seen. */
 import { Check, Pencil, Undo2 } from 'lucide-preact';
 import { useState } from 'preact/hooks';
 import type { Collection, Conflict } from '#client/index.ts';

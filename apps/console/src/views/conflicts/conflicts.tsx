@@ -38,7 +38,7 @@ export function ConflictsView() {
   );
 }
 
-/** The time of the filter `within` moves, so call this for each request. */
+/** Call this for each request, because the filter `within` is relative to the current time. */
 function filterOf({
   collection,
   state = 'open',
@@ -61,7 +61,7 @@ function filterOf({
 
 function ListPage({ collections }: { readonly collections: readonly Collection[] }) {
   const { job, ...given } = useRoute().query;
-  // A key that is limited to some collections must name one of them.
+  // An API key that is limited to some collections can list conflicts only for one of them at a time.
   const isLimited = !may('listConflicts');
   const named = collections.find(({ name }) => name === given['collection']) ?? collections[0];
   const query = isLimited ? { ...given, collection: named?.name } : given;

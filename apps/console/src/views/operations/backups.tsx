@@ -1,4 +1,4 @@
-/** The backups of the target, their schedule, and how far the archive reaches. */
+/** The backups in the backup target, their schedule, and the time span that the archive of changes covers. */
 import { Archive, History } from 'lucide-preact';
 import { useState } from 'preact/hooks';
 import type { Backup, BackupSchedule, BackupScheduleStatus } from '#client/index.ts';
@@ -22,7 +22,7 @@ export function BackupsView() {
     everyMs: 5000,
     when: may('getBackupSchedule'),
   });
-  // A schedule may have a target of its own. Its backups are the ones that matter.
+  // If the schedule has a backup target of its own, list the backups of that target.
   const target = status.data?.schedule?.target;
   const { load, footer } = usePages(
     (page, options) => client.backups.list({ target, ...page }, options),

@@ -1,4 +1,4 @@
-/** The frame of the pages of Operations. It can show a job. */
+/** The common layout of the Operations pages. It can show a job in a dialog. */
 import './operations.css';
 import type { ComponentProps } from 'preact';
 import type { Collection, Job, StartedJob } from '#client/index.ts';

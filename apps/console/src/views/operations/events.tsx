@@ -13,7 +13,7 @@ import { client } from '../../state/session.ts';
 import { OperationsPage } from './common.tsx';
 
 const keptMax = 300;
-/** A burst of events is rendered once. */
+/** New events are rendered at most this often, so that a burst causes only one render. */
 const showEveryMs = 200;
 
 const tones: Readonly<Record<EventType, Tone>> = {
@@ -39,10 +39,12 @@ const types = [
   ...Object.keys(tones).map((value) => ({ value, label: labelText(value) })),
 ];
 
-/** The newest first. Their numbers count all events that have arrived. */
+/** The events that are shown, newest first. `number` counts all events that have arrived. */
 type Kept = readonly { readonly number: number; readonly event: ClusterEvent }[];
 
-/** The gateway selects the type, so that frequent events do not push out the wanted ones. */
+/**
+ * Streams the events. The gateway filters by type, so that frequent events do not push the wanted ones off the list.
+ */
 function useEvents(type: string) {
   const [kept, setKept] = useState<Kept>([]);
   const [error, setError] = useState<Error>();

@@ -12,7 +12,7 @@ import { client } from '../../state/session.ts';
 import { CancelButton, mayCancel, showJob } from './common.tsx';
 import { JobReport } from './reports.tsx';
 
-/** A witness has none of the measurements of a node. */
+/** A node or a witness. The optional fields are missing for a witness, which holds no rows. */
 export interface Member
   extends TopologyNode, Pick<Node, 'status'>, Partial<Pick<Node, 'shards' | 'primaryOf'>> {
   readonly leads: boolean;
@@ -24,7 +24,7 @@ const roles = {
   witness: 'It votes, and holds no rows. For a third vote beside two nodes.',
 };
 
-/** The dialog stays open until the node has joined, so that the user can correct a finding and try again. */
+/** The dialog stays open until the node has joined, so that the user can correct a problem and try again. */
 export function AddNode({ onClose }: { readonly onClose: () => void }) {
   const [name, setName] = useState('');
   const [zone, setZone] = useState('');
@@ -90,7 +90,7 @@ const askToShrink = (names: readonly string[]): void =>
     run: () => client.replication.resize({ remove: names }).then(showJob),
   });
 
-/** Several nodes join or leave with one plan for the shards. */
+/** The dialog that adds or removes several nodes at once, with one plan for moving the shards. */
 export function Resize({ members, onClose }: { members: readonly Member[]; onClose: () => void }) {
   const [joining, setJoining] = useState<readonly { name: string; zone: string; url: string }[]>([]);
   const [leaving, setLeaving] = useState<readonly string[]>([]);
@@ -255,7 +255,7 @@ const askToRemove = (name: string, hasRows: boolean): void =>
       hasRows ? client.replication.removeReplica(name).then(showJob) : client.cluster.removeWitness(name),
   });
 
-/** If something answers at the address of the node, asks a second time, with that answer. */
+/** Confirms the removal of a lost node. If something still answers at its address, asks again and shows the answer. */
 const askToGiveUp = (name: string, answered?: PgquorumError): void =>
   confirm({
     title: answered ? `Is the data of ${name} really gone?` : `Remove ${name} as lost?`,

@@ -1,4 +1,4 @@
-/** The nodes and witnesses, who leads their decisions, and how fast they replicate. */
+/** The nodes and witnesses, the leader of the cluster, and how fast the nodes replicate. */
 import { Compass, Play, Plus, Scaling, CircleStop, Stethoscope } from 'lucide-preact';
 import { useState } from 'preact/hooks';
 import type { CallOptions, EmbeddedNode, Throttle } from '#client/index.ts';
@@ -127,7 +127,7 @@ function Members({ members, embedded }: { members: readonly Member[]; embedded: 
   );
 }
 
-/** Only embedded nodes have a state. */
+/** The button that starts or stops an embedded node. Other nodes have no `state`, and get no button. */
 function Power({
   name,
   state,

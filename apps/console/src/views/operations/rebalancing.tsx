@@ -1,4 +1,4 @@
-/** Where the shards are: a plan that evens them out, the shards that get most requests, and the move of one. */
+/** Shard placement: the rebalancing plan, the shards that get the most requests, and moving a single shard. */
 import { ArrowRight, Flame, Scale } from 'lucide-preact';
 import { useState } from 'preact/hooks';
 import type { RebalanceNode, RebalancePlan, Shard } from '#client/index.ts';
@@ -74,7 +74,7 @@ const measures = {
   load: { label: 'By requests', field: 'load', text: compactText },
 } as const;
 
-/** A plan reads every collection, so it is made only on request. */
+/** The rebalancing plan. It is computed only on request, because that reads every collection. */
 function Planning() {
   const [by, setBy] = useState<RebalancePlan['by']>('count');
   const [plan, setPlan] = useState<RebalancePlan>();

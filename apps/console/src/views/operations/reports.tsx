@@ -32,7 +32,7 @@ const argumentsOf = (job: Job) => (job.arguments ?? {}) as Readonly<Record<strin
 export const jobTitle = (job: Job): string =>
   `${titles[job.kind] ?? labelText(job.kind)}${argumentsOf(job)['dryRun'] === true ? ' (dry run)' : ''}`;
 
-/** The names among the arguments. */
+/** What a job works on, such as its node or collection, taken from its arguments. */
 export function jobSubject(job: Job): string {
   const { node, name, collection, collections, backup, shard, from, to, as, deep, repair } = argumentsOf(job);
   const parts = [
@@ -308,7 +308,7 @@ const Rebalanced = ({ of }: { readonly of: Record<'moved' | 'bytes' | 'preferred
 
 const Plain = ({ of }: { readonly of: unknown }) => <Json label="Result" value={of} />;
 
-/** By the kind of the job. The results of other kinds are shown as JSON. */
+/** The component that shows a job's result, by the kind of the job. Other kinds are shown as JSON. */
 const results: Readonly<Record<string, (props: { readonly of: never }) => ComponentChildren>> = {
   preflight: Findings,
   verify: Verified,

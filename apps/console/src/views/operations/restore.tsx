@@ -102,7 +102,7 @@ function withZone(text: string): string {
 function askToRestore(request: RestoreRequest, dryRun: Job, onStarted: () => void): false {
   const { backup, reached, complete, collections, warnings } = dryRun.result as RestoreResult;
   const overwritten = collections.filter(({ how }) => how === 'overwritten').map(({ name }) => name);
-  // "10 minutes ago" is another moment by now. The job has the moment that the dry run has shown.
+  // Use the absolute time of the dry run. A relative time such as "10 minutes ago" would mean a later moment by now.
   const to = request.to?.time === undefined ? request.to : { time: (dryRun.arguments as { to: string }).to };
   confirm({
     title: `Restore to ${timeText(reached)}?`,

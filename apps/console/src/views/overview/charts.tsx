@@ -1,4 +1,4 @@
-/** Throughput and lag over time, as the nodes have kept them. */
+/** Charts of throughput and lag, from the history that the nodes store. */
 import 'uplot/dist/uPlot.min.css';
 import { useLayoutEffect, useRef, useState } from 'preact/hooks';
 import UPlot from 'uplot';
@@ -88,7 +88,7 @@ function Chart(props: ChartProps) {
   }, [useTheme(), size.width, size.height, lines.map(({ name, place }) => name + place).join()]);
   useLayoutEffect(() => plot.current!.setData(data), [of]);
 
-  // The newest step may not have its sample yet.
+  // By default, show the newest time step, or the one before it if the newest has no sample yet.
   const step = pointed ?? of.steps - (lines.some(({ values }) => values.at(-1) !== null) ? 1 : 2);
   const peaks = lines.map(({ name, values }) => `${name} ${text(greatest(values))}`);
   const summary = lines.length === 0 ? 'Nothing was measured.' : `At most: ${peaks.join(', ')}.`;

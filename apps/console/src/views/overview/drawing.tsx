@@ -16,7 +16,7 @@ const forms = [
   { value: 'table', label: 'Table' },
 ] as const;
 
-/** Without `isLive` nothing moves, because nobody knows whether it still does. */
+/** If `isLive` is false, the data may be stale, so the animation stops. */
 export function ClusterCard({ of, isLive }: { readonly of: Overview; readonly isLive: boolean }) {
   const form = useRoute().query['form'] === 'table' ? 'table' : 'drawing';
   const choice = (
@@ -31,7 +31,10 @@ export function ClusterCard({ of, isLive }: { readonly of: Overview; readonly is
 
 type Drawn = Pick<Overview, 'nodes' | 'edges' | 'leader'>;
 
-/** Draws each replica set of the greatest factor by itself. A sentence stands for the edges between the sets. */
+/**
+ * Draws each replica set separately, for the highest replication factor. The replication between the sets is summarized
+ * in a sentence.
+ */
 function Sets({ of }: { readonly of: Overview }) {
   const sets = of.sets.filter((set) => set.replicationFactor === of.sets[0]!.replicationFactor);
   if (sets.length < 2 || of.nodes.length <= 4) return <Drawing of={of} all={of.nodes} />;
@@ -142,13 +145,13 @@ function Drawing({ of, all }: { readonly of: Drawn; readonly all: Overview['node
   );
 }
 
-/** SVG has no ellipsis. */
+/** Shortens a text to fit the width, because SVG has no `text-overflow: ellipsis`. */
 function fitted(text: string, width: number, letterWidth: number): string {
   const letters = Math.floor(width / letterWidth);
   return text.length <= letters ? text : `${text.slice(0, letters - 1)}…`;
 }
 
-/** The dots always move at one speed, so that a new rate does not make them jump. More changes are more dots. */
+/** The distance between the moving dots. A higher rate gives more dots, not faster ones, so that they never jump. */
 const dotGap = (rate: number): number => (rate >= 1000 ? 12 : rate >= 100 ? 18 : rate >= 10 ? 36 : 72);
 
 function Lane({ edge, ring, aside }: { edge: OverviewEdge; ring: Ring; aside: number }) {
@@ -169,7 +172,7 @@ function Lane({ edge, ring, aside }: { edge: OverviewEdge; ring: Ring; aside: nu
   );
 }
 
-/** One label for both directions. It shows the worse one. */
+/** One label for both directions between two nodes. It shows the direction that is in the worse state. */
 function LinkLabel({ link, ring }: { link: readonly OverviewEdge[]; ring: Ring }) {
   const edge =
     link.find(({ state }) => state === 'down') ?? link.find(({ state }) => state !== 'active') ?? link[0]!;
@@ -184,7 +187,7 @@ function LinkLabel({ link, ring }: { link: readonly OverviewEdge[]; ring: Ring }
   };
   const text = texts[edge.state] ?? edge.state;
   const width = 6.3 * text.length + 14;
-  // The diagonals of four nodes cross in the middle.
+  // With four nodes the diagonals cross in the middle, so their labels move off the centre.
   const share = ring.places.size === 4 && from.x !== to.x && from.y !== to.y ? 0.25 : 0.5;
   const at = { x: from.x + (to.x - from.x) * share, y: from.y + (to.y - from.y) * share };
   return (

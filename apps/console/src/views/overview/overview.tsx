@@ -1,4 +1,4 @@
-/** The cluster at a glance. It polls one operation for the present, and one for the charts. */
+/** The cluster at a glance. It polls one API operation for the current state, and another for the charts. */
 import './overview.css';
 import type { Health, Overview } from '#client/index.ts';
 import { Loaded, Notice, toneIcons } from '../../parts/feedback.tsx';
@@ -13,7 +13,7 @@ import { greatest, sum, healthTones } from './figures.ts';
 import { Problems } from './problems.tsx';
 import { sentence } from './sentence.ts';
 
-/** A caller who may not know the nodes gets only the health. */
+/** A caller without the right to see the nodes gets only the health. */
 type Seen = Overview | Pick<Overview, 'health'>;
 
 export function OverviewView() {

@@ -1,4 +1,4 @@
-/** The problems of health, each with its next step as a button and as a command. */
+/** The problems in the health report, each with its next step as a button and as a command. */
 import { X } from 'lucide-preact';
 import type { ComponentChild } from 'preact';
 import { useState } from 'preact/hooks';
@@ -22,7 +22,7 @@ interface Started {
 
 type OnStart = (job: Started) => void;
 
-/** A job stays here after it has solved its problem, until it is dismissed. */
+/** A repair job that was started here stays visible after it has solved its problem, until it is dismissed. */
 export function Problems({ problems }: { readonly problems: readonly HealthProblem[] }) {
   const [jobs, setJobs] = useState<readonly Started[]>([]);
   if (problems.length === 0 && jobs.length === 0) return null;
@@ -113,7 +113,7 @@ function Problem({ problem, onStart }: { readonly problem: HealthProblem; readon
 
 type Input = Readonly<Record<string, string>>;
 
-/** An operation that only reads leads to the view that shows its answer. */
+/** For actions that only read: the address of the view that shows the same data. Their buttons link there. */
 const places: Partial<Record<OperationId, (input: Input) => string>> = {
   getLag: () => href(['overview'], { form: 'table' }),
   getLeader: () => href(['nodes']),
@@ -130,7 +130,7 @@ const places: Partial<Record<OperationId, (input: Input) => string>> = {
 
 const transport = new Transport({ url: gatewayUrl, fetch: fetchWithKey });
 
-/** The fields that the path does not take are the body of a POST, and otherwise the query. */
+/** Calls an operation. Fields that are not path parameters go into the body of a POST, or else into the query. */
 function call(operation: OperationId, input: Input): Promise<Partial<StartedJob> | undefined> {
   const route = routes[operation];
   const fields = Object.entries(input).filter(([name]) => !route.path.includes(`{${name}}`));
@@ -139,7 +139,7 @@ function call(operation: OperationId, input: Input): Promise<Partial<StartedJob>
   return transport.json(requestTo(route, input, rest));
 }
 
-/** Only the command is offered if no call does the same, or if the key does not allow that call. */
+/** The button for an action. There is none if the action has no API operation, or if the API key may not call it. */
 function ActionButton(props: { action: HealthAction; problem: HealthProblem; onStart: OnStart }) {
   const { label, command, destroys } = props.action;
   const operation = props.action.operation as OperationId | undefined;

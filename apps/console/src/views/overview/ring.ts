@@ -27,7 +27,7 @@ export interface Ring {
   readonly zones: readonly Zone[];
 }
 
-/** The room around a card that belongs to its zone, and the room for the name of the zone. */
+/** The padding of a zone around its cards, and the height of the zone's label. */
 export const zonePad = 9;
 const labelHeight = 22;
 
@@ -38,10 +38,10 @@ function cardSize(count: number, width: number): Size {
 
 type Placed = readonly { readonly name: string; readonly zone: string }[];
 
-/** A ring of more nodes than this would be all lines. */
+/** More nodes than this are drawn in rows, because a ring would have too many lines. */
 export const ringNodesMax = 8;
 
-/** `isOneOfMany`: other drawings stand beside this one, so it is lower. */
+/** `isOneOfMany`: the ring is drawn beside other rings, so it gets less height. */
 export function ringOf(nodes: Placed, width: number, isOneOfMany = false): Ring {
   const count = nodes.length;
   if (count > ringNodesMax) return rowsOf(nodes, width);
@@ -50,7 +50,7 @@ export function ringOf(nodes: Placed, width: number, isOneOfMany = false): Ring 
   const height = (width >= 500 && !isOneOfMany) || count > 4 ? 440 : small;
   const byZone = Map.groupBy(nodes, ({ zone }) => zone);
   const ordered = [...byZone.values()].flat();
-  // An odd number has one node at the top, and an even number two, unless there are only two.
+  // With an odd number of nodes, one node is at the top. With an even number above two, two nodes are.
   const first = -Math.PI / 2 - (count % 2 === 0 ? Math.PI / count : 0);
   const angles = ordered.map((_, at) => first + (2 * Math.PI * at) / count);
   const spare = Math.max(0, width - 1.5 * Math.max(440, height)) / 2;
@@ -65,7 +65,7 @@ export function ringOf(nodes: Placed, width: number, isOneOfMany = false): Ring 
   return { height, card, places, zones };
 }
 
-/** Many nodes stand in rows, and each zone begins a new one. */
+/** The layout for many nodes: they stand in rows, and each zone begins a new row. */
 function rowsOf(nodes: Placed, width: number): Ring {
   const card = { width: 90, height: 44 };
   const step = { x: card.width + 12, y: card.height + 16 };
@@ -97,7 +97,7 @@ function spread(values: readonly number[], from: number, to: number): number[] {
   return values.map((value) => Math.round(from + (to - from) * share(value)));
 }
 
-/** The name stands on the outer side of the outermost node, where no line passes. */
+/** The outline of a zone and the position of its label. The label is outside the outermost node, clear of all lines. */
 function areaOf(centres: readonly Point[], card: Size, height: number): Omit<Zone, 'name'> {
   const outer = centres.reduce((a, b) =>
     Math.abs(b.y - height / 2) > Math.abs(a.y - height / 2) + 1 ? b : a,
@@ -133,7 +133,7 @@ function hullOf(points: readonly Point[]): Point[] {
   return [...half(sorted), ...half(sorted.toReversed())];
 }
 
-/** The line from one card to another. It keeps to the right, so that the line back runs beside it. */
+/** The line from one card to another. It is shifted to the right, so that the opposite direction runs beside it. */
 export function laneOf(from: Point, to: Point, card: Size, aside: number): readonly [Point, Point] {
   const length = Math.hypot(to.x - from.x, to.y - from.y);
   const along = { x: (to.x - from.x) / length, y: (to.y - from.y) / length };

@@ -2,7 +2,7 @@ import type { RefObject } from 'preact';
 import { useLayoutEffect, useRef, useState } from 'preact/hooks';
 import type { Size } from './ring.ts';
 
-/** The size of an element, for drawings that are made in pixels. Its content must not decide it. */
+/** Measures an element, for drawings that are made in pixels. The element's size must not depend on its content. */
 export function useSize(): readonly [RefObject<HTMLDivElement | null>, Size] {
   const box = useRef<HTMLDivElement>(null);
   const [size, setSize] = useState({ width: 0, height: 0 });

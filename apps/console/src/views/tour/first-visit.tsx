@@ -35,7 +35,7 @@ export function FirstVisit() {
   const embedded = useEmbedded().data;
   if (names === undefined || isTouring || names.some((name) => !ownNames.includes(name))) return null;
   const hasSample = names.includes(sampleName);
-  // Another cluster may use this address later, so an empty cluster always shows the offer.
+  // An empty cluster shows the offer even if it was dismissed, because another cluster may have this address by now.
   if (hasSample && wasDismissed) return null;
   const dismiss = (): void => {
     localStorage.setItem(dismissedItem, 'yes');

@@ -1,6 +1,6 @@
 /**
- * How far the tour is, and what it does to the cluster. The progress is kept in the storage of the tab, so a reload
- * continues at the same step. Which nodes are stopped is not part of it: only the server knows that.
+ * The state of the tour, and its actions on the cluster. The state is kept in the session storage of the tab, so a
+ * reload continues at the same step. Which nodes are stopped is not stored here: only the server knows that.
  */
 import { useEffect } from 'preact/hooks';
 import { PgquorumError, type EmbeddedNode, type WrittenItem } from '#client/index.ts';
@@ -19,12 +19,12 @@ export interface Tour {
   readonly writes: {
     readonly confirmed: number;
     readonly failed: number;
-    /** Confirmed while the node was stopped. */
+    /** The number of confirmed writes that the stopped node has missed. */
     readonly missed: number;
     /** The nodes that confirmed the last write. */
     readonly acks: readonly string[];
   };
-  /** Both conflicting writes contain this time, which distinguishes their record from earlier ones. */
+  /** Both conflicting writes contain this time. It distinguishes their conflict from those of earlier tours. */
   readonly editedAt?: string;
 }
 
@@ -49,7 +49,7 @@ export const mayLoadSample = (): boolean => mayFill(sampleName);
 export const useEmbedded = (everyMs?: number): Load<readonly EmbeddedNode[]> =>
   useLoad((options) => client.embedded.nodes(options), [], { everyMs, when: may('listEmbeddedNodes') });
 
-/** With fewer than three nodes, none can be stopped. */
+/** The tour stops a node, so it needs at least three embedded nodes to keep a majority. */
 export const mayTour = (embedded: readonly EmbeddedNode[] = []): boolean =>
   embedded.length >= 3 &&
   mayLoadSample() &&
@@ -144,7 +144,7 @@ async function writeOne(isNodeStopped: boolean): Promise<void> {
     id: `${Date.now()}-${Math.random().toString(36).slice(2, 8)}`,
     embedding: [1, Math.random()],
   };
-  // The panel shows how many writes have failed, and the frame or the Overview says why.
+  // The error can be ignored: the panel counts failed writes, and the cluster state or the Overview says why.
   const answer = await client.vectors.upsert(writesName, [row], { consistency: 'quorum' }).catch(() => null);
   if (tour.value === null) return;
   const { writes, node } = tour.value;

@@ -78,7 +78,7 @@ function Steps({ now, nodes }: { readonly now: Tour; readonly nodes: readonly Em
   }, [stopped]);
   useWrites(now.step === 'outage' || (now.step === 'return' && stopped !== undefined), stopped !== undefined);
   const heading = useRef<HTMLHeadingElement>(null);
-  // The button that led to this step is gone, and the focus with it.
+  // The button that led to this step was removed, and the focus was lost with it. Move the focus to the heading.
   useEffect(() => {
     if (document.activeElement === document.body) heading.current?.focus();
   }, [now.step, stopped, now.editedAt]);
@@ -191,7 +191,7 @@ function Return(props: StepProps) {
   );
 }
 
-/** The tour does not write meanwhile, so the number of missing changes really reaches zero. */
+/** Shows how the restarted node catches up. The tour does not write meanwhile, so the backlog reaches zero. */
 function CatchingUp({ now, node }: StepProps) {
   const lag = useLoad((options) => client.replication.lag(options), [], { everyMs: 500 });
   return (
@@ -252,7 +252,7 @@ function Conflicting({ now: { editedAt }, node, isStopped }: StepProps) {
   );
 }
 
-/** Null: nothing was written yet. Undefined: the record has not arrived. */
+/** `record` is null if nothing was written yet, and undefined while the conflict has not been recorded yet. */
 function conflictText(record: Conflict | null | undefined): string {
   if (record === null)
     return 'Every node takes writes. Let two of them give one document a new title, before either hears of the other.';

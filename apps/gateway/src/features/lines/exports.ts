@@ -19,7 +19,7 @@ const exportsMax = 16;
 export interface OpenExport {
   readonly collection: CollectionRow;
   readonly options: ExportOptions;
-  /** Rejects if rows are missing. */
+  /** The pages of rows. The generator throws if it cannot deliver all rows. */
   readonly pages: AsyncGenerator<readonly PageRow[], void>;
   /** Aborts when the client has disconnected or the gateway stops. */
   readonly signal: AbortSignal;
@@ -60,7 +60,7 @@ export class ExportOperations implements OnModuleDestroy {
   }
 }
 
-/** If the signal aborts, ends with the reason for that, instead of an error that follows from it. */
+/** Yields the pages. If the signal aborts, throws the reason for the abort instead of a follow-up error. */
 async function* untilEnd(
   pages: OpenExport['pages'],
   tenant: string | null,

@@ -1,4 +1,4 @@
-/** Import and export as streams of messages. For the import, each vector is a line: the bytes of its message. */
+/** Import and export over gRPC streams. The import treats the bytes of each vector's message as one line of input. */
 import { Controller, Inject } from '@nestjs/common';
 import { api } from '#api/catalog.ts';
 import {
@@ -27,7 +27,7 @@ import { Rpc } from '../../serving/decorators.ts';
 import { ExportOperations, type OpenExport } from './exports.ts';
 import { ImportOperations, type NamedProgress } from './imports.ts';
 
-/** The size from which a message is sent. Up to sixteen messages wait in memory for a slow client. */
+/** An export sends a message when it has this size. Up to sixteen messages wait in memory for a slow client. */
 const messageBytes = 256 * 1024;
 
 interface ImportMessage {

@@ -1,4 +1,4 @@
-/** Import and export as lines of JSON, without a limit on their number. */
+/** Import and export over HTTP, as JSON lines. The number of lines is not limited. */
 import { Controller, Inject, Param, Req, Res } from '@nestjs/common';
 import type { FastifyReply, FastifyRequest } from 'fastify';
 import { api, type Result } from '#api/catalog.ts';
@@ -40,7 +40,7 @@ export class LinesHttpController {
         if (!(await answer.write(`${JSON.stringify(showReport(report, request))}\n`))) return;
       answer.end();
     } catch (cause) {
-      // The answer has begun, so only a broken connection can show the client that it has failed.
+      // The status has been sent already, so only a broken connection can show the client that the request has failed.
       if (reply.raw.headersSent) reply.raw.destroy();
       throw cause;
     } finally {

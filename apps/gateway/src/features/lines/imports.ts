@@ -39,10 +39,11 @@ import type { WriteCall } from '../../serving/caller.ts';
 import { endOf, OpenStreams } from '../../serving/open-streams.ts';
 import { writeContextOf } from '../vectors/write-context.ts';
 
-/** Each import holds some blocks in memory. */
+/** The number of concurrent imports is limited, because each one holds some blocks of rows in memory. */
 const importsMax = 16;
 /**
- * For one block with all its retries. Longer than the default for a request, because nobody waits for a single block.
+ * The time limit for writing one block, with all retries. It is longer than the default for a request, because no
+ * client waits for a single block.
  */
 const blockTimeoutMs = 60_000;
 /** The import is ended if the client sends nothing for this time. */
@@ -53,7 +54,7 @@ const endMs = 5000;
 
 /** The progress as the caller sees it. */
 export interface NamedProgress extends Omit<ImportProgress, 'names'> {
-  /** The texts that were embedded, also for lines that are not finished. Absent until there is one. */
+  /** The number of texts embedded so far, including those of lines that are not written yet. Absent while it is 0. */
   readonly embedded?: number;
   /** Only set if the length of the body is known. */
   readonly secondsLeft?: number;
@@ -100,7 +101,7 @@ export class ImportOperations implements OnModuleDestroy {
 
   /**
    * Throws if something is wrong with the request. Later errors are part of the progress, whose last report says
-   * whether everything was done. The caller's signal must abort at some time, to free the place of the import.
+   * whether everything was done. The caller's signal must abort eventually, to release the import's slot.
    */
   open(
     name: string,
@@ -114,7 +115,7 @@ export class ImportOperations implements OnModuleDestroy {
       const cut = new AbortController();
       signal.addEventListener('abort', () => setTimer(() => cut.abort(), endMs).unref(), { once: true });
       const options = { timeoutMs: blockTimeoutMs, ...given };
-      // An import that continues may have written some of the next lines.
+      // A resumed import counts as a retry, because the earlier attempt may have written some of the next lines.
       const keyed = { idempotencyKey, isRetry: from > 0 || isRetry };
       const call = { caller: { ...caller, signal: cut.signal }, options, ...keyed, lease, body: '' };
       await writeContextOf(this.#parts, name, 'upsert', call);

@@ -60,8 +60,8 @@ export class ChangesController {
     try {
       await this.#send(write, stream);
     } catch (cause) {
-      // Reports the error if the client is still connected. A client that reconnects with the last position continues,
-      // or gets the same error as an answer.
+      // Sends the error as an event if the client is still connected. When the client reconnects with its last
+      // position, the stream either continues, or the same error is returned as an HTTP error.
       if (!gone.signal.aborted && !reply.raw.destroyed)
         reply.raw.write(`event: error\ndata: ${JSON.stringify(problemOf(toPgquorumError(cause)))}\n\n`);
     } finally {
@@ -96,7 +96,7 @@ export class ChangesController {
       for await (const { changes, batch, origin, position: reached, isLast } of steps) {
         const position = batch?.position === null ? '' : textOf(reached);
         for (const [at, { change, commit, place }] of changes.entries()) {
-          // This is exactly the message of the change log.
+          // The same encoding as in the change log, so the client gets exactly that message.
           const { value } = changeCodec().encode(change, commit, origin, place);
           yield {
             change: changeType().decode(value),
@@ -108,7 +108,7 @@ export class ChangesController {
         if (changes.length === 0) yield { position: textOf(reached) };
         sentAt = monotonicMs();
       }
-      // The status OK would say that the stream is complete.
+      // The stream was interrupted before `until`. Throw, because the status OK would mean that it is complete.
       if (until !== '') throw endOf(ended);
     } finally {
       gone.abort();
@@ -133,8 +133,8 @@ export class ChangesController {
   }
 
   /**
-   * Only the last change of a transaction carries the position. So a client that reconnects before it gets the whole
-   * transaction again. Yields one change at a time, because a transaction may be large.
+   * Formats changes as events. Only the last change of a transaction carries the position, so a client that reconnects
+   * in the middle gets the whole transaction again. Yields one change at a time, because a transaction may be large.
    */
   *#show({ changes, batch, origin }: CollectionStep, position: string): Generator<string, void> {
     const id = batch!.position === null ? '' : `id: ${position}\n`;

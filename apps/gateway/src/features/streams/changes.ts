@@ -34,8 +34,8 @@ export interface ChangesCall {
 }
 
 /**
- * The changes of the collection that can be sent after one batch. Their places in the transaction count only these
- * changes.
+ * The changes of one collection that can be sent after a batch was read. The index of a change in its transaction
+ * counts only the changes of this collection.
  */
 export interface CollectionStep extends ChangeStep {
   readonly changes: readonly PlacedChange<DataChange>[];
@@ -44,7 +44,7 @@ export interface CollectionStep extends ChangeStep {
 export interface OpenChangeStream {
   readonly position: StreamPosition;
   readonly steps: AsyncGenerator<CollectionStep, void>;
-  /** A position as the client gets it. */
+  /** Formats a position for the client. */
   readonly textOf: (position: StreamPosition) => string;
   /** Aborts when the client has disconnected or the gateway stops. */
   readonly signal: AbortSignal;
@@ -124,7 +124,10 @@ export class ChangeOperations implements OnModuleDestroy, OnApplicationShutdown 
 const switched = (name: string): PgquorumError =>
   new PgquorumError('position_expired', `${name} stands for another collection than at this position`);
 
-/** Another collection of the same name may have no tenants. Then an id may begin like the tenant's by chance. */
+/**
+ * Returns the change if it belongs to the tenant. Also checks the collection's epoch: another collection with the same
+ * name may have no tenants, and its ids may begin with the tenant's prefix by chance.
+ */
 function forTenant({ name, table, epoch }: CollectionRow, tenant: string, change: DataChange): DataChange[] {
   const written = collectionEpochOf(change.kind === 'write' ? change.version : change.record.loser);
   if (written > epoch) throw switched(name);

@@ -1,4 +1,4 @@
-/** Serves vectors and searches over gRPC. Messages get the form of HTTP, so that both use the same checks. */
+/** Serves vectors and searches over gRPC. Messages are converted to the HTTP form, so that both share their checks. */
 import { createHash } from 'node:crypto';
 import { Controller, Inject } from '@nestjs/common';
 import { api } from '#api/catalog.ts';
@@ -136,13 +136,13 @@ const inOneOrder = (map: object): object =>
 interface WriteMessage
   extends Pick<PatchMessage, 'embedding' | 'crdt'>, Pick<UpsertMessage, 'vectors' | 'options'> {}
 
-/** Stands for the request, without its options. */
+/** A hash of the request without its options. It detects an idempotency key that is reused for another request. */
 async function digestOf({ vectors = [], crdt, ...rest }: WriteMessage): Promise<string> {
   const hash = createHash('sha256');
   const parts = [{ ...rest, options: null, crdt: inOneOrder(crdt ?? {}) }, ...vectors];
   await mapInSlices(parts, ({ embedding, ...part }) => {
     const { f32le, ...other } = embedding ?? {};
-    // JSON would have a number for each byte.
+    // Hashes the bytes of the embedding directly. JSON would write a number for each byte.
     hash.update(JSON.stringify([part, embedding && other, f32le?.length])).update(f32le ?? '');
   });
   return hash.digest('hex');
@@ -181,8 +181,8 @@ function showWrite({ results, consistency, token }: WriteAnswer): object {
 }
 
 /**
- * A call that fails returns a single status, and no results. If some items are committed, the status must say that
- * before anything else.
+ * Chooses the error for a call in which all items failed. A failed gRPC call has one status and no results. If some
+ * items were committed, but on too few replicas, their error takes priority and carries all receipts.
  */
 function errorOfAll(errors: readonly PgquorumError[]): PgquorumError {
   const committed = errors.filter((error) => receiptOf(error) !== undefined);
@@ -236,7 +236,7 @@ interface SearchMessage {
   readonly explain?: boolean;
 }
 
-/** Converts to the form of HTTP. `path`: place of the message in the request, for errors. */
+/** Converts a search to the HTTP form. `path` is the position of the message in the request, for error messages. */
 function readSearch(message: Omit<SearchMessage, 'collection'>, path = ''): object {
   const { embedding, filterJson, include = [], fields = [], ...rest } = message;
   return given({

@@ -31,7 +31,7 @@ export class RowsController {
       nameOf,
       tenant: call.tenant,
     };
-    // The answer contains unparsed JSON texts where its schema has the parsed values.
+    // The cast is needed because the answer contains unparsed JSON texts where its type has parsed values.
     return (await listRows(this.scanner, request)) as Result<'listVectors'>;
   }
 

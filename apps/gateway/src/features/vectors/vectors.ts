@@ -1,6 +1,6 @@
 /**
- * The operations on vectors. Each checks the options and the body, and returns the results. Callers of this file use
- * plain ids, and the core uses stored ids (collections/tenants.ts).
+ * The operations on vectors. Each checks the options and the body, and returns the results. Callers use plain ids. The
+ * core uses stored ids, which include the tenant (collections/tenants.ts).
  */
 import type { ReadRates } from '#core/shards/door.ts';
 import type { CollectionRow } from '#core/collections/catalog.pg.ts';
@@ -126,8 +126,8 @@ export class VectorOperations {
   async patch(name: string, id: string, body: unknown, call: PatchCall): Promise<Written> {
     const key = checkKey(id);
     const ifMatch = parseIfMatch(call.ifMatch);
-    // A repeated request must also have the same vector and the same If-Match. Neither is part of the body, so they are
-    // added here.
+    // A retry with the same idempotency key must also have the same id and the same If-Match. Neither is part of the
+    // body, so they are added here.
     const repeated = Buffer.concat([
       Buffer.from(`${JSON.stringify([key, ifMatch])}\0`),
       Buffer.from(call.body as Uint8Array),
@@ -161,7 +161,7 @@ export class VectorOperations {
     const context = await writeContextOf(this.#where, name, 'by filter', { ...call, body: '' });
     const { tenant } = call.caller;
     const change = parseRowChange(context.collection, request, tenant);
-    // Only a change that was checked is turned into text. Very deep nesting would overflow the stack.
+    // Serializes the change only after it was validated, because very deep nesting would overflow the stack.
     const keyed = context.keyed && { ...context.keyed, body: JSON.stringify(change) };
     const answer = await this.#changes.run({ ...context, keyed }, change).catch(throwPlain(tenant));
     if ('count' in answer) this.#metrics.countWrite(name, 'ok', answer.count);
@@ -268,7 +268,9 @@ export class VectorOperations {
     return { collection, deadline };
   }
 
-  /** `verb` names an operation for which an attached table may lack the columns. */
+  /**
+   * Looks up the collection. With `verb`, throws if it is an attached table that lacks the columns for that operation.
+   */
   async #collection(name: string, deadline: Deadline, verb?: TableVerb): Promise<CollectionRow> {
     const found = await this.#directory.get(name, deadline);
     if (verb !== undefined) checkVerb(found, verb);

@@ -31,8 +31,8 @@ export async function writeContextOf(
   checkTenant(collection, caller.tenant);
   if (verb === 'upsert') checkVerb(collection, verb);
   const level = asked ?? collection.definition.consistency ?? settings.consistencyLevel;
-  // Patches go to the primary, so that they build on each other. At ONE, rows that a filter has found are changed where
-  // they were found.
+  // Patches go to the primary, so that each one sees the previous one. So do writes by filter, except at consistency
+  // ONE: then rows are changed on the node that found them.
   const isForPrimary = verb === 'patch' || (verb === 'by filter' && level !== 'one');
   const coordinator = chosen ?? (isForPrimary ? 'primary' : usualReplica(collection));
   const mayAskAll = idempotencyKey !== null && (verb === 'by filter' || (isRetry ?? verb === 'patch'));

@@ -2,8 +2,8 @@
  * Begins the archive of a backup on one node. The slot is created with an exported snapshot, in which the backup reads
  * its dumps. So each transaction is either in the dumps or in the archive.
  *
- * The caller never has to clean up. It holds a lock until it is done or killed. After that, the node's replicator keeps
- * the archive if the backup has a manifest, and otherwise drops the slot (keeper.pg.ts).
+ * The caller never has to clean up. The backup holds an advisory lock until it is done or killed. After that, the
+ * node's replicator keeps the archive if the backup has a manifest, and otherwise drops the slot (keeper.pg.ts).
  */
 import type pg from 'pg';
 import { lsnFromText } from '../../changelog/door.ts';
@@ -29,7 +29,7 @@ export interface ArchiveRequest extends Omit<SlotWait, 'node'> {
   readonly place: string;
 }
 
-/** Dispose of it after the manifest is written, or when the backup has failed. */
+/** An archive that has begun. Dispose of it after the manifest is written, or when the backup has failed. */
 export interface BegunArchive extends AsyncDisposable {
   /** For `set transaction snapshot` and `pg_dump --snapshot`. It is valid until this object is disposed of. */
   readonly snapshot: string;
@@ -87,7 +87,7 @@ async function createExporting(
   }
 }
 
-/** Records the tables as the snapshot shows them. Returns a time that no commit in the snapshot is later than. */
+/** Records the tables as the snapshot shows them. Returns a time at or after every commit in the snapshot. */
 async function describe(
   client: pg.Client,
   {

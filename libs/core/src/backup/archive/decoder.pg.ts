@@ -16,7 +16,9 @@ interface Followed {
   readonly hasNamed: boolean;
 }
 
-/** The tables of pgquorum whose rows describe the commit that has them. Only pgquorum's role can write them. */
+/**
+ * pgquorum's own tables whose rows describe the commit that writes them. Only pgquorum's role can write these tables.
+ */
 const notes = new Map<string, (tuple: Tuple) => ArchiveEntry | null>([
   ['transaction_writers', (tuple) => partEntry(tuple.at(0) as Buffer, tuple.at(1) as Buffer)],
   ['heartbeat', (tuple) => (tuple.has(2) ? receivedEntry(tuple.at(2) as Buffer) : null)],
@@ -36,7 +38,10 @@ export class RowDecoder {
   readonly #notes = new Map<number, (tuple: Tuple) => ArchiveEntry | null>();
   /** The names of catalog objects, by type and oid. */
   readonly #names = new Map<string, Buffer>();
-  /** Collections for which the current transaction has a row of unknown former key, and those with a tombstone. */
+  /**
+   * The collections in which the current transaction wrote a row whose previous key is unknown (`#unsure`), and those
+   * in which it wrote a tombstone (`#deleting`).
+   */
   readonly #unsure = new Set<string>();
   readonly #deleting = new Set<string>();
 
@@ -65,7 +70,7 @@ export class RowDecoder {
     });
   }
 
-  /** Returns null for a row that is not archived. Waits only if it must ask the node for a name. */
+  /** Returns null for a row that is not archived. Returns a promise only if the row has oids to convert to names. */
   decode(relationId: number, tuple: Tuple): ArchiveEntry | Promise<ArchiveEntry> | null {
     const followed = this.#followed.get(relationId);
     if (followed === undefined) return this.#notes.get(relationId)?.(tuple) ?? null;
@@ -80,7 +85,10 @@ export class RowDecoder {
     return followed.hasNamed ? this.#putNames(table, values).then(() => entry) : entry;
   }
 
-  /** A row that gets another key leaves a tombstone. So without a tombstone, no key has changed in the transaction. */
+  /**
+   * Throws if the transaction may have changed a key that the WAL does not show. Changing a key always leaves a
+   * tombstone, so a transaction without a tombstone has changed no key.
+   */
   commit(): void {
     for (const collection of this.#unsure)
       if (this.#deleting.has(collection))
@@ -92,7 +100,7 @@ export class RowDecoder {
     this.#deleting.clear();
   }
 
-  /** The same oid means another object in the database that is restored into. */
+  /** Replaces the oids of catalog objects by their names, because oids differ in the database that is restored into. */
   async #putNames({ columns }: ArchivedTable, values: (Buffer | null | undefined)[]): Promise<void> {
     for (const [at, { named }] of columns.entries()) {
       const value = values[at];

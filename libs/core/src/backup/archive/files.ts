@@ -23,7 +23,7 @@ export interface RestorePoint {
   readonly timeMs: number;
 }
 
-/** A position in an archive: after the commit at `position`, and after a number of rows of the next transaction. */
+/** A position in an archive: after the commit at `position`, and after `rows` rows of the next transaction. */
 export interface Cursor {
   readonly position: Position;
   readonly rows: number;
@@ -35,7 +35,7 @@ export const isBefore = (a: Cursor, b: Cursor): boolean =>
 export interface ArchiveFile {
   readonly name: string;
   readonly from: Cursor;
-  /** A file that ends inside a transaction has no commit. */
+  /** Where the file ends. A file that ends inside a transaction contains no commit. */
   readonly to: Cursor;
   /** The time of the restore point at `to.position`. */
   readonly timeMs: number;
@@ -44,15 +44,15 @@ export interface ArchiveFile {
 export const archiveFolder = (backup: string, node: string): string => `${backup}/changes/${node}`;
 
 /**
- * If the last files of an archive are lost, the listing shows no gap. So this file, which lies outside their folder,
- * stores the position at which the newest file ends.
+ * The name of the file that stores the position at which the newest archive file ends. It lies outside the archive's
+ * folder. Without it, the loss of the last archive files would go unnoticed, because a listing would show no gap.
  */
 export const reachedName = (backup: string, node: string): string => `${backup}/reached-${node}`;
 
 const cursorText = ({ position, rows }: Cursor): string =>
   `${position.toString(16).padStart(16, '0')}.${String(rows).padStart(10, '0')}`;
 
-/** Names sort by their beginning. */
+/** The name of an archive file. Names sort by the position at which the files begin. */
 export const fileName = (folder: string, { from, to, timeMs }: Omit<ArchiveFile, 'name'>): string =>
   `${folder}/${cursorText(from)}-${cursorText(to)}-${Math.round(timeMs * 1000)}.gz`;
 
@@ -76,8 +76,9 @@ export interface Chain {
 }
 
 /**
- * `listed` is in the order of the names. Files overlap if a writer that was thought to be gone has finished one more.
- * Both then have the same rows, because they are from the same WAL.
+ * Finds the files that follow `start` without a gap. `listed` must be sorted by name. Files overlap if a writer that
+ * was thought to be gone has finished one more file. The overlapping rows are equal, because they come from the same
+ * WAL.
  */
 export function chainOf(listed: readonly ArchiveFile[], start: RestorePoint): Chain {
   const files: ArchiveFile[] = [];
@@ -103,9 +104,12 @@ export const versionsLabel = (collection: string): string => `pgquorum.version_$
 export type ArchiveEntry =
   | {
       readonly kind: 'row';
-      /** `row.table.collection` names a collection, a `versionsLabel`, or `conflictsLabel`; or see below. */
+      /**
+       * `row.table.collection` is a collection, a `versionsLabel`, `conflictsLabel`, or the name of `receivedTable` or
+       * `partsTable`.
+       */
       readonly row: RowDelta;
-      /** The key that the row had before this write. Values that are left out are those of the row with that key. */
+      /** The key that the row had before this write. Values that the WAL left out come from the row with that key. */
       readonly formerKey: KeyTexts;
     }
   | { readonly kind: 'commit'; readonly point: RestorePoint };
@@ -120,14 +124,14 @@ const receivedTable: TableImage = {
   columns: [{ name: 'received', type: 'jsonb', isKey: false }],
 };
 
-/** From the column `received` of a heartbeat. */
+/** The entry for the column `received` of a heartbeat row. */
 export const receivedEntry = (value: Buffer): ArchiveEntry => ({
   kind: 'row',
   row: { table: receivedTable, values: [value] },
   formerKey: [],
 });
 
-/** Null for other rows. A jsonb value begins with the version of its format. */
+/** Parses a `receivedEntry`, and returns null for other rows. Skips the first byte, the version of the jsonb format. */
 export const receivedOf = ({ row }: ArchiveRow): Received | null =>
   row.table.collection === receivedTable.collection
     ? (JSON.parse(row.values[0]!.toString('utf8', 1)) as Received)
@@ -141,20 +145,23 @@ const partsTable: TableImage = {
   ],
 };
 
-/** The entry that makes a commit a part of a transaction, from a row of pgquorum.transaction_writers. */
+/**
+ * The entry that says that a commit is one part of a distributed transaction. The values come from a row of
+ * pgquorum.transaction_writers.
+ */
 export const partEntry = (id: Buffer, nodes: Buffer): ArchiveEntry => ({
   kind: 'row',
   row: { table: partsTable, values: [id, nodes] },
   formerKey: [id.toString('utf8')],
 });
 
-/** The id of the transaction, and all nodes on which it has written. Null for other rows. */
+/** Parses a `partEntry`: the id of the transaction, and all nodes on which it has written. Null for other rows. */
 export const partOf = ({ row, formerKey }: ArchiveRow): { id: string; nodes: string[] } | null =>
   row.table.collection === partsTable.collection
     ? { id: formerKey[0]!, nodes: row.values[1]!.toString('utf8').split(' ') }
     : null;
 
-/** The version of a row follows in a message of its own. */
+/** A placeholder. In an archive, the real version of a row follows in a separate message. */
 const noVersion: Version = {
   rank: 0,
   epoch: 0n as Epoch,

@@ -1,8 +1,8 @@
 /**
  * The loop `archive` of a replicator: it runs the writers of its node's archives, and ends those that must end.
  *
- * Invariant: a round never waits for a target. All work with targets runs beside the rounds. So a target that hangs
- * cannot keep the node from dropping a slot that holds too much WAL.
+ * Invariant: a round of this loop never waits for a backup target. All work with targets runs in the background. So a
+ * target that hangs cannot keep the node from dropping a slot that holds too much WAL.
  */
 import type pg from 'pg';
 import { dropSlots } from '../../cluster/control/door.pg.ts';
@@ -63,7 +63,7 @@ export async function runArchives(options: KeeperOptions, schedule: Schedule): P
   });
 }
 
-/** Drops the slot first, because a node whose disk is full cannot record the reason. */
+/** Ends an archive. The slot is dropped first, because a node whose disk is full cannot record the reason. */
 export async function endArchive(
   client: pg.Client,
   { slot, backup }: ArchiveFacts,
@@ -91,7 +91,7 @@ export const overBudget = ({ walBytes, error }: ArchiveFacts, bytesMax: number):
 interface Archive extends ArchiveFacts {
   readonly position: string | null;
   readonly lastPosition: string | null;
-  /** The backup that has begun it is still running. */
+  /** True while the backup that began this archive is still running. */
   readonly isHeld: boolean;
   readonly isRenumbered: boolean;
   readonly hasSlot: boolean;
@@ -119,7 +119,7 @@ class Keeper implements AsyncDisposable {
   async round(): Promise<boolean> {
     const client = this.#client;
     const { rows: archives } = await client.query<Archive>({ name: 'archives', text: archivesSql });
-    // These are two statements, because the fingerprints must be read after the position.
+    // The WAL position and the fingerprints need two statements, because the fingerprints must be read later.
     const { rows: ends } = await client.query<{ position: string }>(
       `select (pg_current_wal_flush_lsn() - '0/0'::pg_lsn)::text as position`,
     );
@@ -146,7 +146,7 @@ class Keeper implements AsyncDisposable {
   }
 }
 
-/** Work that runs beside the rounds. After a failure it runs again, until it has succeeded or is stopped. */
+/** Work that runs in the background. After a failure it runs again, until it has succeeded or is stopped. */
 class Task {
   readonly #abort = new AbortController();
   readonly #done: Promise<void>;
@@ -173,7 +173,9 @@ class Task {
     }
   }
 
-  /** A file system that hangs ignores the signal, so this waits only for a while. */
+  /**
+   * Aborts the work, and waits at most 3 seconds for it to end, because a file system that hangs ignores the signal.
+   */
   async stop(): Promise<void> {
     this.#abort.abort();
     const stopped = new AbortController();
@@ -182,7 +184,7 @@ class Task {
   }
 }
 
-/** One archive. Its tasks only report their results, and the rounds store them. */
+/** Manages one archive. Its background tasks leave errors and the reason to end in fields, and `round` stores them. */
 class KeptArchive {
   readonly #options: KeeperOptions;
   readonly #client: pg.Client;
@@ -238,7 +240,10 @@ class KeptArchive {
     return this.#ended ?? overBudget(this.#archive, this.#options.settings.archiveWalBytesMax);
   }
 
-  /** Moves the frontier, unless a table is no longer as in the snapshot. */
+  /**
+   * Lets the writer archive up to the current WAL position, unless a table has changed so that it no longer fits the
+   * dump.
+   */
   async #compare(now: Checked & { readonly fingerprints: Fingerprints }): Promise<void> {
     const { position, lastPosition, outdated } = this.#archive;
     const frontier = (this.#frontier ??= new Frontier(BigInt(position!)));
@@ -285,7 +290,10 @@ class KeptArchive {
     }
   }
 
-  /** The backup has succeeded, failed or been killed. Only its manifest shows whether it is complete. */
+  /**
+   * Checks whether the backup is complete, once it has stopped running. It may have succeeded, failed or been killed,
+   * and only its manifest shows that it is complete.
+   */
   async #checkBackup(signal: AbortSignal): Promise<void> {
     const { backup, place } = this.#archive;
     const target = await openTarget(this.#options.settings, place);

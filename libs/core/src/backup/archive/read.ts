@@ -66,7 +66,7 @@ export async function listArchive({
 /** `gap` says what is missing after the end of the chain, or is null. */
 async function readChain(source: ArchiveSource): Promise<Chain & { readonly gap: string | null }> {
   const { target, backup, node, signal } = source;
-  // The writer stores this after each file, so it is read before the files are listed.
+  // Read the stored end position before listing the files, because the writer stores it after each file.
   const reached = String(await target.readWhole(reachedName(backup, node.name), { signal }));
   const chain = chainOf(await listArchive(source), snapshotOf(source));
   const reaches = `This backup reaches only to ${timeText(chain.end.timeMs)}`;
@@ -93,7 +93,7 @@ export async function archiveReach(source: ArchiveSource): Promise<ArchiveReach>
 
 /**
  * The last restore point that is not later than the time. `Infinity` asks for the newest restore point. For a time
- * before the snapshot, this is the snapshot. Throws `backup_file_missing` if the time lies in or after a gap.
+ * before the snapshot, the snapshot is returned. Throws `backup_file_missing` if the time lies in or after a gap.
  */
 export async function pointBefore(source: ArchiveSource, timeMs: number): Promise<RestorePoint> {
   const chain = await readChain(source);
@@ -139,7 +139,10 @@ export async function* readArchive(
   );
 }
 
-/** The transactions after the restore point, as far as the archive reaches. Damage shows as in `readArchive`. */
+/**
+ * The transactions after the restore point, as far as the archive reaches. As in `readArchive`, damage may show only at
+ * the end of a file.
+ */
 export async function* readAfter(
   source: ArchiveSource,
   point: RestorePoint,
@@ -153,8 +156,8 @@ export async function* readAfter(
 }
 
 /**
- * Returns how far the node had received its peers' writes, by the last heartbeat up to the restore point. Null without
- * one.
+ * Returns how far the node had received its peers' writes, according to the last heartbeat up to the restore point.
+ * Returns null if there is no such heartbeat.
  */
 export async function receivedBefore(source: ArchiveSource, point: RestorePoint): Promise<Received | null> {
   if (point.position === snapshotOf(source).position) return null;

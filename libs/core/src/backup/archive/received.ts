@@ -1,15 +1,16 @@
 /**
- * How complete an archive is. An archive has the commits of one node, and that node may lack writes of its peers. So
- * each of its heartbeats says what it has received (pgquorum.received in migrations/000014_archive.sql). The heartbeat
- * commits after those writes, so an archive that has the heartbeat has them too. Health and restores judge by it. Pure.
+ * Calculates how complete an archive is, for health checks and restores. An archive has the commits of one node, and
+ * that node may lack writes of its peers. So each heartbeat of the node says what the node has received
+ * (pgquorum.received in migrations/000014_archive.sql). The heartbeat commits after those writes, so an archive that
+ * has the heartbeat has the writes too. Pure.
  */
 
-/** Times are in ms since 1970, by the clock of the origin. 0 means that nothing is known. */
+/** What a node has received from one origin. Times are in ms since 1970, by the origin's clock. 0 means unknown. */
 export interface ReceivedFrom {
   readonly origin: string;
-  /** The node has read all that the origin had committed by then. */
+  /** The node has read everything that the origin had committed by this time. */
   readonly readMs: number;
-  /** It has also applied all of that up to this time. */
+  /** The node has applied everything that the origin had committed by this time. */
   readonly appliedMs: number;
   /** The reason why the node has not applied later changes. Null if it only waits for the change log. */
   readonly obstacle: 'parked' | 'dead_letter' | 'missed' | 'resync' | null;
@@ -32,13 +33,14 @@ export interface Limit {
 }
 
 export interface Scope {
-  /** The nodes whose archives are read together. Each of them has all its own writes. */
+  /** The nodes whose archives are read together. The archive of a node has all writes of that node itself. */
   readonly nodes: readonly string[];
-  /** Undefined: all. */
+  /** Undefined: all collections. */
   readonly collections?: readonly string[];
   /**
-   * The time of the snapshot, if a collection is held in parts. A node skips the changes of shards that it does not
-   * hold, so a later write of a node that is not archived may be in no archive.
+   * The time of the snapshot, or null if no collection has a replication factor. With a replication factor, a node
+   * skips the changes of shards that it does not hold. So a later write of a node that is not archived may be in no
+   * archive.
    */
   readonly inPartsSinceMs: number | null;
 }

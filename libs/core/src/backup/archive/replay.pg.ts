@@ -1,7 +1,7 @@
 /**
  * Brings copies of a node's tables from the snapshot of a backup to a restore point of its archive. It repeats the
- * node's own writes, so it merges nothing and asks no node. A value that the WAL left out is taken from the previous
- * row.
+ * writes exactly as the node made them, so it merges nothing and needs no running cluster. A value that the WAL left
+ * out is taken from the previous row.
  */
 import type pg from 'pg';
 import { readKeyText } from '../../changelog/door.ts';
@@ -61,7 +61,10 @@ async function* entriesOf(
   );
 }
 
-/** Changes of other collections are skipped. After an error the tables are in no defined state. */
+/**
+ * Replays the archive on the given tables, and skips other collections. After an error the state of the tables is
+ * undefined.
+ */
 export async function replayArchive(
   client: pg.Client,
   source: ArchiveSource,
@@ -86,7 +89,7 @@ export async function replayArchive(
       if (heldBytes > heldBytesMax) await flush();
     }
   await flush();
-  // The WAL of a slot has no deletes. Their tombstones stand for them.
+  // Deletes are not published, so the archive has only their tombstones. Delete the rows that have a tombstone.
   for (const { collection, keyColumns, rows, versions } of collections) {
     if (!byLabel.get(versionsLabel(collection))!.wasWritten) continue;
     const same = keyColumns.map((name) => `r.${quoteName(name)} = v.${quoteName(versionKeyName(name))}`);
@@ -104,20 +107,23 @@ type ReplayedColumn = Column<'name' | 'type' | 'named'>;
 
 interface HeldRow {
   readonly values: RowDelta['values'];
-  /** The key of the row in the table that has the values that are left out. */
+  /** The key of the existing row that supplies the values that the WAL left out. */
   readonly formerKey: KeyTexts;
 }
 
 let stages = 0;
 const buffer = new SendBuffer();
 
-/** Collects the last write of each key, and writes them with one statement. */
+/** Collects the last write of each key of one table, and applies these writes with one statement. */
 class TableReplay {
   readonly #client: pg.Client;
   readonly #table: string;
   readonly #keyColumns: readonly string[];
   readonly #held = new Map<string, HeldRow>();
-  /** It is emptied and not dropped: a transaction keeps the locks and files of every table that it has dropped. */
+  /**
+   * The staging table. It is truncated and reused, because a transaction keeps the locks and files of every table that
+   * it has dropped.
+   */
   readonly #stage = `pg_temp.pgquorum_replayed_${(stages += 1)}`;
   /** The columns of a table never change within an archive. */
   #image: TableImage | null = null;
@@ -205,7 +211,7 @@ class TableReplay {
     );
   }
 
-  /** In the order of the archived values. */
+  /** Returns the columns of the table in the order of the archived values. */
   async #readColumns(): Promise<ReplayedColumn[]> {
     const dumped = await describeTable(this.#client, this.#table, ['name', 'type', 'named']);
     return this.#image!.columns.map(({ name }) => {

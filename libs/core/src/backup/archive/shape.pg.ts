@@ -1,6 +1,6 @@
 /**
- * The tables that an archive follows, as they were in the snapshot of its backup. The WAL of a slot has no DDL, and
- * nothing of a table that is not published. So the archive compares these shapes with the node all the time.
+ * The tables that an archive follows, as they were in the snapshot of its backup. A slot sends no DDL, and no changes
+ * of a table that is not published. So the archive regularly compares these definitions with the node's current ones.
  */
 import type pg from 'pg';
 import { columnsFingerprintSql } from '../../postgres/expressions.ts';
@@ -23,9 +23,9 @@ export interface ArchivedTable {
   readonly columns: readonly ArchivedColumn[];
 }
 
-/** Texts that change when something happens to a collection. */
+/** Fingerprints: texts that change when a collection is altered. */
 interface CollectionFingerprints {
-  /** Its tables, their columns and partitions, and their membership in the publication. */
+  /** Covers the collection's tables, their columns and partitions, and their membership in the publication. */
   readonly tables: string;
   /** Changes whenever a column is altered in any way. */
   readonly columnRows: string | null;
@@ -35,7 +35,7 @@ interface CollectionFingerprints {
 }
 
 export interface Fingerprints {
-  /** The publication, and pgquorum's own tables in it. */
+  /** Covers the publication, and pgquorum's own tables in it. */
   readonly publication: string | null;
   readonly collections: Readonly<Record<string, CollectionFingerprints>>;
 }
@@ -47,7 +47,10 @@ const memberSql = (relation: string): string =>
 const versionsOidSql = `(select v.oid from pg_class v where v.relnamespace = 'pgquorum'::regnamespace
   and v.relname = ('version_' || c.name)::name)`;
 
-/** A dump has the enum values of its time, so it cannot take a row with a value that was added later. */
+/**
+ * SQL: the enum labels that the table uses. A dump has only the labels that existed at its snapshot, so a row with a
+ * label that was added later cannot be restored on top of it.
+ */
 const labelsSql = `(select coalesce(string_agg(e.enumlabel, ',' order by e.oid), '')
   from ${columnsFrom('typeOid')} a join pg_type t on t.oid = a."typeOid"
   join pg_enum e on e.enumtypid in (t.oid, t.typelem, t.typbasetype) where a.relation = c.relation)`;
@@ -92,7 +95,10 @@ export async function readShapes(
 
 export interface Drift {
   readonly reason: string;
-  /** If true, later changes no longer fit the dump. Otherwise the archive continues until a new backup exists. */
+  /**
+   * If true, the archive must end, because later changes no longer fit the dump. Otherwise the archive continues until
+   * a new backup exists.
+   */
   readonly ends: boolean;
 }
 

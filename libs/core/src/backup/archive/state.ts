@@ -1,8 +1,10 @@
-/** The archives of the cluster as the rows of pgquorum.archive describe them, and what follows from that. Pure. */
+/** Derives the state of the cluster's archives from the rows of pgquorum.archive. Pure. */
 import { msSql } from '../../postgres/expressions.ts';
 import type { Received } from './received.ts';
 
-/** The comments of the table explain the fields. Times are in ms since 1970, by the clock of the node. */
+/**
+ * A row of pgquorum.archive, whose SQL comments explain the fields. Times are in ms since 1970, by the node's clock.
+ */
 export interface ArchiveFacts {
   readonly slot: string;
   readonly backup: string;
@@ -45,11 +47,11 @@ export type NodeArchive = ArchiveFacts & { readonly node: string };
 export interface BackupArchive {
   readonly backup: string;
   readonly parts: readonly NodeArchive[];
-  /** Null while the backup is being made. */
+  /** The time of the backup's latest snapshot. Null while the backup is being made. */
   readonly wholeMs: number | null;
-  /** Why it does not continue. */
+  /** Why the archive cannot continue, or null. */
   readonly broken: string | null;
-  /** Its nodes that do not answer. */
+  /** The nodes of the backup that do not answer. */
   readonly away: readonly string[];
 }
 

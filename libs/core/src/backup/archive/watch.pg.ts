@@ -1,6 +1,6 @@
 /**
- * Watches the archives of all nodes for the schedule. It reports when only a new backup can keep the archive going, and
- * notifies older archives when a newer one has taken over.
+ * Watches the archives of all nodes for the backup schedule. It reports when archiving needs a new backup to continue.
+ * When a newer archive has taken over, it sets the time at which the older ones end.
  */
 import type pg from 'pg';
 import { backoffMs } from '../../platform/backoff.ts';
@@ -29,13 +29,16 @@ export interface ArchiveNeeds {
 
 interface Surveyed extends NodeArchives {
   readonly isJoining: boolean;
-  /** It has no recent heartbeat, so its replicator is gone, or it cannot write. */
+  /** True if the node has no recent heartbeat: its replicator is gone, or the node cannot write. */
   readonly isSilent: boolean;
-  /** A collection is leased, and transactions have had two phases. A backup then dumps all nodes. */
+  /** True if a backup must dump all nodes: a collection is leased, and transactions have used two-phase commit. */
   readonly needsAll: boolean;
 }
 
-/** A node or a replicator that only restarts must not cause a backup. It may be away for this many intervals. */
+/**
+ * A restart of a node or a replicator must not cause a new backup. So either may be away for this many archive
+ * intervals.
+ */
 const patienceIntervals = 2;
 const pauseMaxMs = 10 * 60_000;
 
@@ -48,11 +51,14 @@ const surveySql = `select n.joining_since is not null as "isJoining",
 
 export class ArchiveWatch {
   readonly #options: WatchOptions;
-  /** A reason for a new backup that may go away by itself, and since when it has held. */
+  /** A reason for a new backup that may go away by itself, and the time when it first appeared. */
   #awaited: { readonly reason: string; readonly sinceMs: number } | null = null;
-  /** Node -> the first backup that lacks it. If the next backup lacks the node too, it cannot be dumped. */
+  /**
+   * Maps a node to the first backup that lacks it. If the next backup lacks the node too, the node cannot be dumped,
+   * and no further backup is requested for it.
+   */
   #lacking = new Map<string, string>();
-  /** The last backup that had to be replaced, and how many had to be in a row. */
+  /** The last backup that had to be replaced, and how many backups in a row had to be replaced. */
   #asked: { readonly backup: string | undefined; readonly atMs: number; readonly times: number } | null =
     null;
 
@@ -73,7 +79,9 @@ export class ArchiveWatch {
     };
   }
 
-  /** If one archive after the other ends at once, the nodes must not be dumped without a pause. */
+  /**
+   * Applies a backoff to new backups. If each new archive ends at once, the nodes would otherwise be dumped nonstop.
+   */
   #notTooOften(reason: string | null, backup: string | undefined): string | null {
     if (reason === null) return null;
     const nowMs = monotonicMs();
@@ -111,7 +119,9 @@ export class ArchiveWatch {
     return lacking.find(({ name }) => this.#lacking.get(name) === backup)?.name;
   }
 
-  /** An older archive continues up to the first moment of the newer backup, so that no moment falls between them. */
+  /**
+   * Sets the end of older archives to the first restorable moment of the newer backup, so that every moment is covered.
+   */
   async #handOver(all: readonly BackupArchive[]): Promise<void> {
     const at = all.findIndex(({ wholeMs, broken, away }) => wholeMs !== null && !broken && away.length === 0);
     if (at === -1) return;
@@ -125,7 +135,10 @@ export class ArchiveWatch {
         );
   }
 
-  /** The replicator of the node may be gone, and nobody else would drop its slot. */
+  /**
+   * Ends archives that nobody reads and that keep too much WAL. The replicator of such a node may be gone, and then
+   * nobody else would drop the slot.
+   */
   async #limitUnread(all: readonly BackupArchive[]): Promise<void> {
     const { settings, logger } = this.#options;
     for (const archive of all.flatMap(({ parts }) => parts)) {
@@ -160,7 +173,10 @@ export async function tryOnNode<T>(
   }
 }
 
-/** A failing target is no reason for a new backup, because that would use the same target. */
+/**
+ * Returns why archiving may have stalled, or null. A failing target does not count, because a new backup would use the
+ * same target.
+ */
 function whyStalled(newest: BackupArchive | undefined, nodes: readonly Surveyed[]): string | null {
   if (newest === undefined) return 'no node that answers has an archive';
   const archived = [...newest.away, ...newest.parts.map(({ node }) => node)];

@@ -33,18 +33,21 @@ import { listArchive } from './read.ts';
 import type { Received } from './received.ts';
 import type { ArchivedTable } from './shape.pg.ts';
 
-/** A moment at which the tables were found to be as in the backup. */
+/** A moment at which a check found that the table definitions still match the backup. */
 export interface Checked {
-  /** The end of the WAL just before. */
+  /** The end of the WAL just before the check. */
   readonly position: Position;
   /** The snapshot of the check, as `pg_current_snapshot` prints it. */
   readonly snapshot: string;
 }
 
-/** Admits only commits that the last check has seen. A later one may have altered a table. */
+/**
+ * The limit up to which commits may be archived: those that the last check of the table definitions has seen. A later
+ * commit may have altered a table.
+ */
 export class Frontier {
   #position: Position;
-  /** A commit is in the WAL a moment before others can see it. */
+  /** Whether the last check saw the transaction. A commit is in the WAL a moment before other sessions see it. */
   #isSeen: (xid: number) => boolean = () => true;
   #isFinal = false;
   #wake: (() => void) | null = null;
@@ -67,7 +70,7 @@ export class Frontier {
     this.#wake?.();
   }
 
-  /** A table was changed somewhere after this position. */
+  /** Makes the position the final limit, because a table was altered somewhere after it. */
   endAt(position: Position): void {
     this.#position = position;
     this.#isFinal = true;
@@ -100,13 +103,13 @@ export interface WriterOptions {
   readonly slot: string;
   readonly tables: readonly ArchivedTable[];
   readonly snapshot: RestorePoint;
-  /** The restore point that the node has stored. The target may be further. */
+  /** The restore point that the node has stored. The files in the target may reach further. */
   readonly stored: RestorePoint;
   readonly frontier: Frontier;
   /** Whether the backup is known to have a manifest. */
   readonly isWhole: () => boolean;
   readonly intervalMs: number;
-  /** The uncompressed size from which a file is written, also inside a transaction. */
+  /** A file is written once this many uncompressed bytes have been collected, even inside a transaction. */
   readonly fileBytes: number;
   readonly onFile: (bytes: number) => void;
   readonly signal: AbortSignal;
@@ -141,10 +144,13 @@ export class ArchiveWriter {
   #archived: RestorePoint;
   /** The end of the last file. */
   #written: Cursor;
-  /** Whole transactions that are in no file yet, and the rows of the open one. */
+  /** The complete transactions that are in no file yet, and the rows of the transaction that is being read. */
   #committed = new Frames();
   #open = new Frames();
-  /** What the last heartbeat has reported: among the committed transactions, and including the open one. */
+  /**
+   * The value `received` of the last heartbeat. `#received` counts only complete transactions, and `#openReceived` also
+   * counts the transaction that is being read.
+   */
   #received: Received | null = null;
   #openReceived: Received | null = null;
   #writtenAtMs = monotonicMs();
@@ -168,7 +174,10 @@ export class ArchiveWriter {
     });
   }
 
-  /** Resolves at the end of a final frontier. Throws `position_lost` if the archive can never continue. */
+  /**
+   * Resolves when the limit set by `Frontier.endAt` is reached. Throws `position_lost` if the archive can never
+   * continue.
+   */
   async run(): Promise<void> {
     const { target, signal } = this.#options;
     const { end, unfinished } = await this.#check();
@@ -183,7 +192,8 @@ export class ArchiveWriter {
       await this.#copy();
       await this.#flush();
     } catch (cause) {
-      // The node may be gone for good. If this fails too, the next writer reads these commits again.
+      // Try to write the commits that were already read, because the node may be gone for good. If this fails too, the
+      // next writer reads these commits again.
       await this.#writeCommitted(timeoutSignal(lastFileWithinMs)).catch(() => undefined);
       throw cause;
     } finally {
@@ -232,7 +242,9 @@ export class ArchiveWriter {
     return undefined;
   }
 
-  /** The last commit in the target must be a commit of this node. A restored database may have another history. */
+  /**
+   * Checks that the last commit in the target is a commit of this node. A restored database may have another history.
+   */
   async #rejoin(): Promise<void> {
     if (this.#point.position !== this.#archived.position || this.#point.timeMs !== this.#archived.timeMs)
       throw this.#otherHistory(this.#archived);
@@ -265,7 +277,10 @@ export class ArchiveWriter {
     return true;
   }
 
-  /** The beginning of a large transaction gets files of its own, so that every other file ends with a commit. */
+  /**
+   * Writes the rows that a large transaction has so far. They get a separate file, so that every other file ends with a
+   * commit.
+   */
   async #writeOpen(): Promise<void> {
     await this.#flush();
     const frames = this.#open;
@@ -298,8 +313,8 @@ export class ArchiveWriter {
   }
 
   /**
-   * Compares the files with what this node knows of them. `unfinished` are the files of a transaction whose commit is
-   * not archived.
+   * Checks that the target has the manifest and all files written so far. `unfinished` are the files of a transaction
+   * whose commit is not archived.
    */
   async #check(): Promise<{ end: RestorePoint; unfinished: string[] }> {
     const { target, backup, node, client, snapshot, isWhole, signal } = this.#options;

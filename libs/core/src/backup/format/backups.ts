@@ -57,7 +57,7 @@ export const backupFolders = async (target: BackupTarget): Promise<string[]> =>
 export interface BackupList {
   /** Newest first. */
   readonly backups: Manifest[];
-  /** The ids of backups whose manifest cannot be read. One of them does not hide the others. */
+  /** The ids of backups whose manifest cannot be read. The other backups are listed nevertheless. */
   readonly damaged: string[];
   /** The ids of folders without a manifest. */
   readonly unfinished: string[];
@@ -111,7 +111,7 @@ export async function* readCopied(
   options: Cancellable = {},
 ): AsyncGenerator<Buffer, void> {
   const stored = target.read(file, { ...options, expected: fileOf(target, manifest, file) });
-  // An error of any stream is thrown by the last one.
+  // An error of any stream in the pipeline is thrown when `text` is read.
   const text = pipeline(
     Readable.from(stored, { objectMode: false }),
     createGunzip({ chunkSize: 256 * 1024 }),

@@ -1,7 +1,10 @@
-/** This is separate from manifest.ts, because the command line and the console must not load that file. Pure. */
+/**
+ * Formats a list of ids. It is not in manifest.ts, because the command line and the console must not load that file.
+ * Pure.
+ */
 
 const namedMax = 20;
 
-/** For people: the first of these ids. */
+/** Lists the first `namedMax` ids for a message, and counts the rest. */
 export const idsText = (ids: readonly string[]): string =>
   ids.slice(0, namedMax).join(', ') + (ids.length > namedMax ? ` and ${ids.length - namedMax} more` : '');

@@ -25,7 +25,7 @@ export const manifestName = (id: string): string => `${id}/manifest.json`;
 export const dumpFolder = (id: string, collection: string, node: string): string =>
   `${id}/dumps/${collection}/${node}`;
 
-/** The tables of pgquorum that hold rows of all collections. A dump has the rows of its collection. */
+/** pgquorum's tables that all collections share. A dump has only the rows of its own collection. */
 export const sharedTables = {
   conflicts: 'pgquorum.conflict',
   requests: 'pgquorum.request',
@@ -37,7 +37,7 @@ export type DumpPart = 'rows' | 'versions' | SharedPart;
 
 const count = z.int().min(0);
 const simpleName = z.string().regex(/^[a-z][a-z0-9_-]*$/);
-/** A name in the target, with the id. A manifest cannot lead a reader out of the target. */
+/** A file name in the target, starting with the backup id. The pattern refuses names that lead out of the target. */
 const fileName = z.string().regex(/^(?!.*\.\.)\w[\w./-]*$/);
 const isObject = (value: unknown): boolean => typeof value === 'object' && value !== null;
 
@@ -46,10 +46,13 @@ const fileSchema = z.object({ name: fileName, bytes: count, sha256: z.string() }
 
 const copiedSchema = z.object({
   file: fileName,
-  /** In the order of the file. Generated columns are left out. */
+  /** The column names, in the order of the file. Generated columns are left out. */
   columns: z.array(z.string()),
   rows: count,
-  /** A sum over the rows that does not depend on their order (take/copy-table.pg.ts). A restore must have the same. */
+  /**
+   * A checksum of the rows that does not depend on their order (take/copy-table.pg.ts). The restored rows must have the
+   * same checksum.
+   */
   digest: count,
   /** The digest covers this many of the first columns. The others may differ after a restore. */
   digestColumns: count,
@@ -59,7 +62,8 @@ const dumpSchema = z.object({
   node: simpleName,
   /**
    * The shards of which the node was a replica in the snapshot. Each shard is in at least one dump. A dump has all rows
-   * of its node, also those of other shards: shards that were moving, and writes that it had not handed over yet.
+   * of its node, also those of other shards: shards that were moving, and writes that the node had not yet sent to the
+   * shard's replicas.
    */
   shards: z.array(count),
   /** The file toc.dat. */
@@ -78,7 +82,7 @@ const collectionSchema = z.object({
   epoch: count,
   table: z.custom<CollectionTable>(isObject),
   definition: z.custom<CollectionDefinition>(isObject),
-  /** The rows of each shard are counted once. */
+  /** The number of rows. Each shard counts once, even if several dumps have it. */
   rows: count,
   /**
    * Statements that complete the table, but need other tables or roles: foreign keys, grants, policies and rules.
@@ -86,14 +90,14 @@ const collectionSchema = z.object({
    */
   additions: z.array(z.string()),
   /**
-   * With merged columns: the groups of columns that a constraint ties together. A restore merges the dumps before it
-   * has the constraints.
+   * Only for collections that merge columns: the groups of columns that a constraint ties together. They are stored
+   * here because a restore merges the dumps before it creates the constraints.
    */
   ties: z.array(z.array(z.string())).optional(),
   /**
-   * A collection held in parts has a dump from each dumped node. Other collections have a dump from the first node.
-   * With an archive or with transactions they also have one from each other node, because a transaction over several
-   * collections is complete only on the node that wrote it.
+   * A collection with a replication factor has a dump from each dumped node. Other collections have a dump from the
+   * first node. If the backup has an archive or transactions have run, they also have a dump from each other node,
+   * because a transaction over several collections is complete only on the node that wrote it.
    */
   dumps: z.array(dumpSchema).min(1),
 });
@@ -102,8 +106,9 @@ const nodeSchema = z.object({
   name: simpleName,
   number: count,
   /**
-   * The position of the snapshot in the node's WAL, as a decimal number. With an archive it is exact: the archive has
-   * the transactions that commit from here on. Without one, it is the end of the WAL when the snapshot was taken.
+   * The position of the snapshot in the node's WAL, as a decimal number. With an archive the position is exact: the
+   * archive has the transactions that commit from here on. Without one, it is the end of the WAL when the snapshot was
+   * taken.
    */
   position: z.string().regex(/^\d+$/),
   /** The time of the snapshot, by the node's clock. */
@@ -122,7 +127,7 @@ export const manifestSchema = z.object({
   finishedAt: z.iso.datetime(),
   /** False if the request named the collections. */
   isOfAll: z.boolean(),
-  /** Whether the schedule made it. */
+  /** Whether the backup schedule made this backup. */
   isScheduled: z.boolean(),
   /** Whether the changes after the snapshots are archived. */
   hasArchive: z.boolean(),
@@ -131,9 +136,9 @@ export const manifestSchema = z.object({
   /** The dumped nodes. The first one has a dump of every collection. */
   nodes: z.array(nodeSchema).min(1),
   collections: z.array(collectionSchema),
-  /** Alias -> one of these collections. Missing if there is none. */
+  /** Maps each alias to one of `collections`. Missing if there are no aliases. */
   aliases: z.record(simpleName, simpleName).optional(),
-  /** The dumps may have a part of these transactions. The rest is in the archive. */
+  /** Transactions that the dumps may contain only in part. The rest of each is in the archive. */
   splitTransactions: z.array(splitSchema),
   /** All files but the manifest and the archive. */
   files: z.array(fileSchema),
@@ -149,11 +154,11 @@ export type CopiedTable = z.infer<typeof copiedSchema>;
 export type SplitTransaction = z.infer<typeof splitSchema>;
 export type BackupFile = z.infer<typeof fileSchema>;
 
-/** Whether transactions write the collection on several nodes. No single node then has them completely. */
+/** Whether one transaction may write the collection on several nodes. Then no single node has the whole transaction. */
 export const isSpread = ({ replicationFactor, writes }: CollectionDefinition): boolean =>
   replicationFactor !== undefined || writes === 'leased';
 
-/** A backup as lists and the result of the job show it. */
+/** A backup as it is shown in lists and in the result of the backup job. */
 export interface BackupView {
   readonly id: string;
   readonly cluster: string;

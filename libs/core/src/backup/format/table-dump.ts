@@ -1,13 +1,13 @@
 /**
- * Makes the table of contents for one table out of that of the whole database. `pg_restore` must be able to restore it
- * into an empty database without an error. So it has the schema, extensions, types and functions that the table needs,
- * and nothing of pgquorum, no owner and no tablespace. Pure.
+ * Extracts the table of contents for one table from the one that pg_dump wrote for the whole database. `pg_restore`
+ * must be able to restore it into an empty database without an error. So it has the schema, extensions, types and
+ * functions that the table needs, and nothing of pgquorum, no owner and no tablespace. Pure.
  */
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { quoteName, quoteTable, quoteText, type TableName } from '../../postgres/identifier.ts';
 import { sections, type Toc, type TocEntry } from '../../postgres/dump-toc.ts';
 
-/** pg_restore adds `.gz` if there is no file of this name. */
+/** The name of the data file in the table of contents. pg_restore tries it with `.gz` if this name does not exist. */
 export const rowsFile = 'rows.dat';
 
 const sessionKinds = ['ENCODING', 'STDSTRINGS', 'SEARCHPATH'];
@@ -103,7 +103,9 @@ function withPartitions(
   return { entries: merged, parts: merged.filter(({ id }) => ids.has(id)) };
 }
 
-/** The dumps of several tables may need the same type, so it is no error if the object exists. */
+/**
+ * Makes the entry's statement ignore an object that already exists. The dumps of several tables may need the same type.
+ */
 function asShared(entry: TocEntry): TocEntry {
   if (entry.create === null || entry.kind === 'EXTENSION' || entry.section !== sections.beforeRows)
     return { ...entry, drop: null };

@@ -1,11 +1,12 @@
 /**
- * Completes the transactions that the restore points have split. Each node stops at its own restore point, so the
- * restore may have one part of a transaction and not the other, or only the rows that a replica had received. The rest
- * is in the archives, shortly after the restore points. This chooses those commits, and stage.pg.ts replays them.
+ * Completes the distributed transactions that the restore points have split. Each node stops at its own restore point,
+ * so the restore may have one part of a transaction and not the other, or only the rows that a replica had received.
+ * The rest is in the archives, shortly after the restore points. This file chooses those commits, and stage.pg.ts
+ * replays them.
  *
- * Invariant: with a commit, the restore has all earlier commits of that node that wrote one of its keys, and all other
- * parts of its transaction. So a completed transaction never lacks a transaction whose rows it has overwritten, and no
- * write replaces a later one. Clocks only decide how far the archives are read.
+ * Invariant: if the restore includes a commit, it also includes all other parts of that transaction, and all earlier
+ * commits of the same node that wrote one of the same keys. So a completed transaction never lacks a transaction whose
+ * rows it has overwritten, and no write replaces a later one. Clocks only decide how far the archives are read.
  */
 import { keyText, type KeyTexts } from '../../model/changes/change.ts';
 import { join, type Clock } from '../../model/clocks/clock.ts';
@@ -32,8 +33,8 @@ export interface Cut {
 
 export interface Completion {
   /**
-   * By node: the commits after its restore point that are restored too, each as the position at which the one before
-   * ends.
+   * For each node: the commits after its restore point that are restored too. A commit is identified by the position at
+   * which the previous commit ends.
    */
   readonly later: Readonly<Record<string, string[]>>;
   /** The keys that these commits write, as `keyOf` names them. */
@@ -41,11 +42,11 @@ export interface Completion {
   readonly completed: string[];
   /** Transactions of which a part is in no archive. */
   readonly incomplete: string[];
-  /** Nodes whose archive ends before writes that their peers have. */
+  /** Nodes whose archive lacks their own latest writes, which their peers have already received. */
   readonly short: string[];
 }
 
-/** The largest clock difference between nodes that is allowed for. */
+/** The largest clock difference between nodes that a restore tolerates. */
 export const readAheadMs = 60_000;
 /** Limits the memory for the commits after the restore point of one node. */
 const keysAheadMax = 300_000;
@@ -57,15 +58,15 @@ export const keyOf = (collection: string, key: KeyTexts): string =>
 interface Commit {
   readonly node: BackupNode;
   readonly after: bigint;
-  /** Set if it is a part of a transaction. */
+  /** Set if the commit is one part of a distributed transaction. */
   part: { readonly id: string; readonly nodes: readonly string[] } | null;
-  /** The keys that it wrote, each with all that its version has seen. */
+  /** The keys that the commit wrote, each with the vector clock of everything that its version has seen. */
   readonly keys: Map<string, Clock>;
   /** The last earlier commit for each of these keys. */
   readonly needs: Commit[];
 }
 
-/** A jsonb value begins with the version of its format. */
+/** The vector clock of all that a version has seen. Skips the first byte, the version of the jsonb format. */
 const seenBy = (version: ArchiveRow): Clock =>
   JSON.parse((valueOf(version, 'seen') ?? valueOf(version, 'clock'))?.toString('utf8', 1) ?? '{}') as Clock;
 
@@ -74,19 +75,22 @@ function append(lists: Map<string, Commit[]>, key: string, commit: Commit): void
   lists.get(key)!.push(commit);
 }
 
-/** Reads the archives up to the restore points, and throws if they are damaged. */
+/**
+ * Chooses the commits that complete split transactions. Reads the archives, and throws if one is damaged before its
+ * restore point.
+ */
 export const completeCut = (cut: Cut): Promise<Completion> => new Completer(cut).run();
 
 class Completer {
   readonly #cut: Cut;
   readonly #versionLabels: ReadonlySet<string>;
-  /** The transactions that the restore has begun, each with the nodes of the parts that it lacks. */
+  /** The transactions that the restore has only in part, each with the nodes whose parts are missing. */
   readonly #lacking = new Map<string, Set<string>>();
-  /** For the transactions of the manifest: the nodes whose parts are in the dumps. */
+  /** For each split transaction that the manifest lists: the nodes whose parts are in the dumps. */
   readonly #dumped = new Map<string, readonly string[]>();
-  /** By the number of a node: the time of its latest write that the restore has through a peer. */
+  /** For each node number: the time of that node's latest write that appears in the archive of a peer. */
   readonly #receivedMs = new Map<number, number>();
-  /** The parts after the restore points, by their transaction and by the keys that they wrote. */
+  /** The transaction parts after the restore points, indexed by transaction id and by the keys that they wrote. */
   readonly #byId = new Map<string, Commit[]>();
   readonly #byKey = new Map<string, Commit[]>();
   readonly #chosen = new Set<Commit>();
@@ -106,7 +110,7 @@ class Completer {
     for (const id of this.#lacking.keys())
       for (const part of this.#byId.get(id) ?? []) this.#chosen.add(part);
     if (this.#byKey.size > 0) await this.#chooseSeen();
-    // The iteration of a set also visits what is added meanwhile.
+    // This loop also visits the commits that it adds to the set.
     for (const { part, keys, needs } of this.#chosen) {
       for (const other of [...needs, ...(this.#byId.get(part?.id ?? '') ?? [])]) this.#chosen.add(other);
       for (const [key, seen] of keys) this.#see(key, seen);
@@ -135,7 +139,7 @@ class Completer {
   /** Notes that the restore has this part. */
   #count({ id, nodes }: NonNullable<Commit['part']>, { name }: BackupNode): void {
     const dumped = this.#dumped.get(id);
-    // The manifest may know only some of the nodes. The first part in an archive names all.
+    // The manifest may name only some nodes of the transaction. The first part found in an archive names them all.
     const before = this.#dumped.delete(id) ? undefined : this.#lacking.get(id);
     const lacking = before ?? new Set(nodes.filter((node) => dumped?.includes(node) !== true));
     lacking.delete(name);
@@ -143,7 +147,10 @@ class Completer {
     else this.#lacking.set(id, lacking);
   }
 
-  /** Reads the archives side by side, so that only the transactions of one moment are in memory. */
+  /**
+   * Finds the transactions that the restore has only in part. The archives are read in time order, side by side, so
+   * that only the transactions of one moment are in memory.
+   */
   async #findLacking(): Promise<void> {
     for (const { id, dumped, missing } of this.#cut.manifest.splitTransactions) {
       this.#dumped.set(id, dumped);
@@ -182,7 +189,10 @@ class Completer {
     }
   }
 
-  /** Reads on while a part of this node is still missing. Returns the time of the last commit that it has read. */
+  /**
+   * Reads the node's archive past the restore point: for `readAheadMs`, and further while a transaction part of this
+   * node is missing. Returns the time of the last commit that was read.
+   */
   async #readAhead(node: BackupNode, point: RestorePoint): Promise<number> {
     const awaited = new Set([...this.#lacking].flatMap(([id, nodes]) => (nodes.has(node.name) ? id : [])));
     const lastOf = new Map<string, Commit>();
@@ -209,7 +219,10 @@ class Completer {
     return reached.timeMs;
   }
 
-  /** Each write of a row also writes its version. Returns the number of keys that the row adds. */
+  /**
+   * Adds the row's key to the commit, and returns the number of keys added. Rows of collections are skipped, because
+   * each write of a row also writes its version.
+   */
   #take(commit: Commit, row: ArchiveRow): number {
     const label = row.row.table.collection;
     commit.part ??= partOf(row);
@@ -227,7 +240,10 @@ class Completer {
     if (commit.part !== null) append(this.#byId, commit.part.id, commit);
   }
 
-  /** The restore has a version of the key with the clock `seen`. So it needs the commits that this clock covers. */
+  /**
+   * Chooses the commits of the key that the clock `seen` covers. The restore has a version that has seen these commits,
+   * so it needs them too.
+   */
   #see(key: string, seen: Clock): void {
     for (const commit of this.#byKey.get(key) ?? []) {
       const { number } = commit.node;
@@ -236,8 +252,8 @@ class Completer {
   }
 
   /**
-   * A replica may have received rows of a commit that lies after the restore point of its origin. The dumps need no
-   * such search: the manifest names all transactions that committed between the snapshots.
+   * Chooses the commits that lie after the restore point of their origin, but whose rows a replica had already
+   * received. The dumps need no such search: the manifest names all transactions that committed between the snapshots.
    */
   async #chooseSeen(): Promise<void> {
     const seen = new Map<string, Clock>();

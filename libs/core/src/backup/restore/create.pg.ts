@@ -2,8 +2,8 @@
  * Restores collections that the cluster does not have, with their versions, conflicts, CRDT fields and requests.
  *
  * Each node loads all of them in one transaction, before the tables are published. So no row travels between the nodes,
- * and a failure leaves nothing. When all nodes have committed, the cluster decides on each collection, and the nodes
- * take the loaded tables (schema/create/loaded.pg.ts). A node that is down copies the rows when it returns.
+ * and a failure leaves nothing. When all nodes have committed, the cluster decides to create each collection, and the
+ * nodes adopt the loaded tables (schema/create/loaded.pg.ts). A node that is down copies the rows when it returns.
  */
 import type pg from 'pg';
 import { collectionNamed, nextNumber, presentNodes, type Topology } from '../../cluster/topology/door.ts';
@@ -143,7 +143,9 @@ export async function loadOnNode(
   return counts;
 }
 
-/** What is created in a replicated schema must belong to the migration role, or no migration could change it. */
+/**
+ * Runs `create` as the migration role if the schema is replicated. Otherwise no migration could change the new objects.
+ */
 async function asOwnerOf(
   client: pg.Client,
   creation: Creation,
@@ -158,7 +160,8 @@ async function asOwnerOf(
 
 async function scriptOf({ name, source, table }: Creation, from: StageSource): Promise<TableScript> {
   const toc = await tocOf(from, source);
-  // The indexes of the definition are built for the rows of each node. The dump may also lack them.
+  // Leave out the indexes that come from the collection's definition. Each node builds them for its own rows, and the
+  // dump may lack them.
   const ofDefinition = toc.entries
     .map(({ tag }) => tag)
     .filter((tag) => source.definition.attached === undefined && isBuiltSeparately(source.table, tag));
@@ -168,8 +171,8 @@ async function scriptOf({ name, source, table }: Creation, from: StageSource): P
 }
 
 /**
- * Gives all versions the epoch that the collection has in this cluster. A winner that had won only by its epoch gets a
- * later time than its losers. Returns the number of rows of each shard, which the same scan yields.
+ * Gives all versions the epoch that the collection has in this cluster. A version that won a conflict only by its epoch
+ * gets a later timestamp than its losers, so that it still wins. Returns the number of rows of each shard.
  */
 async function takeEpoch(client: pg.Client, { table, epoch }: Creation, stage: Stage): Promise<number[]> {
   const wanted = versionEpoch(epoch);
@@ -184,7 +187,7 @@ async function takeEpoch(client: pg.Client, { table, epoch }: Creation, stage: S
        where l.key = ${keyTextSql(inVersions(table), 'v.')} and l.hlc >= v.hlc
        and exists (select from ${stage.conflicts} c
          where c.key = l.key and c.state = 'open' and c.loser_epoch < v.epoch and c.loser_hlc >= v.hlc)`,
-      // An update of all rows would leave the table twice as large.
+      // Rewrite the table with `alter table`, because an update of all rows would double its size.
       `alter table ${stage.versions} alter column epoch type bigint using ${wanted}`,
     ]);
   await client.query(`update ${stage.conflicts} set loser_epoch = ${wanted} where loser_epoch <> ${wanted}`);
@@ -198,7 +201,10 @@ const conflictIdSql = String.raw`encode(substr(sha256(convert_to($1::text, 'UTF8
   convert_to(c.key, 'UTF8') || '\x00'::bytea || convert_to(c.loser_origin || '.' || c.loser_counter, 'UTF8')),
   1, 16), 'hex')::uuid`;
 
-/** Writes the collection's rows of the tables that all collections share. `applied` keeps them from being sent. */
+/**
+ * Inserts the collection's rows into the tables that all collections share. Conflicts get `applied` set, so that they
+ * are not replicated.
+ */
 async function keepRecords(
   client: pg.Client,
   creation: Creation,
@@ -214,7 +220,7 @@ async function keepRecords(
      select $1, r.key, r.request, r.origin, r.counter, r.hlc, r.clock, r.at from ${stage.requests} r`,
     `insert into pgquorum.unfolded (collection, key) select $1, u.key from ${stage.unfolded} u`,
   ];
-  // The archive has no requests. The last write of each key names its own.
+  // The archive has no rows of pgquorum.request. Rebuild them from the versions: each names the request that wrote it.
   if (hasReplay(from)) {
     const hasFields = definition.conflicts.strategy === 'crdt';
     const sinceMs = Date.parse(from.manifest.startedAt) - 3_600_000;
@@ -233,7 +239,7 @@ async function completeTable(client: pg.Client, creation: Creation): Promise<voi
   const vectors = await countVectors(client, creation);
   await reconcileIndexes(client, name, wantedIndexes(creation, vectors), { inTransaction: true });
   await openRanges(client, name);
-  // Tombstones count too: the key of a deleted row is not given out again.
+  // Include the keys of tombstones, so that a sequence does not give out the key of a deleted row again.
   const used = await usedNumbers(client, name, [
     { name: tableSql(table), columns: source.dumps[0]!.rows.columns },
     { name: versionTable(table), columns: table.key.map((column) => column.name), nameOf: versionKeyName },
@@ -242,8 +248,9 @@ async function completeTable(client: pg.Client, creation: Creation): Promise<voi
 }
 
 /**
- * Adds what needs other tables or roles. A failure is a warning, because the rows matter more. The rows may violate a
- * foreign key, since each node checks only its own writes. The foreign key then applies only to new writes.
+ * Adds foreign keys, grants, policies and rules, which need other tables or roles. A failure is only a warning, because
+ * the rows matter more. The rows may violate a foreign key, since each node checks only its own writes. The foreign key
+ * is then added as `not valid`.
  */
 async function addReferences(
   client: pg.Client,
@@ -261,7 +268,7 @@ async function addReferences(
   }
 }
 
-/** Ends the loading on nodes that all have their transaction open. Each gets its own share of the sequences. */
+/** Finishes the load, while each node still has its transaction open. Each node gets its own share of the sequences. */
 export async function finishLoading(
   open: readonly Session<JobNode>[],
   creation: Creation,
@@ -276,7 +283,10 @@ export async function finishLoading(
   for (const { client } of open) await markLoaded(client, table, { restore, epoch });
 }
 
-/** `nodes` have loaded the collection. The other nodes catch up later, as if they had been down. */
+/**
+ * Has the cluster decide to create the collection, which `nodes` have loaded. The other nodes catch up later, as if
+ * they had been down.
+ */
 export async function decideCreation(
   nodes: readonly JobNode[],
   { name, table, definition, replicas, epoch }: Creation,
@@ -296,9 +306,9 @@ export async function decideCreation(
 }
 
 /**
- * Raises the purge horizons over the node numbers of the old cluster. Purging waits only for the writes of present
- * nodes, so it would never remove a tombstone that has seen a write of the old cluster. This is safe when every node
- * has the restored states, because no more writes under the old numbers can arrive.
+ * Raises the purge horizons so that they cover all writes under the node numbers of the old cluster. Purging waits only
+ * for the writes of present nodes, so it would never remove a tombstone that has seen a write of the old cluster. This
+ * is safe when every node has the restored states, because no more writes under the old numbers can arrive.
  */
 export async function closeOldNumbers(
   client: pg.Client,

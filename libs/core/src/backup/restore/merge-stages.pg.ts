@@ -1,7 +1,7 @@
 /**
- * Merges the states that two nodes had of a collection, as replication would have. For almost all keys one side has
- * seen everything that the other has, and SQL takes that side. Only the keys with concurrent writes pass through
- * `mergeStates`, or through `mergeColumns` if the table has counters or merged columns.
+ * Merges the states that two nodes had of a collection, as replication would have. For almost all keys one node has
+ * seen all writes of the other, and an SQL statement takes that node's state. Only the keys with concurrent writes pass
+ * through `mergeStates`, or through `mergeColumns` if the table has counters or merged columns.
  */
 import type pg from 'pg';
 import type { CollectionTable } from '../../collections/definition.ts';
@@ -34,7 +34,7 @@ import { asLoser, mergeColumns, sourceIn, type MergeRules } from '../../model/ve
 import { ownColumns, withColumns } from '../../model/columns/state.ts';
 import { describeTable } from '../../postgres/columns.pg.ts';
 
-/** The tables that hold the parts of a dump, as SQL names them. */
+/** The SQL names of the tables into which the parts of one dump are loaded. */
 export type Stage = Readonly<Record<DumpPart, string>>;
 
 interface Sides {
@@ -56,7 +56,7 @@ interface Concurrent {
   readonly theirRow: string | null;
 }
 
-/** Each key comes with two rows, which may be large. */
+/** A small batch, because each key comes with two rows, which may be large. */
 const keysAtOnce = 20;
 const merged = 'pg_temp.restore_merged';
 const taken = 'pg_temp.restore_taken';
@@ -84,7 +84,8 @@ export async function mergeStage(
       decided_by = excluded.decided_by, reason = excluded.reason where ${advancesSql('excluded', 'c')}`);
   await mergeConcurrent(client, collection, sides);
   await runAll(client, [
-    // The winner of a merge is the greater winner. Operations on CRDT fields add to `seen` and keep the winner.
+    // Take the state of `from` if its version is greater, or if it has seen more. The second test is needed because
+    // operations on CRDT fields add to `seen` without changing the version.
     `create table ${taken} as select ${keyColumnsSql(versions, 'f.')} from ${from.versions} f
       left join ${into.versions} v on ${sameKeySql(versions, 'v', 'f')} where v.hlc is null
       or ${orderSql('f')} > ${orderSql('v')} or ${includesSql('f', 'v')} and not ${includesSql('v', 'f')}`,
@@ -143,14 +144,17 @@ function concurrentSql({ table, dumps }: BackupCollection, { from, into }: Sides
     where not ${includesSql('v', 'f')} and not ${includesSql('f', 'v')}`;
 }
 
-/** The open losers are left out. They never win, and their records are merged already. */
+/** The state of a key without its open losers. Losers never win a merge, and their records are already merged. */
 const stateOf = (side: Side, row: string | null): KeyState<string | null> => ({
   winner: { version: versionFrom(side.fields, side), row },
   seen: side.seen,
   losers: [],
 });
 
-/** Records the new losers. Leaves what each key has seen, and its CRDT fields, in the table `merged`. */
+/**
+ * Merges the keys with concurrent writes, and records the new losers. Stores `seen` and the CRDT fields of each key in
+ * the table `merged`.
+ */
 async function mergeConcurrent(client: pg.Client, collection: BackupCollection, sides: Sides): Promise<void> {
   const columns = conflictColumns.join(', ');
   await client.query(`create table ${merged} (key text collate "C", seen jsonb, crdt jsonb, row jsonb)`);
@@ -173,7 +177,10 @@ async function mergeConcurrent(client: pg.Client, collection: BackupCollection, 
 
 type Outcome = KeyState<string | null> & { readonly row?: Record<string, string | null> };
 
-/** The merged row keeps the dot of the greater version, because no node writes it. Only `seen` distinguishes them. */
+/**
+ * Merges two rows column by column. The result keeps the dot of the greater version, because the merge is not a write
+ * of any node. Only `seen` distinguishes the result from that version.
+ */
 function mergeRows(collection: BackupCollection, rules: MergeRules, states: readonly Outcome[]): Outcome {
   const sides = states
     .map(({ winner, seen }) => ({ ...winner!, seen }))
@@ -191,7 +198,7 @@ function mergeRows(collection: BackupCollection, rules: MergeRules, states: read
     version: asLoser(sides[at]!.version, lost),
   }));
   if (!merge.isNew) return { winner, seen, losers };
-  // The stage has the row of the greater version already.
+  // Return no merged row: the stage gets the row of the greater version anyway.
   if (sides[merge.from]!.version.deleted) return { winner, seen, losers: [sides[merge.from]!] };
   const rows = sides.map(({ row }) => JSON.parse(row ?? '{}') as NonNullable<Outcome['row']>);
   const valueOf = (name: string): string | null => {

@@ -3,8 +3,8 @@
  * nodes had at their restore points. A write that reached them later is missing, although it is older than the moment.
  *
  * The last heartbeat before a restore point says up to when the node had everything (archive/received.ts). That is
- * always a little before the moment. So this reads on, until a heartbeat shows that the rest has arrived, and checks
- * what came.
+ * always a little before the moment. So this code reads further, until a heartbeat shows that the remaining writes have
+ * arrived, and checks those writes.
  */
 import {
   conflictsLabel,
@@ -21,17 +21,17 @@ import { hasCode } from '../../platform/errors/error.ts';
 import { readAheadMs, type Cut } from './complete.ts';
 
 export interface Missing {
-  /** Each says which writes may be missing, and why. */
+  /** Each warning says which writes may be missing, and why. */
   readonly warnings: string[];
-  /** The backup's own warnings apply, because no heartbeat before the restore points says more. */
+  /** True if a node has no heartbeat before its restore point. Then the warnings of the backup itself still apply. */
   readonly isAtSnapshot: boolean;
-  /** A warning may go away when the archive has grown. */
+  /** True if a warning may go away when the archive has grown. */
   readonly isUndecided: boolean;
 }
 
-/** Under load, some writes are on their way at every moment. Those of the last second do not count as missing. */
+/** Under load, some writes are always in transit. So the writes of the last second do not count as missing. */
 const inFlightMs = 1000;
-/** Heartbeats and the stored positions of a healthy edge are at most this old. */
+/** While replication between two nodes is healthy, its heartbeats and stored positions are at most this old. */
 const heardWithinMs = 10_000;
 
 const isBehind = ({ completeMs, obstacle }: Limit, atMs: number): boolean =>
@@ -40,7 +40,7 @@ const isBehind = ({ completeMs, obstacle }: Limit, atMs: number): boolean =>
 const warningOf = (limit: Limit, more = ''): string =>
   `${writesText(limit)} may be missing: at that moment, ${obstacleText(limit)}${more}`;
 
-/** `namedMs` is the moment, if it lies before the end of the archives. */
+/** `namedMs` is the moment that the caller asked for, or null if that moment is not before the end of the archives. */
 export async function findMissing(cut: Cut, namedMs: number | null): Promise<Missing> {
   const { target, manifest, collections, points, signal } = cut;
   const isInParts = collections.some(({ definition }) => definition.replicationFactor !== undefined);
@@ -90,12 +90,13 @@ async function checkArrivals(
 ): Promise<Omit<Missing, 'isAtSnapshot'>> {
   const { node } = source;
   const warnings: string[] = [];
-  // `awaited` are the limits at the restore point that the node has not overcome yet. `latest` are those of the last
-  // heartbeat.
+  // `awaited` has the origins whose writes up to the moment have not all arrived yet, with their limits at the restore
+  // point. `latest` has the limits of the last heartbeat that was read.
   let awaited = limits?.filter(({ completeMs }) => completeMs < namedMs);
   let latest = limits ?? [];
   let [earliestMs, reachedMs] = [Infinity, point.timeMs];
-  // A node that is behind applies only the last of several writes of a row. So any write may hide an earlier one.
+  // Whether a write from before the moment may have arrived late. A node that is behind applies only the last of
+  // several writes of a row, so for such a node any arrival may hide an earlier write.
   const isLate = (limit: Limit): boolean =>
     earliestMs < (isBehind(limit, namedMs) ? Infinity : namedMs - inFlightMs);
   const latestOf = (limit: Limit): Limit | undefined => latest.find(({ origin }) => origin === limit.origin);

@@ -3,7 +3,7 @@ import { invalid, isTime } from '../../platform/requests/fields.ts';
 
 export interface MomentContext {
   readonly nowMs: number;
-  /** For a time that names no zone. Without it, such a time is refused. */
+  /** The time zone for a time that names none. If this is not set, such a time is refused. */
   readonly zone?: string;
 }
 
@@ -44,7 +44,7 @@ function momentMs(text: string, context: MomentContext): number {
   return inZone(Date.parse(wall), zone);
 }
 
-/** `wallMs` is the time of the zone's clocks, as if they showed UTC. */
+/** Converts a local time of the zone to UTC. `wallMs` is the local time, parsed as if it were UTC. */
 function inZone(wallMs: number, zone: string): number {
   const offsetAt = offsetsOf(zone);
   const offsets = new Set([offsetAt(wallMs - dayMs), offsetAt(wallMs + dayMs)]);

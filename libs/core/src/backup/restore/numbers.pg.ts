@@ -1,10 +1,10 @@
 /**
- * Gives the nodes of an empty cluster numbers above all that a backup knows. The restored versions keep their dots, and
- * no new write can get one of them, or one that the old cluster drew after the restored moment.
+ * Gives the nodes of an empty cluster numbers above all that a backup knows. The restored versions keep their dots, so
+ * a new write must not get any of these dots, or a dot that the old cluster used after the restored moment.
  *
- * This only begins the change. The replicator of each node finishes it, as it does for a node that was restored from a
- * physical backup (membership/identity/), and then restarts its loops. That ends the run of the job, and the next run
- * finds the work done.
+ * This file only begins the renumbering. The replicator of each node finishes it, as it does for a node that was
+ * restored from a physical backup (membership/identity/), and then restarts its loops. That ends the run of the job,
+ * and the next run finds the work done.
  */
 import { TopologyStore, type PeerIdentity } from '../../cluster/control/door.pg.ts';
 import { nextNumber, nodeNamed } from '../../cluster/topology/door.ts';
@@ -45,7 +45,7 @@ export async function takeNumbersAbove(
     const topology = await store.read();
     for (const { name, node, client } of open) {
       if (node.number <= highest || nodeNamed(topology, name)?.number !== node.number) return false;
-      // A resync that is still running would copy all restored rows once more.
+      // Wait for resyncs to end. A resync that is still running would copy all restored rows once more.
       const busy = await client.query(`select from pgquorum.source s where s.state <> 'ready'`);
       if (busy.rows.length > 0) return false;
     }

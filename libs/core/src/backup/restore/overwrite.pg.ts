@@ -1,7 +1,7 @@
 /**
- * Makes collections that exist equal to their stages. These are ordinary writes of one node: the triggers give them
- * versions that have seen everything here, and replication takes them to all replicas. Only rows that differ are
- * written, so repeating it writes nothing.
+ * Overwrites existing collections with their stages, the temporary tables that hold the restored rows. It uses ordinary
+ * writes on one node: the triggers give them versions that supersede all that this node has, and replication takes them
+ * to all replicas. Only rows that differ are written, so a second run writes nothing.
  *
  * One statement writes all collections. Foreign keys are checked at its end, so the order of tables does not matter.
  */
@@ -36,7 +36,7 @@ export interface Difference extends Overwriting {
   /** A temporary table with the keys that differ. */
   readonly keys: string;
   readonly counts: RowCounts & { readonly rows: number };
-  /** The columns that both sides have, each with its value in the staged row `r`. */
+  /** The columns that both the table and the backup have, each with the SQL for its value in the staged row `r`. */
   readonly columns: readonly (ExistingColumn & { readonly value: string; readonly stagedType: string })[];
   /** Whether a row can be deleted and inserted again without any effect on other rows or columns. */
   readonly isReplaceable: boolean;
@@ -47,7 +47,10 @@ export interface Difference extends Overwriting {
 const isSet = ({ live }: Overwriting, { name, identity }: ExistingColumn): boolean =>
   identity !== 'a' && !live.table.key.some((column) => column.name === name);
 
-/** Must run in a transaction with `loadSettings`. It only reads the collection. */
+/**
+ * Compares the collection with its stage, and does not change the collection. Must run in a transaction with
+ * `loadSettings`.
+ */
 export async function findDifference(client: pg.Client, overwriting: Overwriting): Promise<Difference> {
   const { source, live, stage } = overwriting;
   const { name, table } = live;
@@ -115,7 +118,9 @@ const actingKeysSql = `select k.conname as name, k.conrelid::regclass::text as c
   from pg_constraint k where k.contype = 'f' and k.conparentid = 0 and k.confrelid = $1::regclass
     and k.conrelid <> all($2::text[]::regclass[]) order by 2, 1`;
 
-/** Throws if a foreign key would delete or change rows of a table that is not restored. No backup may have them. */
+/**
+ * Throws if a foreign key would delete or change rows of a table that is not restored. Those rows may be in no backup.
+ */
 export async function refuseSideEffects(client: pg.Client, all: readonly Difference[]): Promise<void> {
   const restored = all.map(({ live }) => tableSql(live.table));
   for (const difference of all) {
@@ -179,8 +184,9 @@ const fieldsSql = ({ live }: Overwriting, state: string): string =>
   `pgquorum.crdt_values(coalesce(${state}, '{}'), ${quoteText(JSON.stringify(live.definition.conflicts.crdt))})`;
 
 /**
- * `__step` says what happens to the key, and `__fields` whether its CRDT fields differ. The rank of a key never goes
- * down, and must not name another model than that of its embedding. So a key with a later model is kept.
+ * SQL for the keys that differ. `__step` says what happens to the key, and `__fields` whether its CRDT fields differ. A
+ * key that now has a later embedding model is not restored: its rank never goes down, and must name the model of its
+ * embedding.
  */
 function differingKeysSql(overwriting: Overwriting & Pick<Difference, 'columns'>): string {
   const { live, stage, columns } = overwriting;
@@ -188,7 +194,7 @@ function differingKeysSql(overwriting: Overwriting & Pick<Difference, 'columns'>
   const { crdt, models } = definition.conflicts;
   const first = quoteName(table.key[0]!.name);
   const compared = columns.filter((column) => isSet(overwriting, column));
-  // This compares the stored bytes, so it works for every type, and is exact where `=` is not.
+  // The operator `*<>` compares the stored bytes, so it works for every type, and is exact where `=` is not.
   const differs =
     compared.length === 0
       ? 'false'
@@ -217,7 +223,7 @@ function differingKeysSql(overwriting: Overwriting & Pick<Difference, 'columns'>
   ) k where ${isWrittenSql(overwriting, 'k')}`;
 }
 
-/** Users wait behind the locks that the transaction has, so it does not wait long for further ones. */
+/** The lock timeout is short, because users wait for the locks that the transaction already holds. */
 const writeSettings = { lock_timeout: '10s', 'pgquorum.keeps_model': 'on' };
 
 /** Begins a transaction and writes. The caller commits. */
@@ -227,7 +233,7 @@ export async function writeDifferences(client: pg.Client, all: readonly Differen
   try {
     await write(client, differences, false);
   } catch (cause) {
-    // Rows that have exchanged unique values cannot be updated one after the other.
+    // Rows that have swapped unique values cannot be updated one by one. Try again, and delete and insert the rows.
     if (!hasCondition(cause, 'unique_violation', 'exclusion_violation')) throw cause;
     await rollBack(client);
     await begin(client, { settings: writeSettings });
@@ -243,7 +249,7 @@ async function write(
   if (differences.length === 0) return;
   const enabling = await disableUsersTriggers(client, differences);
   const steps = differences.map((one) => stepsOf(one, replaces && one.isReplaceable));
-  // Each part waits for the one before it, so a unique value is free before another row takes it.
+  // Each `with` query waits for the previous one, so a unique value is free before another row takes it.
   const parts = (['remove', 'update', 'insert'] as const)
     .flatMap((kind) => steps.flatMap((step) => step[kind] ?? []))
     .map(
@@ -278,7 +284,7 @@ function stepsOf(
         ? null
         : (after) => `update ${target} t set ${set.join(', ')} from ${staged}
           where ${after} and k.__step = 'updated' and ${sameKeySql(table, 'k', 't')}`,
-    // A row that a user has inserted since the comparison counts as written after the restore.
+    // `do nothing` keeps a row that a user has inserted since the comparison, as if it were written after the restore.
     insert: (after) => `insert into ${target} (${columns.map(({ name }) => quoteName(name)).join(', ')})
       overriding system value select ${columns.map(({ value }) => value).join(', ')} from ${staged}
       where ${after} and ${among('inserted')} on conflict (${keyColumnsSql(table)}) do nothing`,
@@ -286,8 +292,9 @@ function stepsOf(
 }
 
 /**
- * A trigger of a user would change the restored rows, or repeat what it did when they were first written. Other
- * sessions never see it disabled: their writes wait for the commit. Returns the statements that enable it again.
+ * Disables the users' triggers, and returns the statements that enable them again. Such a trigger would change the
+ * restored rows, or repeat what it did when they were first written. Other sessions never see a trigger disabled,
+ * because their writes wait for the commit.
  */
 async function disableUsersTriggers(
   client: pg.Client,
@@ -309,8 +316,8 @@ async function disableUsersTriggers(
 }
 
 /**
- * Gives the new versions the model and the CRDT fields of the backup. No operation can lower a g-counter. So the fields
- * begin a new incarnation, as after a delete and an insert, and then get their values.
+ * Gives the new versions the embedding model and the CRDT fields of the backup. No operation can lower a g-counter. So
+ * the fields begin a new incarnation, as after a delete and an insert, and then get their values.
  */
 async function restoreVersionParts(client: pg.Client, difference: Difference): Promise<void> {
   const { live, stage, keys } = difference;

@@ -38,15 +38,15 @@ interface Candidate {
   readonly manifest: Manifest;
   readonly collections: readonly BackupCollection[];
   readonly nodes: readonly BackupNode[];
-  /** The last moment that all these nodes reach. */
+  /** The last moment that the archives of all these nodes reach. */
   readonly lastMs: number;
-  /** Whether its archive may still grow. */
+  /** Whether the archive of this backup may still grow. */
   readonly isOpen: boolean;
 }
 
-/** An archive that is being written is at most this far behind. */
+/** An archive that is still being written is at most this far behind the present. */
 const archiveLagMs = 90_000;
-/** If the archives end in the middle of a transaction, the newest whole state is searched for this much earlier. */
+/** If the archives end in the middle of a transaction, the restore tries to stop this much earlier instead. */
 const stepsBackMs = [1000, 15_000];
 
 export async function planRestore(request: RestoreRequest, planning: Planning): Promise<RestorePlan> {
@@ -97,13 +97,16 @@ export async function planRestore(request: RestoreRequest, planning: Planning): 
   if (completion !== null) planning.onCompletion?.(completion);
   const completed = completion?.completed ?? null;
   const isEmpty = [...topology.collections.values()].every(({ live }) => live === null);
-  // A cluster that has dropped these collections is most likely the one that made the backup.
+  // If the cluster once had these collections, it most likely made the backup itself, and keeps its node numbers.
   const isOther = manifest.collections.every(({ name }) => !topology.collections.has(name));
   const [isComplete, takesNumbers] = [lacks.length === 0, isEmpty && isOther];
   return { backup: manifest.id, points, completed, collections, takesNumbers, isComplete, warnings };
 }
 
-/** The backup that comes closest to the moment. That may be an older one, if only that one has an archive. */
+/**
+ * Chooses the backup that comes closest to the moment. An older backup may be closer, if the newer ones have no
+ * archive.
+ */
 async function chooseBackup(
   request: RestoreRequest,
   wantedMs: number,
@@ -131,7 +134,7 @@ async function chooseBackup(
   );
 }
 
-/** Newest first, and at least one. */
+/** Returns the backups that fit the request, newest first. Throws if there is none. */
 async function backupsWith(
   { backup, collections }: RestoreRequest,
   target: BackupTarget,
@@ -140,9 +143,9 @@ async function backupsWith(
     backup === undefined
       ? await listBackups(target)
       : { backups: [await readManifest(target, backup)], damaged: [] };
-  // An older backup must not stand in for a damaged one unnoticed. Reading the manifest throws the reason.
+  // If the newest backup is damaged, fail instead of silently using an older one. `readManifest` throws the error.
   if (damaged[0] !== undefined && damaged[0] > (backups[0]?.id ?? '')) await readManifest(target, damaged[0]);
-  // A new cluster may have written an empty backup to the same target.
+  // Skip backups without collections: a new cluster may have written one to the same target.
   const filled = backups.filter((manifest) => backup !== undefined || manifest.collections.length > 0);
   const isOfEverything = collections === undefined && filled.some(({ isOfAll }) => isOfAll);
   const fitting = filled.filter((manifest) =>
@@ -165,7 +168,8 @@ async function candidateOf(
 ): Promise<Candidate> {
   const { target, signal } = planning;
   const collections = manifest.collections.filter(({ name }) => request.collections?.includes(name) ?? true);
-  // One node has whole transactions of the collections that it holds in full. Parts and leases need all nodes.
+  // One node is enough, unless a collection has a replication factor or is leased. Then the parts of a transaction are
+  // on several nodes, and all dumps are needed.
   const hasParts = collections.some(({ definition }) => isSpread(definition));
   const dumped = collections.flatMap(({ dumps }) => (hasParts ? dumps : dumps.slice(0, 1)));
   const used = manifest.nodes.filter(({ name }) => dumped.some(({ node }) => node === name));
@@ -218,7 +222,10 @@ const splitWarnings = ({ incomplete, short }: Completion): string[] => [
   ),
 ];
 
-/** All nodes stop at the same time. Otherwise one could have a part of a transaction that its origin does not have. */
+/**
+ * Chooses the restore point of each node. All nodes stop at the same time. Otherwise a node could have a part of a
+ * transaction that the origin of that part does not have.
+ */
 async function pointsOf(
   { manifest, nodes, lastMs }: Candidate,
   wantedMs: number,

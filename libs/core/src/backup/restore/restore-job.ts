@@ -12,7 +12,7 @@ export interface RestoreRequest {
   /** The name under which the only collection is restored. */
   readonly as?: string | undefined;
   readonly dryRun?: boolean | undefined;
-  /** Overwrites rows also if writes from before the moment may be missing. */
+  /** Overwrites rows even if writes from before the moment may be missing. */
   readonly allowIncomplete?: boolean | undefined;
 }
 
@@ -24,9 +24,12 @@ export interface RowCounts {
 
 export interface RestoredCollection extends RowCounts {
   readonly name: string;
-  /** `created`: it has the versions of the backup. `overwritten`: it existed, and rows that differed were written. */
+  /**
+   * `created`: the collection is new, and has the versions of the backup. `overwritten`: the collection existed, and
+   * the rows that differed were written.
+   */
   readonly how: 'created' | 'overwritten';
-  /** The number of rows at the moment. */
+  /** The number of rows at the restored moment. */
   readonly rows: number;
 }
 
@@ -44,12 +47,18 @@ export interface RestoreResult {
   readonly warnings: readonly string[];
 }
 
-/** The choices of the first run. Later runs keep them, although the archive has grown and collections exist by then. */
+/**
+ * The choices of the job's first run. Later runs keep them, even if the archive has grown or the collections exist by
+ * then.
+ */
 export interface RestorePlan {
   readonly backup: string;
-  /** By the name of each node whose dumps are used. */
+  /** The restore point of each node whose dumps are used, by node name. */
   readonly points: Readonly<Record<string, PlannedPoint>>;
-  /** Null if the archives were not searched for split transactions. Otherwise they were read, and found whole. */
+  /**
+   * The ids of the split transactions that the restore completes. Null if the archives were not searched for them. If
+   * this is not null, the archives were already read and found undamaged.
+   */
   readonly completed: readonly string[] | null;
   readonly collections: readonly PlannedCollection[];
   readonly takesNumbers: boolean;
@@ -58,7 +67,7 @@ export interface RestorePlan {
 }
 
 export interface PlannedPoint {
-  /** A decimal number. */
+  /** The WAL position, as a decimal number. */
   readonly position: string;
   readonly timeMs: number;
   /** The commits after the restore point that complete transactions (complete.ts). */
@@ -66,10 +75,10 @@ export interface PlannedPoint {
 }
 
 export interface PlannedCollection {
-  /** Its name in the backup. */
+  /** The name of the collection in the backup. */
   readonly source: string;
   readonly name: string;
-  /** Null if the collection exists. */
+  /** How to create the collection. Null if it exists. */
   readonly created: {
     readonly definition: CollectionDefinition;
     readonly replicas: readonly (readonly string[])[];
@@ -80,7 +89,7 @@ export interface RestoreCheckpoint {
   readonly plan: RestorePlan;
   /** Set when all files were checked. */
   readonly isChecked: boolean;
-  /** The collections that are committed. Those that are created may still lack their decision. */
+  /** The collections whose rows are committed. The cluster may not yet have decided to create the new ones. */
   readonly done: readonly RestoredCollection[];
   readonly warnings: readonly string[];
 }

@@ -2,8 +2,8 @@
  * Runs a restore: plans it (plan.ts), checks the files, overwrites the collections that exist (overwrite.pg.ts), and
  * creates the others (create.pg.ts). docs/internals/decisions.md has the reasons.
  *
- * Invariant: nothing is changed before all files were read once and found whole. Each step is one transaction on each
- * node, so after a crash the next run repeats the step that was not committed, with the stored plan.
+ * Invariant: nothing is changed before all files were read once and found undamaged. Each step is one transaction on
+ * each node, so after a crash the next run repeats the step that was not committed, with the stored plan.
  */
 import { TopologyStore } from '../../cluster/control/door.pg.ts';
 import {
@@ -73,7 +73,10 @@ export interface RestorePlace {
   readonly signal: AbortSignal;
   readonly placement?: PlacementSettings;
   readonly onCompletion?: Planning['onCompletion'];
-  /** Without a job, the nodes keep their numbers and need no replicator. That suits nodes that nobody will write. */
+  /**
+   * Without a job, the nodes keep their numbers and need no replicator. Use that only for nodes that get no writes
+   * later.
+   */
   readonly job?: Pick<JobHandle<RestoreJob>, 'id' | 'checkpoint' | 'report' | 'reportLast'>;
 }
 
@@ -130,23 +133,26 @@ interface Run extends RestorePlace {
   readonly manifest: Manifest;
 }
 
-/** A node, and the shards of a collection that it writes. Undefined: all. */
+/** A node, and the shards of a collection that it writes. Undefined `shards` means all. */
 interface Writer {
   readonly on: OpenNode;
   readonly shards: readonly number[] | undefined;
 }
 
-/** How long to wait for the writes of other nodes before the comparison, and for the restored rows to arrive there. */
+/**
+ * How long to wait for replication: for the writes of other nodes to arrive before the comparison, and for the restored
+ * rows to reach the other nodes.
+ */
 const arriveWithinMs = 30_000;
 const spreadWithinMs = 300_000;
-/** Users may draw this many numbers from a sequence while it is moved. */
+/** Users may take this many numbers from a sequence while the restore advances it. */
 const sequenceMargin = 1000;
 
 class Restore {
   readonly #run: Run;
   #at: RestoreCheckpoint;
   readonly #warnings: Set<string>;
-  /** Each node that loads collections has an entry, which counts lines of the dumps. */
+  /** The progress of each node that loads collections, counted in lines of the dumps. */
   readonly #loads: { readonly collections: readonly BackupCollection[]; done: number; total: number }[] = [];
 
   constructor(run: Run, at: RestoreCheckpoint) {
@@ -192,8 +198,8 @@ class Restore {
   }
 
   /**
-   * A collection that is created under its own name gets its aliases back. Applications may be using a name that exists
-   * now, so that one is never switched.
+   * A collection that is created under its own name gets its aliases back. If the name of an alias is already in use,
+   * it is left as it is, because applications may rely on it.
    */
   async #restoreAliases(isDry: boolean): Promise<void> {
     const { store, manifest } = this.#run;
@@ -222,7 +228,7 @@ class Restore {
     return this.#run.manifest.collections.find(({ name }) => name === source)!;
   }
 
-  /** Counts each row of the backup once. Nodes load at the same time, so the slowest one decides how far it is. */
+  /** The progress counts each row of the backup once. The nodes load at the same time, so the slowest node counts. */
   get #progress() {
     let [done, total] = [0, 0];
     for (const planned of this.#at.plan.collections) {
@@ -247,7 +253,7 @@ class Restore {
     return this.#save({ done: [...others, ...done] });
   }
 
-  /** Enters the collections, which one node is about to load, in the progress. */
+  /** Returns the source from which one node loads the collections, and adds that load to the progress. */
   #source(collections: readonly BackupCollection[]): StageSource {
     const { target, manifest, signal, job } = this.#run;
     const { points } = this.#at.plan;
@@ -269,7 +275,7 @@ class Restore {
     };
   }
 
-  /** The collections that are to be created, and on which the cluster has not decided yet. */
+  /** The collections that the restore must create, and that the cluster has not yet decided to create. */
   #undecided(topology: Topology): Creation[] {
     return this.#at.plan.collections.flatMap((planned) => {
       const { live } = collectionNamed(topology, planned.name);
@@ -291,7 +297,8 @@ class Restore {
       ({ joining, change }) => joining !== null || change === 'leaving',
     );
     if (busy !== undefined) throw jobWaits(`node ${busy.name} is joining or leaving the cluster`);
-    // A node that returns creates only pgquorum's own tables, and copies only from replicas that have the rows.
+    // Some nodes must be up now. A node that returns later cannot create an attached table, and can copy rows only from
+    // replicas that have them.
     const isNeeded = (node: string): boolean =>
       this.#at.plan.takesNumbers ||
       creations.some(
@@ -314,7 +321,7 @@ class Restore {
       await target.check(file.name, file, { signal });
       await job?.report({ done: (done += file.bytes), total, unit: 'bytes' });
     }
-    // The checksums are those of the encrypted bytes, so they do not show that the key is missing.
+    // Decrypt one file of each dump to check the key. The checksums cover the encrypted bytes, and need no key.
     for (const { toc } of dumps) await target.readWhole(toc, { signal });
     if (this.#at.plan.completed !== null) return;
     for (const node of manifest.nodes.filter(({ name }) => Object.hasOwn(points, name))) {
@@ -386,7 +393,7 @@ class Restore {
     const work: (Writer & { planned: PlannedCollection })[] = [];
     for (const one of planned)
       for (const writer of await this.#writersOf(one, topology)) work.push({ ...writer, planned: one });
-    // A delete that is still on its way would arrive after the comparison, and stay.
+    // Wait for replication first. A delete that arrived after the comparison would not be undone by the restore.
     await this.#catchUp(planned, arriveWithinMs, 'earlier writes may arrive after the restore');
     const compared = await awaitAll(
       [...Map.groupBy(work, ({ on }) => on)].map(async ([on, its]) => ({
@@ -506,7 +513,10 @@ class Restore {
   }
 }
 
-/** Whether every node has the collection with all its rows. A node that has missed the decision follows by itself. */
+/**
+ * Whether every node has the collection with all its rows. A node that has missed the decision to create the collection
+ * catches up by itself.
+ */
 async function hasArrived(open: readonly OpenNode[], { name }: Creation): Promise<boolean> {
   const sql = `select from pgquorum.collection c where c.name = $1
     and not exists (select from pgquorum.pause p where p.collection = c.name and p.missed)`;
@@ -535,7 +545,10 @@ function overwritten(name: string, all: readonly Difference[]): RestoredCollecti
   return { name, how: 'overwritten', ...counts };
 }
 
-/** The result of a job hides the message of a server. Here the operator needs it, unless it has values of rows. */
+/**
+ * Converts errors of the server into errors that the operator can read. The result of a job normally hides the server's
+ * message. Here the message is shown, unless it may contain values of rows.
+ */
 async function explained<T>(node: string, work: () => Promise<T>): Promise<T> {
   try {
     return await work();

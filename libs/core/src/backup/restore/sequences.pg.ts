@@ -4,7 +4,10 @@ import { quoteName, quoteTable, type TableName } from '../../postgres/identifier
 import { inspectTable } from '../../schema/door.pg.ts';
 import { isRanged, openEnd } from '../../schema/door.ts';
 
-/** A dump has the range of one node, and the rows have numbers from the ranges of all. Must run in a transaction. */
+/**
+ * Removes the upper limit of sequences that were restored with the range of one node, because the rows have numbers
+ * from the ranges of all nodes. Must run in a transaction.
+ */
 export async function openRanges(client: pg.Client, table: TableName): Promise<void> {
   for (const { sequence } of (await inspectTable(client, '', table)).table!.columns)
     if (sequence !== null && isRanged({ increment: BigInt(sequence.increment), max: BigInt(sequence.max) }))
@@ -12,14 +15,14 @@ export async function openRanges(client: pg.Client, table: TableName): Promise<v
 }
 
 export interface UsedNumber {
-  /** As SQL names it. */
+  /** The SQL name of the sequence. */
   readonly sequence: string;
   readonly highest: string;
 }
 
 /**
- * The highest number of each sequence of `table` in the tables `from`, which have some of its columns. Must run in a
- * transaction.
+ * For each sequence of `table`, returns the highest number that is used in the tables `from`. These tables have some of
+ * the columns of `table`. Must run in a transaction.
  */
 export async function usedNumbers(
   client: pg.Client,
@@ -27,7 +30,7 @@ export async function usedNumbers(
   from: readonly {
     readonly name: string;
     readonly columns: readonly string[];
-    /** For a table that has other names for these columns. */
+    /** Maps a column of `table` to its name in this table, if the names differ. */
     readonly nameOf?: (column: string) => string;
   }[],
 ): Promise<UsedNumber[]> {
@@ -47,7 +50,10 @@ export async function usedNumbers(
   return used;
 }
 
-/** Moves by whole steps, so each node keeps its share of the numbers. Users may draw `margin` numbers meanwhile. */
+/**
+ * Advances each sequence past the used numbers. It moves by multiples of its increment, so each node keeps its share of
+ * the numbers. Users may take `margin` numbers meanwhile.
+ */
 export async function advanceSequences(
   client: pg.Client,
   used: readonly UsedNumber[],

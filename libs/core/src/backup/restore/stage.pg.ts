@@ -1,7 +1,8 @@
 /**
- * Builds the state of collections at the moment of a restore, in tables of one node. The server loads the dumps with
- * `copy`, and the archive is replayed on them. If a collection has several dumps, each is brought to its own restore
- * point, and then they are merged (merge-stages.pg.ts). Nothing here is replicated.
+ * Builds the state of collections at the moment of a restore, in tables of one node. One set of such tables is called a
+ * stage. The server loads the dumps with `copy`, and the archive is replayed on them. If a collection has several
+ * dumps, each is brought to its own restore point, and then they are merged (merge-stages.pg.ts). Nothing here is
+ * replicated.
  */
 import type pg from 'pg';
 import { tableNameOf, type CollectionTable } from '../../collections/definition.ts';
@@ -34,22 +35,22 @@ export interface StageSource {
   readonly manifest: Manifest;
   readonly points: RestorePlan['points'];
   readonly signal: AbortSignal;
-  /** Gets the number of rows and versions that were just loaded. */
+  /** Called with the number of rows and versions that were just loaded. */
   readonly onLoaded: (lines: number) => Promise<void>;
   readonly warn: (warning: string) => void;
 }
 
 /** The real tables of a collection that is created. The caller has created them, without indexes. */
 export interface Destination extends Pick<Stage, 'rows' | 'versions'> {
-  /** The statements that add the primary keys of both. */
+  /** The statements that add the primary keys of both tables. */
   readonly keys: readonly string[];
 }
 
 export interface Wanted {
   readonly collection: BackupCollection;
-  /** Undefined: temporary tables. */
+  /** The tables to load into. Undefined: temporary tables. */
   readonly into?: Destination | undefined;
-  /** Undefined: all. */
+  /** The shards to keep. Undefined: all. */
   readonly shards?: readonly number[] | undefined;
 }
 
@@ -67,7 +68,9 @@ export const tocOf = (
   collection: BackupCollection,
 ): Promise<Toc> => readDumpToc(target, manifest, usedDumps(collection, points)[0]!);
 
-/** A statement may take hours, and the server must notice if the process is gone meanwhile. */
+/**
+ * Disables timeouts, because a statement may take hours. TCP keepalives let the server notice if this process is gone.
+ */
 export async function prepareSession(client: pg.Client): Promise<void> {
   await client.query(
     `select set_config(s.name, '0', false) from pg_settings s
@@ -145,7 +148,9 @@ async function dropChecks(client: pg.Client, table: string): Promise<string[]> {
   return rows.map(({ add }) => `alter table ${table} ${add}`);
 }
 
-/** Leaves out a constraint or a unique index that the rows violate. The rows matter more. */
+/**
+ * Runs the statements, but skips a constraint or a unique index that the rows violate, because the rows matter more.
+ */
 export async function runIfRowsAllow(
   client: pg.Client,
   statements: readonly string[],
@@ -190,7 +195,8 @@ async function loadDump(client: pg.Client, source: StageSource, wanted: Wanted, 
     const copied = dump[part as DumpPart];
     if (copied.rows === 0) continue;
     const chunks = readCopied(target, manifest, copied, { signal });
-    // The table is new in this transaction. `freeze` means that neither readers nor vacuum rewrite its pages.
+    // `freeze` is allowed because the table is new in this transaction. With it, neither readers nor vacuum rewrite the
+    // pages later.
     const freeze = await mayFreeze(client, name);
     const text = `copy ${name} (${copied.columns.map(quoteName).join(', ')}) from stdin (freeze ${freeze})`;
     await copyIn(client, text, part in sharedTables ? chunks : counted(chunks, onLoaded));
@@ -258,8 +264,9 @@ async function dropOthers(
 }
 
 /**
- * A node may have states of shards that it does not hold. A new state is a write that it has not handed over yet, and
- * is kept. A state below the purge horizon is dropped: the replicas have merged it, and may have purged its tombstone.
+ * Drops outdated states of shards that the dumped node did not hold. A state below the purge horizon is outdated: the
+ * replicas have merged it, and may have purged its tombstone. A newer state is kept, because it is a write that the
+ * node had not yet sent to the replicas.
  */
 async function dropStale(
   client: pg.Client,

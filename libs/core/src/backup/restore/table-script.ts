@@ -1,7 +1,7 @@
 /**
  * Sorts the statements of a dump by when a restore runs them, and gives the table another name. Pure.
  *
- * They are SQL from the backup. They run in pgquorum's own sessions, with the rights of its role and no others.
+ * The statements come from the backup. They run in pgquorum's own sessions, with the rights of its role and no others.
  */
 import { PgquorumError } from '../../platform/errors/error.ts';
 import type { Toc, TocEntry } from '../../postgres/dump-toc.ts';
@@ -16,7 +16,7 @@ export interface TableScript {
   readonly after: readonly string[];
 }
 
-/** pgquorum sets up its sessions itself. */
+/** These entries only set up the session. They are skipped, because pgquorum sets up its sessions itself. */
 const sessionKinds = ['ENCODING', 'STDSTRINGS', 'SEARCHPATH'];
 
 const statementsOf = (entries: readonly TocEntry[]): string[] =>
@@ -30,7 +30,7 @@ function split({ entries }: Toc): { needed: string[]; table: string; rest: TocEn
   return { needed: statementsOf(entries.slice(0, at)), table, rest: entries.slice(at + 1) };
 }
 
-/** `leftOut` are the names of indexes that the caller builds itself. */
+/** The script for the table under its original name. `leftOut` names the indexes that the caller builds itself. */
 export function originalScript(toc: Toc, leftOut: readonly string[]): TableScript {
   const { needed, table, rest } = split(toc);
   const others = rest.filter(
@@ -50,8 +50,8 @@ const indexHead = new RegExp(
 );
 
 /**
- * The table as a copy, which may stand beside the original. It has the columns, the checks and the indexes, none of
- * them unique. It has no sequence, trigger, policy or partition. `name` is SQL.
+ * The script for a copy of the table, which may exist beside the original. The copy has the columns, the checks and the
+ * indexes, but no index is unique. It has no sequence, trigger, policy or partition. `name` is an SQL name.
  */
 export function copyScript(toc: Toc, name: string, leftOut: readonly string[]): TableScript {
   const { needed, table, rest } = split(toc);
@@ -66,7 +66,7 @@ export function copyScript(toc: Toc, name: string, leftOut: readonly string[]): 
       ({ kind, tag, create }) =>
         kind === 'INDEX' && !leftOut.includes(tag) && indexHead.exec(create!)?.[1] === original,
     )
-    // Further statements of the entry, such as `cluster on`, are about the original.
+    // Cut off further statements of the entry, such as `cluster on`, because they name the original table.
     .map(
       ({ create }) =>
         create!.replace(indexHead, () => `CREATE INDEX ON ${name} USING `).split(';\n\nALTER ')[0]!,

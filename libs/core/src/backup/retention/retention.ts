@@ -1,9 +1,10 @@
 /**
  * Removes the backups that the schedule no longer keeps, and the remains of backups that were interrupted.
  *
- * A moment needs one backup: the last one before it, with the archive in its folder. So retention finds the oldest
- * backup that it must keep, and removes only whole backups that are older. It never removes a backup that was made by
- * hand, one of another cluster, one whose manifest it cannot read, or one that is held (targets/hold.ts).
+ * A restore to a moment needs only the last backup before that moment, with the archive in its folder. So retention
+ * finds the oldest backup that it must keep, and removes only whole backups that are older. It never removes a backup
+ * that was made by hand, one of another cluster, one whose manifest it cannot read, or one that is held
+ * (targets/hold.ts).
  */
 import { wallClockMs } from '../../platform/runtime.ts';
 import type { BackupRetention } from '../../cluster/topology/door.ts';
@@ -12,12 +13,13 @@ import { manifestName, type Manifest } from '../format/manifest.ts';
 import { isHeld } from '../targets/hold.ts';
 import type { BackupTarget, Cancellable } from '../targets/target.ts';
 
-/** Files without a manifest are removed when nothing has happened to them for this long. */
+/** A folder without a manifest is removed when none of its files has changed for this long. */
 export const leftoverAfterMs = 24 * 3_600_000;
 
 /**
- * Only backups with this file count for the limits: regular ones that have passed their verification. Otherwise a
- * series of `alter table`, each of which begins a new backup, or a series of bad backups would push out the good ones.
+ * The name of a flag file. Only backups that have it count for the retention limits: regular backups that have passed
+ * their verification. Otherwise a series of bad backups, or of `alter table` statements that each begin a new backup,
+ * would push out the good ones.
  */
 const countedName = (id: string): string => `${id}/counted`;
 
@@ -31,7 +33,7 @@ export async function markCounted(
 
 export interface RetainedBackup {
   readonly id: string;
-  /** The first moment to which it can be restored. */
+  /** The earliest moment to which this backup can restore. */
   readonly fromMs: number;
   readonly isCounted: boolean;
 }
@@ -56,12 +58,12 @@ export function expiredBackups(
 export interface RetentionOptions extends Cancellable {
   readonly cluster: string;
   readonly keep: BackupRetention;
-  /** The backups whose archive is still written. Their successors may not have these changes yet. */
+  /** The backups whose archive is still being written. They are kept, because newer backups may lack these changes. */
   readonly archiving: readonly string[];
   readonly onRemoved: (id: string) => Promise<void> | void;
 }
 
-/** Returns false if it had to leave an expired backup, because that is still in use. */
+/** Returns false if an expired backup was not removed because it is still in use. */
 export async function removeExpired(target: BackupTarget, options: RetentionOptions): Promise<boolean> {
   const { cluster, keep, archiving, signal } = options;
   const backups: RetainedBackup[] = [];
@@ -83,7 +85,7 @@ async function removeUnlessHeld(target: BackupTarget, id: string, signal?: Abort
   const manifest = await target.readWhole(manifestName(id), { signal });
   if (await isHeld(target, id, { signal })) return false;
   await target.remove(manifestName(id), { signal });
-  // A reader may have taken its hold and read the manifest since the first check.
+  // Check again: a reader may have taken a hold and read the manifest since the first check.
   if (await isHeld(target, id)) {
     if (manifest !== null) await target.write(manifestName(id), manifest, { plain: true });
     return false;
@@ -94,7 +96,8 @@ async function removeUnlessHeld(target: BackupTarget, id: string, signal?: Abort
 
 /**
  * Removes folders without a manifest, temporary files and multipart uploads. It touches only folders that have the name
- * of a backup. A backup that is being made holds its folder. Returns the ids of the removed folders.
+ * of a backup. A running backup keeps its folder, because it renews a hold there. Returns the ids of the removed
+ * folders.
  */
 export async function removeLeftovers(
   target: BackupTarget,

@@ -62,7 +62,7 @@ const connection = {
   patience: 'brief',
   answerWithinMs: 10_000,
 } as const;
-/** Retention also runs after each backup. */
+/** The pauses between runs of retention. Retention also runs after each backup. */
 const retentionPauseMs = { usual: 3_600_000, afterFailure: 60_000, whileInUse: 10_000 };
 
 /** Runs until the signal aborts or an error occurs. */
@@ -127,7 +127,7 @@ class Scheduler {
       await this.#follow(schedule);
       await this.#retain(schedule, archiving);
     } catch (cause) {
-      // Another holder of the lease was first. The next round reads what it has decided.
+      // Another holder of the lease has decided first. The next round reads that decision.
       const isOvertaken = hasCode(cause, 'version_mismatch');
       if (!isOvertaken && !this.#signal.aborted) throw cause;
     } finally {
@@ -144,7 +144,7 @@ class Scheduler {
     return backupRunsOf(this.#topology) ?? noBackupRuns;
   }
 
-  /** `reason` says why the archive needs a new backup. */
+  /** `reason` says why the archive needs a new backup, or is null. */
   async #beginIfDue(schedule: BackupSchedule, reason: string | null): Promise<void> {
     const { running } = this.#runs;
     const isNeeded = reason !== null;

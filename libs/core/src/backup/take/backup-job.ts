@@ -6,7 +6,7 @@ export type BackupResult = BackupView & { readonly target: string };
 
 export interface BackupJob {
   readonly arguments: {
-    /** The replicator checks it against its own settings again. */
+    /** The replicator checks the target against its own settings again. */
     readonly target: string;
     /** Undefined: all collections. */
     readonly collections?: readonly string[] | undefined;

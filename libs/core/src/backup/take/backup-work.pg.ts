@@ -1,7 +1,7 @@
 /**
  * Runs the job `backup`. A snapshot ends with its connection, so a job that was interrupted begins again under a new
  * id, and removes what it had written. The manifest is stored in the checkpoint before it is written to the target. So
- * a runner that has lost the job cannot write a manifest for files that the next runner removes.
+ * a process that has lost the job cannot write a manifest for files that the next process removes.
  */
 import { readTopology } from '../../cluster/control/door.pg.ts';
 import type { Topology } from '../../cluster/topology/door.ts';
@@ -63,13 +63,13 @@ export const backupWork =
       await writeManifest(target, finished);
       return resultOf(finished);
     }
-    // Earlier attempts are found by their backup ids, which end like the job's id. They are not in a checkpoint,
-    // because that would count as progress, and a job that fails again and again would never end.
+    // Remove the files of earlier attempts, whose backup ids end like the job's id. The ids are not stored in a
+    // checkpoint, because that would count as progress, and a job that fails again and again would never end.
     const ending = job.id.slice(-6);
     for (const id of await backupFolders(target))
       if (id.endsWith(ending) && (await findManifest(target, id)) === null) await removeBackup(target, id);
     if (job.isRollback) return null;
-    // The schedule does this by itself, without delaying a backup.
+    // A scheduled backup skips this cleanup, because the schedule runs it separately, without delaying a backup.
     if (job.arguments.scheduled !== true)
       await removeLeftovers(target, { signal: job.signal }).catch((err: unknown) =>
         needs.logger.warn({ err }, 'the remains of interrupted backups could not be removed'),
@@ -152,13 +152,13 @@ async function takeBackup(attempt: Attempt): Promise<Manifest> {
     await writeManifest(target, manifest);
     return manifest;
   } catch (cause) {
-    // The first error has closed the sessions, which causes further ones.
+    // Report the first error. It has closed the sessions, so `cause` may be only a consequence of it.
     signal.throwIfAborted();
     throw cause;
   }
 }
 
-/** `held` keeps the snapshots open. */
+/** The snapshots stay open until `held` is disposed of. */
 async function openSnapshots(
   { job, target, id, settings, logger, catchUpWithinMs: withinMs }: Required<Attempt>,
   nodes: readonly JobNode[],
@@ -169,7 +169,8 @@ async function openSnapshots(
   const onWaiting = (what: string) => logger.info({ backup: id }, `a backup waits: ${what}`);
   await using atOnce =
     hasArchive || nodes.length === 1 ? null : await exportAtOnce(nodes, { withinMs, signal });
-  // All at once, because pg_dump needs hundreds of round trips, and the tables of the first node are locked meanwhile.
+  // Open all snapshots in parallel, because pg_dump needs hundreds of round trips, and the tables of the first node are
+  // locked meanwhile.
   const opening = nodes.map(async (node, at) => {
     const request = { cluster, node, backup: id, place: target.place, signal, onWaiting };
     const exportSnapshot = hasArchive
@@ -184,7 +185,7 @@ async function openSnapshots(
   return { snapshots, split };
 }
 
-/** Transactions of which a dump has a part are listed first. */
+/** The warning first lists the transactions that the dumps contain in part. */
 function splitWarnings(split: readonly SplitTransaction[]): string[] {
   if (split.length === 0) return [];
   const ids = split.toSorted((a, b) => b.dumped.length - a.dumped.length).map(({ id }) => id);

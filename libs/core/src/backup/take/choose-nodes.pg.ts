@@ -18,18 +18,21 @@ import { isSpread } from '../format/manifest.ts';
 export interface ChoiceOptions {
   readonly home: JobNode;
   readonly nodes: readonly JobNode[];
-  /** Undefined: all. */
+  /** Undefined: all collections. */
   readonly collections: readonly string[] | undefined;
   readonly catchUpWithinMs: number;
-  /** Set for a backup with an archive. Nobody would write the archive of a node without a heartbeat in this time. */
+  /**
+   * Set for a backup with an archive. A node without a heartbeat for this long is avoided, because it has no replicator
+   * that could write its archive.
+   */
   readonly silentAfterMs?: number | undefined;
   readonly signal: AbortSignal;
 }
 
 export interface Choice {
   /**
-   * The first node has all collections. Others follow only if a collection is held in parts, or is leased in a cluster
-   * whose transactions have two phases.
+   * The nodes to dump. The first node has all collections. Others follow only if a collection has a replication factor,
+   * or if a collection is leased and transactions have used two-phase commit.
    */
   readonly nodes: readonly JobNode[];
   readonly nodeNumbers: number[];
@@ -41,9 +44,9 @@ interface Survey {
   /** Why the node cannot be dumped. */
   readonly refusals: PgquorumError[];
   readonly silentMs: number;
-  /** Whether a transaction has ever had two phases. */
+  /** Whether a transaction has ever used two-phase commit. */
   readonly hasTwoPhases: boolean;
-  /** The shards of which it is a replica, each with its collection. */
+  /** The shards of which the node is a replica, each as `<collection> <shard>`. */
   readonly held: readonly string[];
   readonly warnings: string[];
 }
@@ -107,7 +110,10 @@ interface NodeFacts {
   readonly epochs: Record<string, number> | null;
   readonly changed: Record<string, string> | null;
   readonly waiting: string[];
-  /** Infinite while the node is prepared for pg_upgrade, because it gets no archive then. */
+  /**
+   * The time since the last heartbeat. Infinite while the node is prepared for pg_upgrade, because it gets no archive
+   * then.
+   */
   readonly silentMs: number;
   readonly hasTwoPhases: boolean;
   readonly held: string[];

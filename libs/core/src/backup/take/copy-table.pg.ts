@@ -15,7 +15,7 @@ import { sharedTables, type CopiedTable, type DumpPart } from '../format/manifes
 
 export type PartShape = Pick<CopiedTable, 'columns' | 'digestColumns'>;
 
-/** A restore keeps these columns of a version as they are. */
+/** The columns of a version that a restore does not change. The digest covers only them and the key. */
 const lastingColumns = ['hlc', 'origin', 'counter', 'deleted', 'crdt'];
 
 function relationOf(table: CollectionTable, part: DumpPart): string {
@@ -57,7 +57,7 @@ export function readPart(
   const columns = shape.columns.map(quoteName).join(', ');
   const relation = relationOf(table, part);
   const where = (condition: string): string => `(select ${columns} from ${relation} where ${condition})`;
-  // An attached table may be partitioned. Only the partitions of the snapshot count.
+  // An attached table may be partitioned. Read only the partitions that it had in the snapshot.
   const source =
     part in sharedTables
       ? where(`collection = ${quoteText(table.collection)}`)
@@ -75,7 +75,10 @@ export async function countOpenConflicts(client: pg.Client, collection: string):
   return rows[0]!.count;
 }
 
-/** Reading may take hours, and the text of a value must not depend on the settings of the role. */
+/**
+ * Disables timeouts, because reading may take hours. Sets `search_path`, because the text of a value must not depend on
+ * the settings of the role.
+ */
 export async function prepareReading(client: pg.Client): Promise<void> {
   await client.query(
     `select set_config('search_path', 'pg_catalog', false), set_config(s.name, '0', false) from pg_settings s

@@ -31,7 +31,7 @@ interface Holding {
   /** The shards of which the node is a replica. */
   readonly shards: number[];
   readonly rowsByShard: Readonly<Record<number, number>>;
-  /** How many `alter table` of the collection the node has run. */
+  /** How many `alter table` statements the node has run on the collection. */
   readonly statements: number;
 }
 
@@ -56,8 +56,8 @@ async function holdingOf(snapshot: NodeSnapshot, { name, table }: CollectionRow)
 }
 
 /**
- * The snapshots are not of the same moment. A shard that moved in between may have no replica in any of them. Then
- * this throws a temporary error, as it does if all replicas of a shard are down.
+ * Throws a temporary error if a shard has no replica in any snapshot. That happens if all its replicas are down, or if
+ * the shard moved between the snapshots, which are not taken at the same moment.
  */
 export async function planDumps(
   snapshots: readonly NodeSnapshot[],
@@ -99,14 +99,17 @@ const rowsIn = ({ rowsByShard }: Holding): number => Object.values(rowsByShard).
 export const rowsToRead = (planned: readonly PlannedCollection[]): number =>
   planned.flatMap(({ holdings }) => holdings.map(rowsIn)).reduce((a, b) => a + b, 0);
 
-/** Row-level security may hide rows, and somebody may have deleted rows while the triggers were disabled. */
+/**
+ * Warns if a dump has fewer rows than versions. Row-level security may hide rows, or somebody may have deleted rows
+ * while the triggers were disabled.
+ */
 export const warningsOf = ({ holdings }: PlannedCollection, { name, dumps }: BackupCollection): string[] =>
   dumps.flatMap(({ node, rows }, at) => {
     const missing = rowsIn(holdings[at]!) - rows.rows;
     return missing > 0 ? [`${node} showed ${missing} rows of ${name} fewer than it has versions`] : [];
   });
 
-/** The fastest level. Embeddings hardly shrink more at higher ones, which take several times as long. */
+/** The fastest gzip level. Higher levels take several times as long, and hardly make embeddings smaller. */
 const compression = { level: 1, chunkSize: 256 * 1024 };
 
 async function* withEnd(rows: AsyncIterable<Buffer>): AsyncGenerator<Buffer> {
@@ -147,7 +150,7 @@ export class DumpWriter {
     for (const holding of holdings) written.push(await this.#dump(collection, holding));
     const { name, epoch, table, definition } = collection;
     const dumps = written.map(({ dump }) => dump);
-    // A table that is being attached has rows without versions.
+    // Prefer the number of dumped rows to that of versions: a table that is being attached has rows without versions.
     const counted = definition.replicationFactor === undefined ? dumps[0]!.rows.rows : rows;
     const ties = mergesColumns(definition.conflicts) && { ties: await readTies(holdings[0]!, collection) };
     return {
@@ -198,7 +201,7 @@ export class DumpWriter {
     const tally = new Tally();
     if (part === 'rows') this.#tallies.push(tally);
     const rows = readPart(client, { table, part, shape, tally });
-    // An error of any stream is thrown by the last one.
+    // An error of any stream in the pipeline is thrown when `compressed` is read.
     const compressed = pipeline(rows, withEnd, createGzip(compression), () => undefined);
     try {
       await this.#store(file, compressed);

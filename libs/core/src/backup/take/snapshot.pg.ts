@@ -2,8 +2,9 @@
  * The snapshot of one node, with locks on the tables that are dumped.
  *
  * `truncate` and some forms of `alter table` ignore snapshots: afterwards, an older snapshot sees an empty table. The
- * locks prevent them, but can only be taken after the snapshot, because the creation of a replication slot waits for a
- * statement that waits for a lock. So the tables are compared with their present state once they are locked.
+ * locks prevent these statements, but must be taken after the snapshot: creating the replication slot would otherwise
+ * wait for a statement that waits for these locks. So once the tables are locked, the backup checks that they have not
+ * changed since the snapshot.
  *
  * All locks are taken at the beginning, also those of pg_dump. A session that asked for one later could wait behind an
  * `alter table` that waits for this backup, and the server would not see that deadlock.
@@ -36,7 +37,7 @@ export interface SnapshotOptions {
   readonly node: JobNode;
   /** Undefined: all collections that the node has in the snapshot. */
   readonly collections: readonly string[] | undefined;
-  /** Gives a snapshot that another session has exported. Without it, an ordinary transaction exports one. */
+  /** Returns a snapshot that another session has exported. If this is not set, an ordinary transaction exports one. */
   readonly exportSnapshot?: (() => Promise<Exported>) | undefined;
   readonly pgBin: string | undefined;
   readonly signal: AbortSignal;
@@ -154,8 +155,8 @@ async function lockTables(
 }
 
 /**
- * With `--table`, pg_dump would leave out the types and functions that a table needs. So all other relations are
- * excluded by name. The role of pgquorum may have no right to read them.
+ * SQL: the relations that pg_dump must exclude, because pgquorum's role may have no right to read them. `--table` is
+ * not used instead, because pg_dump would then leave out the types and functions that a table needs.
  */
 const otherRelationsSql = `with dumped as (select unnest(pgquorum.tree_of(t)) as oid from unnest($1::regclass[]) t)
   select n.nspname as schema, c.relname as name from pg_class c join pg_namespace n on n.oid = c.relnamespace

@@ -1,9 +1,9 @@
 /**
  * Keeps transactions whole in a backup that dumps several nodes.
  *
- * A backup without an archive holds back the commits of transactions for a moment, and takes all snapshots then. One
- * with an archive cannot do that, because its slots wait for open transactions. It notes the transactions that its
- * snapshots may have split, and a restore takes the rest of them from the archive (restore/complete.ts).
+ * A backup without an archive holds back the commits of transactions for a moment, and takes all snapshots then. A
+ * backup with an archive cannot do that, because its slots wait for open transactions. It notes the transactions that
+ * its snapshots may have split, and a restore takes the rest of them from the archive (restore/complete.ts).
  */
 import type pg from 'pg';
 import { preparedSql } from '../../cluster/transactions/door.pg.ts';
@@ -28,7 +28,7 @@ export interface SnapshotsAtOnce extends AsyncDisposable {
   readonly split: SplitTransaction[];
 }
 
-/** The limit for each wait with the gates closed. It is short, because committing transactions wait meanwhile. */
+/** The limit for each wait while pgquorum.commit_gate is locked. It is short, because commits are blocked meanwhile. */
 const closedWithinMs = 500;
 const gateTries = 5;
 
@@ -48,7 +48,9 @@ async function onAll<T extends object>(clients: readonly pg.Client[], text: stri
   return (await awaitAll(clients.map((client) => client.query<T>(text, values)))).flatMap(({ rows }) => rows);
 }
 
-/** Waits until the transactions that are prepared now have ended. Later ones do not prolong this. */
+/**
+ * Waits until the transactions that are prepared now have ended. It does not wait for those that are prepared later.
+ */
 async function awaitPrepared(clients: readonly pg.Client[], withinMs: number, signal: AbortSignal) {
   const sql = `select p.id from ${preparedSql} p`;
   const ids = (await onAll<Part>(clients, sql)).map(({ id }) => id);
@@ -56,7 +58,10 @@ async function awaitPrepared(clients: readonly pg.Client[], withinMs: number, si
   return ids.length === 0 || until(areEnded, { everyMs: 10, withinMs, signal });
 }
 
-/** `withinMs` limits the wait for transactions in doubt. Nobody else waits meanwhile. */
+/**
+ * Exports a snapshot on every node while distributed commits are blocked. `withinMs` limits the wait for transactions
+ * in doubt, during which no commit is blocked.
+ */
 export async function exportAtOnce(
   nodes: readonly JobNode[],
   { withinMs, signal }: { readonly withinMs: number; readonly signal: AbortSignal },
@@ -67,7 +72,8 @@ export async function exportAtOnce(
   const gates = await openAll(gatesHeld, nodes, signal);
   const briefMs = Math.max(...nodes.map(({ address }) => answerTimeoutMs(address, closedWithinMs)));
   for (let tries = 0; tries < gateTries && (await awaitPrepared(gates, withinMs, signal)); tries += 1) {
-    // A transaction leaves the gate when its first part commits. Its other parts are prepared by then.
+    // A transaction releases its lock on the gate when its first part commits. Its other parts are still prepared then,
+    // so wait for them too.
     if ((await closeGates(gates, briefMs)) && (await awaitPrepared(gates, briefMs, signal))) break;
     await onAll(gates, 'rollback');
   }
@@ -77,7 +83,10 @@ export async function exportAtOnce(
   return { exported, split, [Symbol.asyncDispose]: () => kept.disposeAsync() };
 }
 
-/** Waits for the transactions that are committing, and makes others wait. A frozen process loses its locks. */
+/**
+ * Locks pgquorum.commit_gate on all nodes. This waits for the transactions that are committing, and blocks further
+ * commits. If this process freezes, the idle timeout releases the locks.
+ */
 async function closeGates(clients: readonly pg.Client[], withinMs: number): Promise<boolean> {
   const settings = { lock_timeout: withinMs, idle_in_transaction_session_timeout: 20 * withinMs };
   try {
@@ -94,7 +103,10 @@ async function closeGates(clients: readonly pg.Client[], withinMs: number): Prom
   }
 }
 
-/** For snapshots that were taken at different moments. Call it directly after the last one. */
+/**
+ * Finds the split transactions of snapshots that were taken at different moments. Call it directly after the last
+ * snapshot.
+ */
 export async function findSplit(
   nodes: readonly JobNode[],
   snapshots: readonly NodeSnapshot[],
@@ -110,7 +122,8 @@ async function splitBy(
   inSnapshots: readonly pg.Client[],
   present: readonly pg.Client[],
 ): Promise<SplitTransaction[]> {
-  // A part is prepared first and has a visible marker afterwards, so this order misses none.
+  // Read the prepared parts before the markers. A part is first prepared and then has a visible marker, so this order
+  // misses no part.
   const open = await onAll<Part>(
     present,
     `select p.id, p.node from ${preparedSql} p
@@ -141,7 +154,7 @@ async function splitBy(
   });
 }
 
-/** Whether transactions have run lately. */
+/** Whether distributed transactions have run lately. */
 export async function hasTransactions(snapshots: readonly NodeSnapshot[]): Promise<boolean> {
   const clients = snapshots.map(({ sessions }) => sessions[0]);
   return (await onAll(clients, 'select from pgquorum.transaction_marker limit 1')).length > 0;

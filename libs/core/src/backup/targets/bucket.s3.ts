@@ -1,6 +1,6 @@
 /**
  * Backups in a bucket of S3, or of a server that is compatible with it. Endpoint, region and credentials come from the
- * variables and files of the AWS SDK, never from a request. The SDK repeats a request that fails on its way.
+ * variables and files of the AWS SDK, never from a request. The SDK retries a request that fails in transit.
  *
  * The upload of the SDK (lib-storage) is not used. It reads the whole source after a part has failed, does not abort
  * its requests, and cannot grow its parts for a stream of unknown length.
@@ -14,7 +14,10 @@ import { timeoutSignal } from '../../platform/runtime.ts';
 import type { ListedFile, Storage } from './port.ts';
 
 const mebibyte = 1024 * 1024;
-/** An upload has at most 10,000 parts. They grow, so a file may have 820 GiB, and most need little memory. */
+/**
+ * An S3 upload has at most 10,000 parts. The part size grows with the part number, so a file may have 820 GiB, while
+ * most files need little memory.
+ */
 const partBytes = (number: number): number => 8 * mebibyte * Math.ceil(number / 500);
 /** A read fails if this many of its connections in a row break before they deliver a byte. */
 const fruitlessReadsMax = 3;
@@ -32,7 +35,7 @@ export async function connectS3(addressing: 'host' | 'path', silenceMsMax = 30_0
   const client = new sdk.S3Client({
     forcePathStyle: addressing === 'path',
     requestHandler: { connectionTimeout: silenceMsMax, socketTimeout: silenceMsMax },
-    // Many compatible servers refuse the newer checksums. All of them know Content-MD5.
+    // Many S3-compatible servers refuse the SDK's newer checksums. All of them accept Content-MD5.
     requestChecksumCalculation: 'WHEN_REQUIRED',
     responseChecksumValidation: 'WHEN_REQUIRED',
   });
@@ -66,7 +69,7 @@ export class BucketStorage implements Storage {
     }
   }
 
-  /** One part is under way while the next one is filled. */
+  /** One part is uploaded while the next one is filled. */
   async #writeInParts(
     name: string,
     first: Buffer,
@@ -86,7 +89,7 @@ export class BucketStorage implements Storage {
       const sent = this.#doing('write', name, this.#client.send(command, options)).then(
         ({ ETag }) => void Parts.push({ PartNumber, ETag }),
       );
-      // The loop below awaits it, but only when the next part is full.
+      // Avoid an unhandled rejection: the loop below awaits `sent` only when the next part is full.
       sent.catch(() => undefined);
       return sent;
     };
@@ -134,7 +137,7 @@ export class BucketStorage implements Storage {
   async *list(folder: string, signal?: AbortSignal): AsyncGenerator<ListedFile, void> {
     for await (const { Contents = [] } of this.#pages(folder, undefined, signal))
       for (const { Key, Size, LastModified } of Contents) {
-        // Consoles store an empty object with such a name for each folder that somebody creates.
+        // Skip folder placeholders: S3 consoles store an empty object for each folder that somebody creates.
         if (Key!.endsWith('/')) continue;
         yield { name: Key!.slice(this.#prefix.length), bytes: Size ?? 0, modifiedAt: LastModified! };
       }
@@ -154,7 +157,10 @@ export class BucketStorage implements Storage {
     await this.#doing('remove', name, this.#client.send(command, { abortSignal }));
   }
 
-  /** DeleteObjects would need fewer requests, but the SDK sends it with a checksum that many servers refuse. */
+  /**
+   * Removes the objects one by one. DeleteObjects would need fewer requests, but the SDK sends it with a checksum that
+   * many servers refuse.
+   */
   async removeFolder(folder: string, signal?: AbortSignal): Promise<void> {
     for await (const { name, id } of this.#uploads(folder, signal)) await this.#abort(name, id, signal);
     for await (const { Contents = [] } of this.#pages(folder, undefined, signal)) {
@@ -256,7 +262,7 @@ interface Failure extends Error {
 }
 
 const credentials = 'AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or AWS_PROFILE';
-/** The status of these answers is below 500, but a later attempt may succeed. */
+/** Errors whose HTTP status is below 500, but for which a later attempt may succeed. */
 const passing =
   /^(RequestTimeout|NoSuchUpload|PreconditionFailed|BadDigest|IncompleteBody|OperationAborted)$/;
 
@@ -303,7 +309,7 @@ const bodyOf = (Body: Buffer) => ({ Body, ContentMD5: createHash('md5').update(B
 /** All parts are full, except for the last one. That one may be empty. */
 async function* inParts(content: AsyncIterable<Uint8Array>): AsyncGenerator<Buffer, void> {
   let number = 1;
-  // The system gives a buffer its memory only as it is filled.
+  // A large buffer costs little at first: the operating system allocates its memory only as it is filled.
   let part = Buffer.allocUnsafe(partBytes(number));
   let filled = 0;
   for await (let chunk of content)

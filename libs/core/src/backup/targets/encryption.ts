@@ -31,7 +31,7 @@ export class Encryption {
     yield* await encrypter.encrypt(ReadableStream.from(chunks));
   }
 
-  /** Passes on a file that is not encrypted. `file` names it in errors. */
+  /** Decrypts a file, or returns it unchanged if it is not encrypted. `file` is its name for error messages. */
   async *decrypt(stored: AsyncGenerator<Uint8Array, void>, file: string): AsyncGenerator<Uint8Array, void> {
     try {
       let head = Buffer.alloc(0);
@@ -70,7 +70,7 @@ export class Encryption {
     }
   }
 
-  /** The file is read each time, so an operator can put it in place for a restore without a restart. */
+  /** The key file is read each time, so an operator can put it in place for a restore without a restart. */
   async #decrypter(file: string) {
     const path = this.#identityFile;
     if (path === undefined)
@@ -84,7 +84,7 @@ export class Encryption {
       try {
         decrypter.addIdentity(line.trim());
       } catch {
-        // The error of the library may quote the key.
+        // Do not pass on the library's error, because it may quote the private key.
         throw keyMissing(
           file,
           `line ${at + 1} of ${path} is not a private key. Use a file that \`age-keygen\` wrote`,

@@ -53,7 +53,8 @@ export class FolderStorage implements Storage {
   async *read(name: string, signal?: AbortSignal): AsyncGenerator<Uint8Array, void> {
     try {
       await using file = await open(await this.#pathOf(name), constants.O_RDONLY | constants.O_NONBLOCK);
-      // The stream does not get the signal. If that has aborted already, its error would come late and end the process.
+      // Do not pass the signal to the stream. If the signal has already aborted, the stream would emit its error too
+      // late to be caught, which would end the process.
       for await (const chunk of file.createReadStream({ highWaterMark: chunkBytes, autoClose: false })) {
         signal?.throwIfAborted();
         yield chunk as Buffer;
@@ -80,7 +81,8 @@ export class FolderStorage implements Storage {
   remove(name: string): Promise<void> {
     return this.#doing('remove', name, async (path) => {
       await rm(path, { force: true });
-      // Without this, a manifest could return after a power failure, while the files that it lists stay removed.
+      // Flush the folder. Otherwise a removed manifest could return after a power failure, while the files that it
+      // lists stay removed.
       await syncFolders(dirname(path), dirname(path)).catch(unlessAbsent(undefined));
     });
   }

@@ -1,30 +1,33 @@
 /**
  * A hold keeps retention from removing a backup that somebody reads or writes. It is a small file in the folder of the
- * backup, because the reader may be another cluster. Its holder rewrites it all the time, so the hold of a process that
- * has died expires.
+ * backup, because the reader may be another cluster. The holder rewrites the file every minute, so the hold of a
+ * process that has died expires.
  *
  * A reader takes the hold first, and then reads the manifest. Retention removes the manifest first, and then checks for
- * holds again. So a reader that has got the manifest keeps all files.
+ * holds again. So once a reader has read the manifest, no file of the backup is removed.
  */
 import { hasCode } from '../../platform/errors/error.ts';
 import { pause, wallClockMs, wallClockText } from '../../platform/runtime.ts';
 import type { BackupTarget, Cancellable } from './target.ts';
 
 const renewEveryMs = 60_000;
-/** Longer than the pauses of a job, and than any difference between the clocks of a server and of the storage. */
+/**
+ * How long a hold lasts without renewal. This is longer than the pauses of a job, and than any difference between the
+ * clocks of a server and of the storage.
+ */
 export const holdLastsMs = 30 * 60_000;
 
 export const holdsFolder = (id: string): string => `${id}/holds`;
 
-/** Disposing only stops the renewals. So a job that has failed keeps the backup until it runs again. */
+/** Disposing of a hold only stops its renewals. So the backup stays protected while a failed job waits to run again. */
 export interface Hold extends AsyncDisposable {
-  /** Call it when the work is done. It never rejects. */
+  /** Removes the hold. Call it when the work is done. It never rejects. */
   release(): Promise<void>;
 }
 
 /**
- * `holder` is the id of a job. A target that cannot be written gives no hold, and no error: a restore must work with
- * credentials that may only read, and from a full disk.
+ * Takes a hold on a backup. `holder` is the id of a job. If the target cannot be written, there is no hold and no
+ * error: a restore must work with read-only credentials, and from a full disk.
  */
 export async function holdBackup(target: BackupTarget, id: string, holder: string): Promise<Hold> {
   const name = `${holdsFolder(id)}/${holder}`;
@@ -36,7 +39,7 @@ export async function holdBackup(target: BackupTarget, id: string, holder: strin
   const renewing = (async () => {
     const { signal } = ended;
     for (await pause(renewEveryMs, signal); !signal.aborted; await pause(renewEveryMs, signal)) {
-      // The next renewal may succeed. If the target stays away, the work of the holder fails with that error.
+      // Ignore a failure: the next renewal may succeed. If the target stays unreachable, the holder's own work fails.
       await renew().catch(() => undefined);
     }
   })();

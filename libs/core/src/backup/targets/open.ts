@@ -1,4 +1,4 @@
-/** The only way to a backup target. A caller of the API can name a place, but only the settings can allow it. */
+/** Opens backup targets; no other file does. An API caller can name a target, but only the settings can allow it. */
 import {
   isWithin,
   parsePlace,
@@ -37,7 +37,7 @@ export async function openTarget(settings: TargetSettings, wanted?: string | nul
   return new BackupTarget(text, storage, encryption);
 }
 
-/** A process has one client, which keeps its credentials and its connections. */
+/** A process shares one S3 client, which caches its credentials and its connections. */
 const connections = new WeakMap<TargetSettings, Promise<S3Connection>>();
 
 function s3Of(settings: TargetSettings): Promise<S3Connection> {

@@ -12,7 +12,7 @@ export interface ListedFile {
   readonly modifiedAt: Date;
 }
 
-/** A `folder` is empty or ends with a slash. One that does not exist has no entries. */
+/** A `folder` argument is the empty string, or ends with a slash. A folder that does not exist has no entries. */
 export interface Storage {
   /** The file appears whole and durable, or not at all. It replaces a file of that name. */
   write(name: string, content: AsyncIterable<Uint8Array>, signal?: AbortSignal): Promise<void>;

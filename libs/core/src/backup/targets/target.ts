@@ -15,7 +15,7 @@ export interface Checksum {
   readonly sha256: string;
 }
 
-/** A Node.js stream is such an iterable. */
+/** The content of a file. A Node.js stream can be passed as an `AsyncIterable`. */
 export type Content = AsyncIterable<Uint8Array> | Iterable<Uint8Array> | Uint8Array | string;
 
 export interface Cancellable {
@@ -23,12 +23,15 @@ export interface Cancellable {
 }
 
 export interface WriteOptions extends Cancellable {
-  /** Leaves the file unencrypted, so that a server without the private key can read it. It must hold no rows. */
+  /**
+   * Leaves the file unencrypted, so that a server without the private key can read it. Never use it for files with
+   * rows.
+   */
   readonly plain?: boolean;
 }
 
 export interface ReadOptions extends Cancellable {
-  /** The result of `write`. If the file differs, the read ends with `backup_damaged`, after its last byte. */
+  /** The checksum that `write` returned. If the file differs, the read throws `backup_damaged` after the last byte. */
   readonly expected?: Checksum;
 }
 
@@ -82,7 +85,7 @@ export class BackupTarget {
     try {
       yield* this.#encryption.decrypt(this.#stored(name, options), `${this.place}/${name}`);
     } catch (cause) {
-      // A damaged header looks like one for another key. The checksum tells them apart.
+      // A file with a damaged header looks as if it were encrypted for another key. The checksum shows which it is.
       if (options.expected !== undefined && hasCode(cause, 'backup_key_missing'))
         await this.check(name, options.expected, options);
       throw cause;
@@ -106,7 +109,7 @@ export class BackupTarget {
     for await (const _chunk of this.#stored(name, { expected, signal }));
   }
 
-  /** All files in the folder and below it, or with `''` in the target. Those of one folder are sorted by name. */
+  /** All files in the folder and below it. `''` lists the whole target. The files of one folder are sorted by name. */
   list(folder: string, { signal }: Cancellable = {}): AsyncIterable<ListedFile> {
     return this.#storage.list(this.#checkedFolder(folder), signal);
   }
@@ -145,7 +148,7 @@ export class BackupTarget {
     );
   }
 
-  /** Names also come from manifests, which anybody with access to the storage may have written. */
+  /** Validates a name. Names also come from manifests, which anybody with access to the storage may have written. */
   #checked(name: string): string {
     if (isName(name)) return name;
     throw new PgquorumError(
@@ -177,6 +180,6 @@ class RunningChecksum {
   }
 }
 
-/** Names that begin with a dot are kept for temporary files. */
+/** Names that begin with a dot are reserved for temporary files. */
 const isName = (name: string): boolean =>
   name.split('/').every((part) => /^[^.\p{Cc}\\][^\p{Cc}\\]*$/u.test(part));

@@ -45,7 +45,7 @@ export async function restoreOnTrial(
   trial: Trial,
 ): Promise<Pick<BackupVerified, 'restored' | 'completedTransactions' | 'warnings'>> {
   const { target, logger, signal } = trial;
-  // Without the private key, fail here, before a server is started.
+  // Read one encrypted file first, so that a missing private key fails before a server is started.
   const [first] = manifest.collections;
   if (first !== undefined) await readDumpToc(target, manifest, first.dumps[0]!);
   await using node = await trial.startNode(signal);
@@ -76,7 +76,7 @@ export async function restoreOnTrial(
   return { restored: collections.map(({ name, rows }) => ({ name, rows })), completedTransactions, warnings };
 }
 
-/** Only a superuser may create most extensions. */
+/** Creates the extensions of the dumps as a superuser, because an ordinary role may not create most of them. */
 async function createExtensions(node: ThrowAwayNode, manifest: Manifest, { target }: Trial): Promise<void> {
   await withConnection({ url: node.superUrl }, { application }, async (client) => {
     for (const { dumps } of manifest.collections)
@@ -120,9 +120,10 @@ async function compareWithDump(
 }
 
 /**
- * The dumps of several nodes are from different moments, so the restored state equals none of them. Each restored key
- * must have seen its version in every dump, and must have the version and the row of one dump, unless the
- * restore has taken it from the archive to complete a transaction.
+ * Compares a restored collection with the dumps of several nodes. These dumps are from different moments, so the
+ * restored state equals none of them. The clock of each restored key must cover that key's version in every dump. The
+ * key must also have the version and the row of one dump, unless the restore has taken it from the archive to complete
+ * a transaction.
  */
 async function compareWithParts(
   client: pg.Client,

@@ -4,14 +4,14 @@ import { defineJob } from '../../jobs/job.ts';
 export interface BackupVerified {
   readonly backup: string;
   readonly target: string;
-  /** The files that were checked, with those of the archive. */
+  /** The number of files that were checked, including those of the archive. */
   readonly files: number;
   readonly bytes: number;
   /** The last moment that the archive reaches. Null without an archive. */
   readonly archivedUntil: string | null;
-  /** The collections that were restored and compared. Null if that was not asked for. */
+  /** The collections that were restored and compared. Null if no trial restore was requested. */
   readonly restored: readonly { readonly name: string; readonly rows: number }[] | null;
-  /** As in the result of a restore. Empty without one. */
+  /** As in the result of a restore. Empty without a trial restore. */
   readonly completedTransactions: readonly string[];
   readonly warnings: readonly string[];
 }

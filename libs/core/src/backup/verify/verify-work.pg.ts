@@ -22,7 +22,7 @@ export const verifyBackupWork =
     const { signal } = job;
     const { backup, restore } = job.arguments;
     const target = await openTarget(settings, job.arguments.target);
-    // A hold would create the folder of a backup that does not exist.
+    // Check first that the backup exists, because taking a hold would create its folder.
     await readManifest(target, backup);
     const hold = await holdBackup(target, backup, job.id);
     try {

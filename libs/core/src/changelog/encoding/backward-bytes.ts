@@ -5,8 +5,8 @@
  */
 
 /**
- * Elements of `elementBytes` bytes each. The bytes of each element are reversed while they are written. This converts
- * vectors from Postgres's byte order to little-endian without another copy.
+ * Vector elements of `elementBytes` bytes each. The bytes of each element are reversed while they are written. This
+ * converts vectors from Postgres's byte order to little-endian without another copy.
  */
 export class SwappedElements {
   readonly bytes: Buffer;

@@ -125,7 +125,7 @@ export class ChangeReader {
     return { origin, originName, commitTimeMs, commitLsn, change: write, ...placed };
   }
 
-  /** Reads the transaction place message that the cursor has entered, and leaves it. */
+  /** Reads a `TransactionPlace` message that the cursor has entered, and leaves it. */
   #place(from: ProtoCursor): { readonly place: TransactionPlace } | null {
     const index = from.uint32(place.index);
     const last = from.uint32(place.last);
@@ -185,14 +185,14 @@ function readVector(from: ProtoCursor): Buffer | undefined {
   return bytes;
 }
 
-/** Reads the base message that the cursor has entered, and leaves it. */
+/** Reads a `Base` message that the cursor has entered, and leaves it. */
 function readBase(from: ProtoCursor): { readonly base: Base | null } | null {
   if (!from.enter(first.delimited)) return from.leave() ? { base: null } : null;
   const dot = { origin: from.uint32(first.varint) as NodeNumber, counter: from.number(second.varint) };
   return from.leave() && from.leave() ? { base: { dot } } : null;
 }
 
-/** Reads the version message that the cursor has entered, and leaves it. */
+/** Reads a `Version` message that the cursor has entered, and leaves it. */
 function readVersion(from: ProtoCursor): Version | null {
   const rank = from.sint32(version.rank);
   const epoch = from.signed(version.epoch) as Epoch;

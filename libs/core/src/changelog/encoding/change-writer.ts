@@ -22,7 +22,10 @@ import {
 } from './message.ts';
 import { tagOf, type ProtoWriters, type WriteMessage } from './proto-writer.ts';
 
-/** Returns false and writes nothing if the form cannot represent the value exactly. */
+/**
+ * Writes a column value in its readable form (column-value.ts). Returns false and writes nothing if that form cannot
+ * represent the value exactly.
+ */
 type WriteForm = (value: Buffer, into: BackwardBytes) => boolean;
 
 interface ColumnWriter {
@@ -281,7 +284,7 @@ function tagsOf(schema: Root) {
   };
 }
 
-/** The most common types, in the same forms as in column-value.ts. */
+/** The writers for the most common column types. They produce the same forms as column-value.ts. */
 function formsOf(schema: Root): ReadonlyMap<string, WriteForm> {
   const value = schema.lookupType('pgquorum.v1.ColumnValue');
   const text = textForm(tag(value, 'text', 2), 0);

@@ -38,7 +38,7 @@ export class CloudEventEncoder implements ChangeEncoder {
     const key = isGap ? null : keyText(change.key);
     const text = jsonObject([
       ['specversion', '"1.0"'],
-      // Unique together with the source, and the same for each delivery.
+      // CloudEvents requires `source` and `id` together to be unique. The id is the same for each delivery.
       ['id', JSON.stringify(id)],
       ['source', JSON.stringify(`/pgquorum/${cluster}/${originName}`)],
       ['type', JSON.stringify(`pgquorum.change.${isGap ? 'gap' : operationOf(change)}`)],

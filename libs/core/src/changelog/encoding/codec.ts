@@ -200,7 +200,7 @@ function textAsBytes(schema: Root): Root {
   return copy;
 }
 
-/** The same for each delivery of an event, and unique among all events of the log. */
+/** The id of an event. It is the same for each delivery, and unique among all events of the log. */
 export function eventId(change: Change, commit: Commit): string {
   switch (change.kind) {
     case 'write': {
@@ -247,10 +247,7 @@ function operationText(change: Change): string {
   return change.version.deleted ? 'delete' : 'upsert';
 }
 
-/*
- * Reads the schema of the change log from the .proto file of the project. Consumers and the gRPC server use the same
- * file.
- */
+/* The .proto file with the schema of the change log. Consumers and the gRPC server use the same file. */
 
 export const changeProtoFile = join(projectRoot, 'libs/core/proto/pgquorum/v1/change.proto');
 

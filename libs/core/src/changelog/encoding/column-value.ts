@@ -55,8 +55,8 @@ export function toForm(type: string, value: Buffer | null): ValueForm {
 }
 
 /**
- * Returns undefined if the form does not match the type. Then the writer was a version of pgquorum that has another
- * form for this type.
+ * Returns undefined if the form does not match the type. That happens if the message comes from a version of pgquorum
+ * that uses another form for this type.
  */
 export function toBinary(type: string, form: ValueForm): Buffer | null | undefined {
   if (has(form, 'binary')) return asBuffer(form.binary!);
@@ -66,7 +66,7 @@ export function toBinary(type: string, form: ValueForm): Buffer | null | undefin
   return typeForm.from(form[typeForm.kind] as never);
 }
 
-/** protobufjs puts default values on the prototype, so only own properties are present in the message. */
+/** Whether the message has the field. Only own properties count, because protobufjs puts defaults on the prototype. */
 const has = (form: ValueForm, kind: keyof ValueForm): boolean =>
   Object.prototype.hasOwnProperty.call(form, kind);
 

@@ -25,7 +25,7 @@ import type { RecordContent } from './record-batch.ts';
 export interface KnownTable {
   readonly schema: string;
   readonly image: TableImage;
-  /** In the order of the key. */
+  /** The names of the key columns, in the order of the key. */
   readonly keyColumns: readonly string[];
 }
 
@@ -34,19 +34,22 @@ export interface DebeziumOptions {
   readonly name: string;
   readonly cluster: string;
   readonly withSchema: boolean;
-  /** Returns the current table, because a delete has no columns. */
+  /** Returns the current table of a collection. A delete needs it, because a delete carries no columns. */
   readonly tableOf: (collection: string) => KnownTable | undefined;
 }
 
 type Fields = (readonly [name: string, json: string])[];
 
-/** Debezium has a topic for each table. Ours have all collections, so equal ids must not give equal keys. */
+/**
+ * An extra field of the message key. Debezium has one topic per table, but our topics have all collections. Without
+ * this field, equal ids in different collections would give equal keys.
+ */
 const collectionField = '__collection';
 
 export class DebeziumEncoder implements ChangeEncoder {
   readonly #options: DebeziumOptions;
   readonly #headers = new ChangeHeaders('application/json');
-  /** Schemas by table. They are most of a message, so they are created only once. */
+  /** The schemas of each table. They make up most of a message, so they are created only once. */
   readonly #schemas = new WeakMap<TableImage, { readonly key: string; readonly value: string }>();
 
   constructor(options: DebeziumOptions) {
@@ -125,7 +128,8 @@ export class DebeziumEncoder implements ChangeEncoder {
 
   /**
    * Debezium's fields, followed by the fields that order the writes of a key from several nodes, and by the place in
-   * the transaction. Debezium's own `transaction` stays null: it cannot mark an end without a topic of its own.
+   * the transaction. Debezium's own `transaction` stays null: it cannot mark the end of a transaction without a
+   * separate topic.
    */
   #source(change: WriteChange, { commit, originName, table, place }: About): string {
     const { version, collection, shard } = change;
@@ -203,7 +207,7 @@ function daysOf(date: string): number {
   return Date.UTC(year - 400 * cycles, Number(month) - 1, Number(day)) / dayMs + 146_097 * cycles;
 }
 
-/** Infinity, and years before 1 or after 9999, are sent as text. */
+/** Converts a timestamp to microseconds since 1970. Infinity, and years before 1 or after 9999, are sent as text. */
 function microsOf(timestamp: string): string {
   const [, day, time, fraction = ''] = /^(\d{4}-\d\d-\d\d) ([\d:]+)(?:\.(\d+))?$/.exec(timestamp) ?? [];
   if (day === undefined) return JSON.stringify(timestamp);

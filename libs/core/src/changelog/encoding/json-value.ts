@@ -34,7 +34,7 @@ function formJson(type: string, form: ValueForm, style: JsonStyle): string {
   return bytesJson(type, form.binary ?? Buffer.alloc(0), style);
 }
 
-/** Line breaks are replaced by spaces. In JSON they can only be white space between tokens, never inside strings. */
+/** Line breaks in embedded JSON are replaced by spaces. This is safe, because JSON allows them only between tokens. */
 function textJson(type: string, text: string | Uint8Array, style: JsonStyle): string {
   const string = typeof text === 'string' ? text : Buffer.from(text).toString('utf8');
   return isJsonType(type) && style === 'plain' ? string.replaceAll(/[\r\n]+/g, ' ') : JSON.stringify(string);
@@ -57,9 +57,11 @@ function numericJson(value: Buffer, style: JsonStyle): string {
   return style === 'plain' && /^-?\d/.test(text) ? text : JSON.stringify(text);
 }
 
-/** Numbers of decimal places to try. Numbers that people write need few, and the output of models needs many. */
+/**
+ * The scales to try: 3, 6, 8 and 10 decimal places. Numbers that people write need few, and model output needs many.
+ */
 const scales = [1e3, 1e6, 1e8, 1e10];
-/** Above this, a double cannot hold all digits. */
+/** Above this value, a double cannot hold all digits. */
 const scaledMax = 1e15;
 
 /**

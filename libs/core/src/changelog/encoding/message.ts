@@ -42,7 +42,7 @@ export interface TransactionPlace {
 export interface Envelope {
   readonly id: string;
   readonly originName: string;
-  /** Absent for a change that is stored by itself, as a parked one is. */
+  /** Absent for a change that is stored without its transaction, such as a parked change. */
   readonly place?: TransactionPlace | undefined;
 }
 
@@ -195,7 +195,10 @@ export class ChangeMessages {
     return reason === undefined ? 0 : this.#reasons.number(reason);
   }
 
-  /** An unknown reason, from a newer version of pgquorum, is read as `fetched`, which needs no special treatment. */
+  /**
+   * A `rowByRow` reason that only a newer version of pgquorum knows is read as `fetched`, which needs no special
+   * treatment.
+   */
   placeOf({ index, last, rowByRow }: NonNullable<ChangeMessage['transaction']>): TransactionPlace {
     return rowByRow === 0
       ? { index, last }
@@ -435,7 +438,10 @@ function clockOf({ counters }: ClockMessage): Clock {
   return clock;
 }
 
-/** A delta may have been merged with another since `shown` was read. So its values and its table override `shown`. */
+/**
+ * Returns the message fields for the row or the delta. `shown` is the whole row that was read for consumers. The delta
+ * may have been merged with another delta since then, so its values and its table override `shown`.
+ */
 function rowMessages(change: WriteChange): Partial<ChangeMessage> {
   const { row, delta, shown } = change;
   if (row !== null) return { row: { columns: columnMessages(row) } };
@@ -447,7 +453,10 @@ function rowMessages(change: WriteChange): Partial<ChangeMessage> {
   return { row: { columns: columnMessages({ table: shown!.table, values }) }, laterColumns: later };
 }
 
-/** If a row has values of a later state (`laterColumns`), restores the delta or the operation that the WAL had. */
+/**
+ * The reverse of `rowMessages`. If a row has values of a later state (`laterColumns`), this restores the delta or the
+ * CRDT operation that the WAL had.
+ */
 function rowsOf(
   row: RowImage | null,
   { laterColumns: later, base }: ChangeMessage,
@@ -511,10 +520,10 @@ const int64 = (value: bigint): Int64 => ({
   unsigned: false,
 });
 
-/** Reads it as a signed integer. */
+/** Reads the value as a signed integer. */
 const bigintOf = (value: Integer): bigint =>
   typeof value === 'number' ? BigInt(value) : (BigInt(value.high | 0) << 32n) | BigInt(value.low >>> 0);
 
-/** For counters and times, which stay below 2^53. */
+/** Converts to a number. Use it only for counters and times, which stay below 2^53. */
 const numberOf = (value: Integer): number =>
   typeof value === 'number' ? value : value.high * 2 ** 32 + (value.low >>> 0);

@@ -96,7 +96,7 @@ export class ProtoWriters {
   of(type: Type): WriteMessage {
     const found = this.#made.get(type);
     if (found !== undefined) return found;
-    type.root.resolveAll(); // only after this does protobufjs know which fields record their presence
+    type.root.resolveAll(); // protobufjs needs this call to know which fields record their presence
     let fields: WriteMessage[] = [];
     const write: WriteMessage = (message, into) => {
       for (let at = fields.length - 1; at >= 0; at -= 1) fields[at]!(message, into);

@@ -16,7 +16,10 @@ export interface PlacedChange<C extends Change = Change> {
   readonly place: TransactionPlace;
 }
 
-/** Partitions have no common order, so each of their messages stands alone. */
+/**
+ * The place of a message in a topic with several partitions. Partitions have no common order, so each message counts as
+ * a transaction by itself.
+ */
 const alone: TransactionPlace = { index: 0, last: true, rowByRow: 'partitions' };
 
 export class TransactionPlaces<C extends Change = Change> {
@@ -24,7 +27,10 @@ export class TransactionPlaces<C extends Change = Change> {
   #index = 0;
   #rowByRow: RowByRow | undefined;
 
-  /** `changes` are those changes of the batch that the reader gets. Call this for every batch, also without any. */
+  /**
+   * `changes` are those changes of the batch that the reader gets. Call this for every batch, even if `changes` is
+   * empty.
+   */
   place(batch: Omit<LogBatch, 'changes'>, changes: readonly C[]): PlacedChange<C>[] {
     const ends = batch.position !== null;
     const all = this.#held === null ? changes : [this.#held, ...changes];

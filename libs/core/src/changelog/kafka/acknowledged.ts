@@ -8,7 +8,7 @@
 import { PgquorumError } from '../../platform/errors/error.ts';
 import type { TopicExtent } from './offset-position.ts';
 
-/** The state as it is stored, as JSON text, by the process that feeds the topic. */
+/** The acknowledged offsets, as the process that feeds the topic stores them in JSON. */
 interface StoredEnd {
   readonly generation: string;
   /** The offset of the next message in each partition. */
@@ -51,8 +51,8 @@ export class AcknowledgedOffsets {
   }
 
   /**
-   * Await this before anything is sent on a new connection. If messages are missing, the gap must be detected before
-   * anything is appended after it.
+   * Throws if the topic was recreated or has lost acknowledged messages. Await this before sending on a new connection,
+   * because a gap must be detected before anything is appended after it.
    */
   async check(asked: () => Promise<TopicExtent>): Promise<void> {
     // Copy the offsets, because other callers keep sending during this request.

@@ -68,7 +68,7 @@ function read(setting: string, file: string): string {
 
 const invalid = (detail: string): PgquorumError => new PgquorumError('settings_invalid', detail);
 
-/** The text of an error of Kafka. Health recognizes it by the pattern. */
+/** The text for a Kafka error. Health checks recognize it by `kafkaProblemPattern`. */
 export const kafkaProblem = (topic: string, { message }: Error): string =>
   `Kafka, topic ${topic}: ${message}`;
 export const kafkaProblemPattern = /Kafka, topic [^:]+: .*/;

@@ -46,7 +46,7 @@ export class TopicConnection {
       connectTimeout: connectTimeoutMs(),
       requestTimeout: requestTimeoutMs,
       keepAlive: { initialDelay: keepAliveMs },
-      // `Retries` waits between attempts instead, and can be aborted.
+      // The library must not retry. Our class `Retries` does that instead, because its pauses can be aborted.
       retries: 0,
     }));
   }
@@ -94,7 +94,7 @@ export class TopicConnection {
     this.#destroyed = true;
     if (this.#admin === null) return;
     const sockets = [...this.#admin.connections].map(([, { socket }]) => socket);
-    // `close` alone would wait until everything is sent, and a frozen broker accepts nothing.
+    // Destroy the sockets too. `close` alone would wait until everything is sent, and a frozen broker accepts nothing.
     void this.#admin.close();
     for (const socket of sockets) socket?.destroy();
   }
@@ -130,21 +130,20 @@ export interface KafkaObserver {
     readonly error: Error;
     readonly retryInMs: number;
   }): void;
-  /** A partition has lost messages at its end, and is read again from there. */
+  /** Called if a partition has lost messages at its end. The partition is read again from its new end. */
   wentBack?(found: {
     readonly topic: string;
     readonly partition: number;
     readonly from: bigint;
     readonly to: bigint;
   }): void;
-  /** The topic has the beginning of a transaction, followed by other transactions. That beginning is ignored. */
+  /** Called if the topic has the beginning of a transaction without its end. That beginning is ignored. */
   brokenOff?(found: { readonly topic: string; readonly commitLsn: bigint; readonly changes: number }): void;
   /**
-   * Someone has set options of a topic with which changes can be lost. `reason` says why pgquorum could not correct
-   * them.
+   * Called if a topic has options with which changes can be lost. `reason` says why pgquorum could not correct them.
    */
   unsafe?(found: { readonly topic: string; readonly reason: string | null; readonly command: string }): void;
-  /** The operation works again after failures. */
+  /** Called when the operation works again after failures. */
   recovered?(now: { readonly topic: string; readonly doing: 'reading' | 'appending' }): void;
 }
 

@@ -1,8 +1,8 @@
 /**
  * Feeds the change log of one origin: reads its WAL and appends the changes to the writer of the log.
  *
- * The position is stored on the origin, and only after the log has everything up to it. It is confirmed to the slot
- * some time later (sent.pg.ts). So if someone recreates the slot, the feed notices.
+ * The position is stored on the origin, and only after the log has everything up to it. The position is confirmed to
+ * the slot some time later (sent.pg.ts). So if someone recreates the slot, the feed notices.
  *
  * After a gap, every message names that gap. So a reader learns of it from the first message beyond it, in whatever
  * partition, and without asking the origin.
@@ -24,7 +24,7 @@ import { SentPositions, type SentOptions } from './sent.pg.ts';
 export interface FeedOptions {
   readonly origin: { readonly number: NodeNumber; readonly name: string; readonly address: NodeAddress };
   readonly openReader: (start: EdgeStart) => ChangeLogReader;
-  /** The writer may store through `control` why it cannot append. */
+  /** `control` is a connection to the origin, in which the writer may store why it cannot append. */
   readonly openWriter: (control: Pick<pg.Client, 'query'>) => Promise<ChangeLogWriter>;
   readonly batchSize: number;
   readonly idleProgressMs: number;
@@ -89,7 +89,7 @@ async function feedUnderLock(options: FeedOptions, lock: NodeLock, signal: Abort
     await feed.finish();
   } catch (cause) {
     const problem = problemText(cause);
-    // The origin itself may be down.
+    // Ignore a failure to store the problem, because the origin itself may be down.
     if (!signal.aborted) await setProblem(control, { ...about, problem }).catch(() => undefined);
     throw cause;
   } finally {

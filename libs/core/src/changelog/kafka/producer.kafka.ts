@@ -25,7 +25,7 @@ export interface PartitionBatch {
   readonly partition: number;
   readonly count: number;
   readonly bytes: Buffer;
-  /** An error is the answer of the broker for this batch. */
+  /** `state` is an error if the broker has refused this batch or has not answered for it. */
   state: 'waiting' | 'durable' | KafkaError;
 }
 

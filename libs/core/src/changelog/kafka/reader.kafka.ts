@@ -47,7 +47,10 @@ export interface KafkaLogReaderOptions {
   readonly generation?: string | null | undefined;
   /** How many bytes may be fetched ahead of the consumer. Default: 8 MiB. A single message may exceed the limit. */
   readonly bytesAheadMax?: number | undefined;
-  /** How many bytes of a transaction are held until its end. A larger one goes row by row. Default: 8 MiB. */
+  /**
+   * How many bytes of a transaction are buffered until its end. A larger transaction is delivered in parts, and is not
+   * applied atomically. Default: 8 MiB.
+   */
   readonly wholeBytesMax?: number | undefined;
   readonly observer?: KafkaObserver | undefined;
   /** Limits the reading speed. Counts the fetched bytes in their compressed form. */
@@ -56,7 +59,7 @@ export interface KafkaLogReaderOptions {
 
 const bytesAheadMaxDefault = 8 * 1024 * 1024;
 const wholeBytesMaxDefault = 8 * 1024 * 1024;
-/** How long the broker waits if there is nothing new. An abort does not wait for it. */
+/** How long the broker waits if there is nothing new. An abort does not wait for this time to pass. */
 const fetchWaitMs = 500;
 const partitionBytesMax = 1024 * 1024;
 const checkEveryMs = 30_000;
@@ -109,7 +112,7 @@ export class KafkaLogReader implements ChangeLogReader {
     return this.#current?.queue.bytes ?? 0;
   }
 
-  /** With `until`, it ends after the messages up to these positions, which the topic must have. */
+  /** If `until` is set, the read ends after the messages up to those positions. The topic must have these messages. */
   async *read({
     from,
     until,
@@ -234,7 +237,7 @@ export class KafkaLogReader implements ChangeLogReader {
 
   /**
    * If a partition no longer has the last message that was read, it has lost its end, and is read again from its new
-   * end. This is possible only if the topic is known to be the same.
+   * end. Reading again is allowed only if the topic is known not to have been recreated (`isSame`).
    */
   async #goBack(connection: TopicConnection, next: Map<number, Place>, isSame: boolean): Promise<void> {
     const { topic, observer } = this.#options;
@@ -295,7 +298,7 @@ export class KafkaLogReader implements ChangeLogReader {
             limiter?.spend(found.bytes);
             accept(found, next, queue, IS_CONTROL);
           }
-          // An abort ends the loop by its condition.
+          // Ignore the error of an abort: the loop condition then ends the loop.
           if (limiter !== undefined) await applyBackpressure(limiter, either).catch(() => undefined);
         }
       } catch (error) {
@@ -309,8 +312,8 @@ export class KafkaLogReader implements ChangeLogReader {
   }
 
   /**
-   * Whether a transaction ends between the two positions. If none does, no reader gets further than `from` until the
-   * feed sends more, which it never does if its origin is lost.
+   * Whether a transaction ends between the two positions. If none does, readers stay at `from` until the feed sends
+   * more. If the origin is lost, the feed never does.
    */
   async hasTransaction(between: {
     from: Positions;
@@ -375,7 +378,7 @@ function accept(
   }
 }
 
-/* Converts the fetched messages of a partition to changes. */
+/* A message as it was fetched from a partition, before it is decoded. */
 
 export interface FetchedMessage {
   readonly offset: bigint;
@@ -405,7 +408,7 @@ export const messagesOf = ({ firstOffset, records }: BatchOfMessages): FetchedMe
     afterGap: headerValue(headers, afterGapHeader),
   }));
 
-/** If the header occurs twice, it is ignored. */
+/** Returns the value of a header. A header that occurs twice is ignored. */
 function headerValue(
   headers: BatchOfMessages['records'][number]['headers'],
   wanted: Buffer,
@@ -414,7 +417,7 @@ function headerValue(
   return found.length === 1 ? found[0]![1]?.toString('utf8') : undefined;
 }
 
-/** `epoch` is the epoch of the leader that wrote the messages. */
+/** Decodes fetched messages into changes. `epoch` is the epoch of the leader that wrote the messages. */
 export function* decoded(
   messages: readonly FetchedMessage[],
   { stream, epoch, codec }: { stream: number; epoch: number; codec: ChangeCodec },

@@ -29,14 +29,16 @@ export interface RepublishOptions {
   readonly openWriter: (tableOf: (collection: string) => KnownTable | undefined) => Promise<ChangeLogWriter>;
   /** The kinds of changes that the format can represent. */
   readonly kinds: ReadonlySet<string>;
-  /** Also called when this process is a standby. */
+  /** Called when publishing has started, or when this process is a standby. */
   readonly onHealthy?: () => void;
   readonly onPublished?: (changes: number) => void;
 }
 
 const catalogEveryMs = 5000;
 const saveEveryMs = 500;
-/** The interval between two saved positions. It is long enough for the older one's messages to reach the disk. */
+/**
+ * The interval between two positions that are kept. In this time, the messages of the older position reach the disk.
+ */
 const keepEveryMs = 60_000;
 const appendsAhead = 4;
 
@@ -117,7 +119,7 @@ class Republishing {
     );
     const places = [...Map.groupBy(found.rows, ({ age }) => age).values()];
     const rows = places.find((place) => place.every((row) => !writer.lacks(row.log_end))) ?? [];
-    // Newer positions belong to messages that the topic has lost. Their offsets will be used again.
+    // Delete the newer positions. They belong to messages that the topic has lost, whose offsets will be used again.
     await this.#client.query('delete from pgquorum.published where format = $1 and age < $2', [
       format,
       rows[0]?.age ?? ages.length,
@@ -129,10 +131,7 @@ class Republishing {
     };
   }
 
-  /**
-   * On the first start, publishes everything that the first topic still has. Older changes were never promised to
-   * anyone.
-   */
+  /** Returns the start for the first run: everything that the first topic still has. Nobody expects older changes. */
   async #earliest(reader: ChangeLogReader): Promise<Positions> {
     const held = [...(await reader.positions())].filter(([, { first }]) => first >= 0n);
     return new Map(held.map(([stream, { first }]) => [stream, first]));
@@ -160,8 +159,8 @@ class Republishing {
   }
 
   /**
-   * A delete has no columns, so they are read from the catalog. They may be a few seconds old after the table was
-   * altered.
+   * Reloads the catalog, which supplies the columns for deletes. After a table was altered, the columns may be out of
+   * date for a few seconds.
    */
   async #refresh(needed: boolean): Promise<void> {
     if (!needed || monotonicMs() - this.#catalogMs < catalogEveryMs) return;

@@ -1,6 +1,6 @@
 /**
- * Records for an origin what its change log has received: pairs of a WAL position and the end of the log when the log
- * had everything up to this position.
+ * Records on an origin what its change log has received. Each record has a WAL position, and the end of the log at the
+ * time when the log had everything up to that position.
  *
  * Kafka acknowledges messages before they are on disk, and can lose them in a power failure. So the slot keeps the WAL
  * for some more time, and lost messages are sent again from there.
@@ -39,7 +39,7 @@ export class SentPositions {
   readonly #origin: number;
   readonly #keepMs: number;
   readonly #onLost: SentOptions['onLost'];
-  /** The oldest comes first. */
+  /** The positions that are not yet confirmed to the slot, oldest first. */
   readonly #kept: { readonly position: Position; readonly atMs: number }[] = [];
 
   constructor(client: pg.Client, { origin, keepMs = keepMsDefault, onLost }: SentOptions) {

@@ -101,7 +101,8 @@ async function reconcileConfig(
     isOwn: configSource === ConfigSources.DYNAMIC_TOPIC_CONFIG,
   }));
   const { toSet, unsafe } = reviewSettings(found, wanted);
-  // Compaction removes messages without expiring an offset, and a reader that was behind would have to copy all states.
+  // Refuse a compacted topic. Compaction removes messages without expiring an offset, and a reader that was behind
+  // would have to copy all states.
   if ('cleanup.policy' in unsafe)
     throw new PgquorumError(
       'preflight_failed',

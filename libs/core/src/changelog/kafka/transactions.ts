@@ -25,7 +25,7 @@ import type { Commit, DecodedChange } from '../encoding/message.ts';
 
 export interface TransactionsOptions {
   readonly stream: number;
-  /** How many bytes of one transaction are held until its end. */
+  /** How many bytes of one transaction are buffered until its end. */
   readonly bytesMax: number;
   readonly onDropped?: (commit: Commit, changes: number) => void;
 }
@@ -39,7 +39,10 @@ export interface Message extends DecodedChange {
 /** The largest batch. A larger transaction is split into several batches. */
 const batchChangesMax = 1000;
 const batchBytesMax = 4 * 1024 * 1024;
-/** A transaction takes its commit time a moment before it gets its LSN, so the two orders differ slightly. */
+/**
+ * The tolerance for commit times. A transaction takes its commit time a moment before it gets its LSN, so the two
+ * orders differ slightly.
+ */
 const commitOrderSlackMs = 1000;
 
 interface Part {
@@ -57,7 +60,7 @@ class Open {
   position: Position = -1n;
   /** The changes that were not returned yet. */
   parts: Part[] = [];
-  /** The size of all changes so far, counted as an edge counts it. */
+  /** The size of all changes so far, counted in the same way as by the code that applies them. */
   bytes = 0;
   #next = 0;
   /** The ids of the changes in `parts`. Null until a message comes out of order. */
@@ -82,7 +85,10 @@ class Open {
     this.bytes += isDataChange(change) ? changeBytes(change) : bytes;
   }
 
-  /** Compares ids, not indexes: a feed that re-reads rows may send different changes than the previous feed did. */
+  /**
+   * Whether the change has arrived before. This compares ids, not indexes: a feed that re-reads rows may send different
+   * changes than the previous feed did.
+   */
   #isRepeated(change: Change, index: number): boolean {
     if (this.rowByRow === 'size' || this.rowByRow === 'partitions') return false;
     if (index !== this.#next)
@@ -102,7 +108,10 @@ const isFull = ({ changes, bytes }: Part): boolean =>
 const isSame = (one: Commit, other: Commit): boolean =>
   one.commitLsn === other.commitLsn && one.origin === other.origin;
 
-/** The commit time distinguishes a repeated transaction from a new one of a database whose WAL has gone back. */
+/**
+ * Whether `one` is an earlier transaction that was sent again. The LSN alone is not enough: if the WAL of the origin
+ * has gone back, a new transaction has a lower LSN too, but a later commit time.
+ */
 const isEarlier = (one: Commit, other: Commit): boolean =>
   one.origin === other.origin &&
   one.commitLsn < other.commitLsn &&
@@ -131,13 +140,14 @@ export class PartitionTransactions {
       else if (open.rowByRow === 'size' && open.parts.length > 1)
         yield* this.#batches(open, open.parts.length - 1);
     }
-    // Messages that stand alone are batched only to save work, so they are returned without waiting for more.
+    // With several partitions, messages are batched only to save work. So return them without waiting for more.
     if (this.#open?.rowByRow === 'partitions') yield* this.#end(this.#open);
   }
 
-  /** Another transaction begins before this one has ended. */
+  /** Called when another transaction begins before the open one has ended. */
   *#leave(open: Open): Generator<LogBatch, void, void> {
-    // Parts of the open transaction may have been returned. They must not be mistaken for parts of the next one.
+    // Parts of the open transaction may have been returned. End it, so that they are not taken for parts of the next
+    // one.
     if (open.rowByRow === 'partitions' || open.rowByRow === 'size') return yield* this.#end(open);
     this.#open = null;
     const changes = open.parts.reduce((sum, part) => sum + part.changes.length, 0);

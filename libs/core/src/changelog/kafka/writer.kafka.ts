@@ -1,6 +1,6 @@
 /**
- * Appends the changes of an origin to its topic. Each change goes to the lane of its partition. The
- * caller is notified when all changes are durable.
+ * Appends the changes of an origin to its topic. Each change goes to the lane of its partition; a lane is a queue with
+ * its own producer. The caller is notified when all changes are durable.
  */
 import type { CompressionAlgorithmSpecification } from '@platformatic/kafka';
 import { isDataChange, type LogBatch } from '../../model/changes/change.ts';
@@ -43,7 +43,7 @@ class Append {
     });
   }
 
-  /** Called when one of its messages is durable. */
+  /** Called when one message of this append is durable. */
   held(): void {
     this.left -= 1;
     if (this.left === 0) this.resolve();
@@ -86,8 +86,8 @@ export class KafkaLogWriter implements ChangeLogWriter {
   }
 
   /**
-   * Calls may overlap; their order counts. All changes stay in memory until they are durable, so the caller has to
-   * limit how much it appends at once.
+   * Calls may overlap, and are appended in the order of the calls. All changes stay in memory until they are durable,
+   * so the caller has to limit how much it appends at once.
    */
   append(batches: readonly LogBatch[]): Promise<void> {
     if (this.#failure !== null) return Promise.reject(this.#failure);
@@ -308,11 +308,14 @@ class Lane {
     if (!this.#options.signal.aborted) await this.#append(items.slice(half));
   }
 
-  /** Replaces a change that is too large for the topic. Readers of the gap copy the collection. */
+  /**
+   * Replaces a change that is too large for the topic by a gap message. Nodes that read the gap copy the collection.
+   */
   #gapOf(item: Item): Item {
     const { change } = item;
-    // The gateway has sent the whole record to as many nodes as its level needs. The truncated record gets another
-    // name, so that a node that has it can still store the whole record.
+    // A request record is sent without its content instead. The gateway has already sent the whole record to as many
+    // nodes as the consistency level needs. The truncated record gets another name, so that a node that has it can
+    // still store the whole record.
     if (change.kind === 'request' && change.record.content !== null) {
       const record = { ...change.record, name: `${change.record.name} cut`, content: null };
       return { ...item, change: { ...change, record } };
@@ -332,8 +335,8 @@ class Lane {
     await this.#retries.wait(cause, signal);
     if (signal.aborted) return;
     if (left.some(({ batch }) => isSequence(batch.state))) this.#producer.forget();
-    // Either some brokers do not know the topic yet, or it was deleted. Then it is created again, and the producer
-    // notices that it is another topic. If this fails, the next attempt reports the error.
+    // Either some brokers do not know the topic yet, or it was deleted. A deleted topic is created again, and the
+    // producer notices that it is another topic. If creating it fails, the next attempt reports the error.
     if (isUnknownTopic(cause)) await ensureTopic(kafka, topic, settings).catch(() => undefined);
   }
 }
@@ -349,7 +352,7 @@ const idOf = (state: PartitionBatch['state']): string | undefined =>
 const isTooLarge = (state: PartitionBatch['state']): boolean =>
   ['MESSAGE_TOO_LARGE', 'RECORD_LIST_TOO_LARGE'].includes(idOf(state) ?? '');
 
-/** The broker and the producer disagree about the last sequence number. Only a new producer id can continue. */
+/** Whether the broker and the producer disagree about the last sequence number. Only a new producer id solves that. */
 const isSequence = (state: PartitionBatch['state']): boolean =>
   [
     'OUT_OF_ORDER_SEQUENCE_NUMBER',

@@ -1,7 +1,7 @@
 /**
  * Manages the anchor: a slot on an origin that keeps its recent changes for streams, if the change log is the WAL.
  * Nobody reads this slot itself. Streams read temporary copies of it, so any number of processes can read, from any
- * position that it still has. It is created when the first stream asks for it, and costs nothing before.
+ * position that it still has. It is created when the first stream asks for it, so it costs nothing until then.
  *
  * Its size is limited: replicators advance it so that it keeps `keptBytes` of WAL, and drop it if no stream was open
  * for `unusedMs`.
@@ -28,8 +28,8 @@ export interface Anchor {
 }
 
 /**
- * Returns null if no usable anchor exists. If the slot was created for a publication that was dropped since, it has
- * skipped the changes after that.
+ * Returns null if no usable anchor exists. An anchor is also unusable if its publication was dropped, because the slot
+ * has skipped the changes since then.
  */
 export async function readAnchor(client: Client): Promise<Anchor | null> {
   const { rows } = await client.query<{

@@ -1,7 +1,7 @@
 /**
- * Distributes the changes of one origin to all followers in this process. The first follower starts a reader that the
- * others share. A follower with an older position gets its own reader until it has caught up with the shared one. After
- * the last follower leaves, nothing is read.
+ * Distributes the changes of one origin to all followers in this process. A follower is one client stream. The first
+ * follower starts a reader that the others share. A follower with an older position gets its own reader until it has
+ * caught up with the shared one. After the last follower leaves, nothing is read.
  *
  * Memory: the shared buffer, and what each separate reader fetches ahead. A follower that reads nothing delays the
  * others for at most `slowMs`. Then it is disconnected, and may return later with its position.
@@ -56,7 +56,7 @@ export class ChangeChannel {
 
   /**
    * Returns all batches after `place`, at least once and in the order of the log, until the signal aborts. Throws if
-   * reading fails, and may be called again.
+   * reading fails; the caller may then try again.
    */
   async *follow(
     place: OriginPosition,
@@ -146,7 +146,7 @@ export class ChangeChannel {
       if (leftMs <= 0) return buffer.drop(tooSlow());
       const done = new AbortController();
       const either = AbortSignal.any([signal, done.signal]);
-      // If the wait ends early, the loop checks again.
+      // Ignore the error of an aborted sleep: the loop then checks again.
       const late = sleep(leftMs, either).catch(() => undefined);
       await Promise.race([buffer.change(either), late]);
       done.abort();

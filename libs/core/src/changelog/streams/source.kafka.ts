@@ -16,7 +16,7 @@ export interface KafkaSourceOptions {
   readonly wholeBytesMax: number;
 }
 
-/** Counted in messages of one partition. */
+/** How far behind the end a reader may be and still count as up to date, in messages of one partition. */
 const nearMessages = 5000n;
 const readingsMax = 8;
 

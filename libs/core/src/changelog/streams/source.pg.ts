@@ -23,17 +23,20 @@ export interface OriginNode extends Pick<ClusterNode, 'name' | 'number' | 'addre
 export interface WalSourceOptions {
   readonly cluster: string;
   readonly node: OriginNode;
-  /** The other nodes. Their slots may be copied too, and are closer to the end of the WAL than the anchor. */
+  /**
+   * The other nodes. A reader may also copy their slots on the origin, which are closer to the end of the WAL than the
+   * anchor.
+   */
   readonly peers: readonly Pick<ClusterNode, 'number' | 'address'>[];
   readonly transactionBytesMax: number;
-  /** A reader that is further behind is ended, because it would keep an unlimited amount of WAL. */
+  /** A reader that is more than this far behind is stopped, because it would keep an unlimited amount of WAL. */
   readonly behindBytesMax: number;
   readonly limitEveryMs?: number;
 }
 
 const answerWithinMs = 10_000;
 const limitEveryMsDefault = 15_000;
-/** As much WAL as can be read in a fraction of a second. */
+/** A reader this close to the end counts as up to date: it can read this much WAL in a fraction of a second. */
 const nearBytes = 8n * 1024n * 1024n;
 const readingsMax = 2;
 
@@ -60,7 +63,7 @@ export class WalSource implements ChangeSource {
     return { generation, first: new Map([[0, first]]), end: new Map([[0, end]]) };
   }
 
-  /** Creating a slot waits for all running transactions to end. */
+  /** Returns the anchor slot, and creates it if needed. Creating a slot waits for all running transactions to end. */
   #anchor(): Promise<Anchor> {
     const { node, cluster } = this.#options;
     return node.run(deadlineIn(answerWithinMs), (client) =>

@@ -29,7 +29,7 @@ export interface ChangeStep {
   readonly position: StreamPosition;
   /** Origins that cannot be read at the moment, and the reason. */
   readonly waiting: ReadonlyMap<string, string>;
-  /** The stream has reached its barriers, and ends. */
+  /** True if the stream has reached the barriers of `OpenOptions.until`, and ends with this step. */
   readonly isLast: boolean;
 }
 
@@ -37,16 +37,16 @@ export interface OpenOptions {
   /** The text of a position, `now` or `earliest`. */
   readonly from: string;
   readonly signal: AbortSignal;
-  /** Identifies the caller, because all callers share the readers that catch up. */
+  /** Identifies the caller, because all callers share a limited number of readers for catching up. */
   readonly caller?: Claimant | undefined;
   /**
-   * Returns a position in the WAL of each origin. The stream ends when it has all commits before these barriers.
-   * Something that is committed after a barrier must reach every part of the log, such as a heartbeat.
+   * Returns a barrier for each origin: a position in its WAL. The stream ends when it has all commits before these
+   * barriers. To detect that, every stream of the log must get a commit after the barrier, such as a heartbeat.
    */
   readonly until?: (() => Promise<ReadonlyMap<string, bigint>>) | undefined;
 }
 
-/** A part of a log that has not reached its barrier yet. */
+/** One stream of an origin's log that has not reached its barrier yet. */
 interface Unreached {
   readonly origin: string;
   readonly stream: number;
@@ -110,7 +110,8 @@ export class ChangeStreams {
   }
 
   /**
-   * Needs an answer from every origin. Without the position of one of them, a client could not continue from here.
+   * Returns the start position for `now` or `earliest`. Every origin must answer, because a client could not continue
+   * from a position that lacks an origin.
    */
   async #positionNow(from: (typeof fromWords)[number]): Promise<StreamPosition> {
     const places = await Promise.all(
@@ -244,8 +245,8 @@ async function pump({ channel, position, queue, waiting, signal, caller }: Pump)
 }
 
 /**
- * All other errors are reported in `waiting` and retried. A broken connection can cause many different errors, and the
- * position stays valid.
+ * The errors that end a stream. All others are reported in `waiting` and retried: a broken connection can cause many
+ * different errors, and the position stays valid.
  */
 const goneCodes = ['position_lost', 'position_expired'] as const;
 

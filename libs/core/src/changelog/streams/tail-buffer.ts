@@ -78,7 +78,7 @@ export class TailBuffer {
     return this.endFrom(this.#first, stream);
   }
 
-  /** @internal The next position of a stream from the entry with that number on. Null if it has not arrived yet. */
+  /** @internal The first position of the stream in entry number `at` or a later entry. Null if none has arrived yet. */
   endFrom(at: number, stream: number): Position | null {
     for (let index = Math.max(at - this.#first, 0); index < this.#entries.length; index += 1) {
       const batch = this.#entries[index]!;
@@ -164,7 +164,7 @@ export class TailBuffer {
 export class TailCursor {
   readonly #buffer: TailBuffer;
   readonly #held: Positions;
-  /** The streams in which it has returned a part of a transaction, but not its end. */
+  /** The streams in which this cursor has returned a part of a transaction, but not its end. */
   readonly #inside = new Set<number>();
   #at: number;
   #failure: Error | null = null;
@@ -175,7 +175,7 @@ export class TailCursor {
     this.#held = new Map(held);
   }
 
-  /** The number of the entry that it takes next. */
+  /** The number of the entry that this cursor takes next. */
   get at(): number {
     return this.#at;
   }
@@ -203,8 +203,9 @@ export class TailCursor {
   }
 
   /**
-   * A transaction is returned with all its batches or not at all. Until its end has arrived, nobody can say whether the
-   * follower has it already. So it may be delivered again, but never with a position before that of the follower.
+   * Returns null if the follower already has the batch. A transaction is returned with all its batches or not at all.
+   * Until its end has arrived, it is unknown whether the follower already has it. So it may be delivered again, but
+   * never with a position before the follower's own.
    */
   #wanted(batch: LogBatch): LogBatch | null {
     const { stream, position } = batch;

@@ -40,9 +40,7 @@ type KnownCollection = Pick<
   PublishedCollection,
   'collection' | 'schema' | 'table' | 'keyColumns' | 'versionsOid'
 > & {
-  /**
-   * Null if the table is missing or was replaced by another one. The triggers of the collection show which one it is.
-   */
+  /** Null if the collection's table is missing, or if another table now has its name. */
   readonly tableOid: number | null;
 };
 
@@ -67,7 +65,7 @@ export class ColumnsChanged extends PgquorumError {
   }
 }
 
-/** Replication carries values in the binary format of their type, and a few types have none. */
+/** A column has a type without a binary format. Replication carries all values in the binary format of their type. */
 export class NoBinaryForm extends PgquorumError {
   constructor({ schema, table }: PublishedCollection, { name, type }: ReadColumn) {
     super(
@@ -90,7 +88,10 @@ const readTries = 3;
 
 type FormerTable = Pick<KnownCollection, 'collection' | 'keyColumns'> & { readonly relation: number };
 
-/** Maximum age of a snapshot. Transaction ids have 32 bits in the WAL, and no server uses half of them this fast. */
+/**
+ * Maximum age of the snapshot of the cached catalog. Transaction ids in the WAL have 32 bits and wrap around, but no
+ * server uses half of them in this time.
+ */
 const snapshotMsMax = 600_000;
 
 /** Whether a transaction had ended when the snapshot was taken. `snapshot` is the text of a pg_snapshot. */
@@ -203,8 +204,9 @@ export class OriginCatalog {
   }
 
   /**
-   * A commit is in the WAL a moment before other sessions see it. Without this wait, the tables that its schema change
-   * has created would not be found, and their rows would be left out.
+   * Waits until the catalog shows the transaction. A commit is in the WAL a moment before other sessions see it.
+   * Without this wait, the tables that its schema change has created would not be found, and their rows would be left
+   * out.
    */
   async waitFor(xid: number, signal: AbortSignal): Promise<void> {
     await until(() => this.reloadFor(xid).then(() => this.shows(xid)), { everyMs: 20, signal });
@@ -250,8 +252,8 @@ export class OriginCatalog {
   }
 
   /**
-   * Checks the types that the WAL message names, because the table may have been dropped or altered since. A type that
-   * no longer exists may have named objects, so it counts as one that does.
+   * Whether one of the types has oids of catalog objects as values, like regclass. The types come from the WAL message,
+   * because the table may have been dropped or altered since. A type that no longer exists counts as such a type.
    */
   private async nameObjects(types: readonly number[]): Promise<boolean> {
     if (!types.every((oid) => this.naming.has(oid))) {
@@ -266,8 +268,8 @@ export class OriginCatalog {
   }
 
   /**
-   * Undefined if the relation is not a collection, or no longer one. Changes of a dropped table must not reach a new
-   * table of the same name.
+   * Returns the collection to which the relation belongs now, or undefined. Relations are matched by oid, because
+   * changes of a dropped table must not reach a new table of the same name.
    */
   private presentOf(relation: Relation, isVersions: boolean): KnownCollection | undefined {
     return this.known.values().find(({ schema, table, tableOid, versionsOid }) => {
@@ -279,9 +281,9 @@ export class OriginCatalog {
   }
 
   /**
-   * Finds the collection and the key that a relation had when the WAL was written. A schema change may have dropped it
-   * since, or changed its key. Its rows still have to reach the other nodes, because the schema changes in between may
-   * need them.
+   * Finds the collection and the key that a relation had when the WAL was written. A schema change may have dropped the
+   * relation since, or changed its key. Its rows still have to reach the other nodes, because the schema changes in
+   * between may need them.
    */
   private async ownerOf(
     relation: Relation,
@@ -328,11 +330,11 @@ export class OriginCatalog {
     const keyAt = found.keyColumns.map((name) => at[versions ? versionKeyName(name) : name]!);
     const table: TableImage = { collection: found.collection, columns };
     if (versions) return { kind: 'versions', collection: found.collection, table, keyAt, at };
-    // The WAL has the oids of objects, not their names. So these rows are read from the table, like all rows for which
-    // only the version is known.
+    // For columns such as regclass, the WAL has oids instead of names. So such rows are read from the table, like all
+    // rows for which only the version is known.
     const named = await this.nameObjects(relation.columns.map(({ typeOid }) => typeOid));
     // If a key column was renamed or has another type now, the key cannot be read from these rows. Their versions still
-    // have the key in its old type, so the rows are read again by it.
+    // have the key in its old type, so the rows are read again by that key.
     return !named && keyAt.every((column) => column !== undefined && isKeyType(columns[column]!.type))
       ? { kind: 'rows', table, keyAt }
       : { kind: 'other' };

@@ -76,7 +76,8 @@ async function watch(pid: number, { node, signal, onWaiting }: SlotWait, done: A
       );
     reported = what;
   });
-  // Without this the server would continue to create the slot, and the slot would be in use at the next start.
+  // Cancel the backend after an abort. Otherwise the server would continue to create the slot, and the slot would be in
+  // use at the next start.
   if (!done.aborted) await ask('select pg_cancel_backend($1)::text as what');
 }
 

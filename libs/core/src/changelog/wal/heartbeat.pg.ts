@@ -9,7 +9,10 @@ import { withConnection } from '../../postgres/connect.pg.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
 
 const application = 'pgquorum heartbeat';
-/** Pages of pgquorum.disk_test. A disk that was full needs more than a few free pages before it counts as usable. */
+/**
+ * Page counts for pgquorum.disk_test: written per heartbeat (`usual`), written after the disk was full (`afterFull`),
+ * and kept before a truncate (`kept`). A disk that was full needs more than a few free pages to count as usable.
+ */
 export const testPages = { usual: 1, afterFull: 512, kept: 256 };
 
 /**
@@ -40,7 +43,7 @@ interface Beat {
 
 /**
  * Runs until the signal aborts or the connection to the node is lost. Each heartbeat is sent to all peers, and each
- * peer writes that it has arrived. So if nothing was written since the previous heartbeat, the next one waits for
+ * peer records its arrival with a write. So if nothing was written since the previous heartbeat, the next one waits for
  * `idleMs`.
  */
 export async function runHeartbeat(node: NodeAddress, idleMs: number, schedule: Schedule): Promise<void> {

@@ -5,7 +5,7 @@
  * Invariant: a change leaves this class only with a row and a version that belong together. The WAL leaves out TOASTed
  * values that did not change. Such a value is taken from an earlier message of the same row, or the change becomes a
  * delta (model/changes/delta.ts). If neither is exact, the key is returned for re-reading, and columns from two reads
- * are never mixed. `bytesMax` limits the memory in use. Beyond it rows are dropped, and keys are returned for
+ * are never mixed. `bytesMax` limits the memory in use. Beyond that limit, rows are dropped, and keys are returned for
  * re-reading in chunks while the transaction continues.
  *
  * A re-read row has the current columns, which may not match the schema at its place in the WAL. So a node that
@@ -57,7 +57,7 @@ export interface Reread {
   readonly collection: string;
   readonly key: KeyTexts;
   readonly version: Version;
-  /** The key's `seen` must cover this clock. Null means the clock of its version. */
+  /** The state that is read again must have a `seen` that covers this clock. Null means the clock of `version`. */
   readonly seen: Clock | null;
   /** The delta or the operation from the WAL. Set if the key is read again only to get the whole row for it. */
   readonly change?: WriteChange;
@@ -78,7 +78,7 @@ export interface Joined {
   readonly rereadConflicts: ConflictRef[];
   readonly requests: readonly RequestRecord[];
   readonly heartbeat: boolean;
-  /** The schema change comes after all the other changes. */
+  /** The schema change, if any. It comes after all the other changes. */
   readonly schema: SchemaChange | null;
   /** Collections with rows that were written without versions, because their triggers were disabled. */
   readonly unversioned: readonly string[];
@@ -97,8 +97,8 @@ interface VersionEntry {
   /** Whether a value was missing in the version message itself. */
   readonly incomplete: boolean;
   /**
-   * Set if the key has seen more than the clock of its version says. A write never leaves it set. An operation on CRDT
-   * fields does: it changes the state without a new version.
+   * Set if the key has seen more writes than the clock of its version covers. An ordinary write resets it to null. An
+   * operation on CRDT fields sets it, because it changes the state without a new version.
    */
   readonly seen: Clock | null;
   /**
@@ -107,7 +107,10 @@ interface VersionEntry {
    */
   readonly before:
     { readonly dot: Dot; readonly deleted: boolean; readonly seen: Clock | null } | null | undefined;
-  /** Whether the transaction wrote a version that has seen everything of the key. Only operations may follow it. */
+  /**
+   * Whether the transaction wrote a version that supersedes all earlier writes of the key. Only operations on CRDT
+   * fields may follow that version.
+   */
   readonly replacesAll: boolean;
   /** Whether the last operation on CRDT fields found no open conflict of the key. */
   readonly hasNoLosers: boolean;
@@ -204,7 +207,7 @@ export class TransactionJoin {
       rows.set(key, 'reread');
       return;
     }
-    // The values are slices, which keep their whole message in memory.
+    // Count the whole message, because the values are slices that keep it in memory.
     const bytes = entryBytes + tuple.message.length + (tuple.incomplete ? valueBytes(row) - tuple.bytes : 0);
     rows.set(key, { row, bytes });
     this.bytes += bytes;
@@ -224,7 +227,7 @@ export class TransactionJoin {
     const earlier = versions.get(text);
     const entry = readVersionEntry(key, role.at, { tuple, earlier });
     this.bytes += entry.bytes - (earlier?.bytes ?? 0);
-    // `take` brings the row into memory.
+    // Count the size of the spilled row too, because `take` will load it into memory.
     this.bytes += this.spilled?.bytesOf(role.collection, text) ?? 0;
     versions.set(text, entry);
     this.checkBudget();
@@ -264,8 +267,9 @@ export class TransactionJoin {
   }
 
   /**
-   * Collections with rows that have no version in this transaction. Transactions of replication do not count: they may
-   * write a row back unchanged, which needs no version. They are recognized by versions with `applied` set.
+   * Collections with rows that have no version in this transaction. Transactions that apply replicated changes do not
+   * count: they may write a row back unchanged, which needs no version. They are recognized by versions with `applied`
+   * set.
    */
   private unversioned(): string[] {
     if (this.dropped) return [];
@@ -284,7 +288,7 @@ export class TransactionJoin {
     for (const [collection, versions] of this.versions) {
       for (const [text, entry] of versions) {
         if (entry.applied) continue;
-        // An earlier chunk may have had the first version of the key.
+        // In a large transaction `before` is not reliable: an earlier chunk may have had the first version of the key.
         const change = joinOne(
           collection,
           this.dropped && this.spilled === null ? { ...entry, before: undefined } : entry,
@@ -324,8 +328,8 @@ export class TransactionJoin {
 }
 
 /**
- * Returns the row of a message, or null if it must be read again. A value that is still left out is that of the row
- * which had this key before the transaction.
+ * Returns the row of a message, or null if it must be read again. If the result still lacks a value, that value is
+ * unchanged since before the transaction.
  */
 function rowOf(
   { table, keyAt }: RelationRole & { kind: 'rows' },
@@ -373,14 +377,20 @@ function joinOne(collection: string, entry: VersionEntry, held: HeldRow | undefi
     : null;
 }
 
-/** Operations on CRDT fields keep the version of a live row, and add their dots to `seen`. */
+/**
+ * Whether the transaction ran only operations on CRDT fields. They keep the version of a live row, and add their dots
+ * to `seen`.
+ */
 const isOperation = ({ before, version, seen }: VersionEntry): boolean =>
   before?.deleted === false &&
   !version.deleted &&
   sameDot(before.dot, version.dot) &&
   !includes(before.seen ?? version.clock, seen!);
 
-/** If the key has no losers, a target needs only the winner as the base: the state contains the earlier operations. */
+/**
+ * The state that a target must have before it applies the operation. If the key has no losers, the winner is enough,
+ * because the change contains the earlier operations.
+ */
 const baseOfOperation = ({ before, version, hasNoLosers }: VersionEntry): Base => ({
   dot: version.dot,
   seen: (hasNoLosers ? null : before!.seen) ?? version.clock,

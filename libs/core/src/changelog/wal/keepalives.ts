@@ -1,8 +1,8 @@
 /**
  * Limits the keepalives of a slot. A server sends one after each commit that has nothing for the slot: writes to other
- * tables and databases, and the changes that replication has applied. While they come fast, the reader mutes them and
- * asks for the position at an interval instead. So their cost does not grow with the number of such commits. A reader
- * that is idle mutes them too, and does not ask: the heartbeats of the origin bring positions.
+ * tables and databases, and the changes that replication has applied. While keepalives come fast, the reader mutes them
+ * and asks for the position at an interval instead. So their cost does not grow with the number of such commits. A
+ * reader that is idle mutes them too, and does not ask: the heartbeats of the origin bring positions.
  */
 import { clearTimer, monotonicMs, setRepeatingTimer, type Timer } from '../../platform/runtime.ts';
 
@@ -14,7 +14,10 @@ export interface KeepaliveControl {
 
 /** Muting starts after this many keepalives within this time, with no change between them. */
 const burst = { keepalives: 12, withinMs: 250 };
-/** Readers that wait for a position, such as reads with a token, learn it this much later at most. */
+/**
+ * The polling interval while keepalives are muted. It is the longest extra delay for callers that wait for a position,
+ * such as reads with a token.
+ */
 export const askEveryMs = 50;
 /** After this many requests without new WAL, muting ends, because keepalives are then cheaper than polling. */
 const idleAsksMax = 4;
@@ -63,7 +66,7 @@ export class KeepaliveLimit {
     this.afterStatus();
   }
 
-  /** Each status that confirms a position also ends the muting, so call this after it. */
+  /** Call this after each status message. A status that confirms a position ends the muting, so this mutes again. */
   afterStatus(): void {
     if (this.#asking !== null || this.#isIdle) this.#control.mute(this.#lsn + mutedBytes, false);
   }

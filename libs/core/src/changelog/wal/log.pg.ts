@@ -50,7 +50,7 @@ export interface WalOptions extends OriginSessionOptions {
   /** Limits the reading speed. */
   readonly limiter?: Limiter | undefined;
   /**
-   * Set for readers outside the cluster. They also get rows that were cleaned away here because other nodes now hold
+   * Set for readers outside the cluster. They also get rows that the origin has deleted because other nodes now hold
    * the shard.
    */
   readonly fallback?: ReplicaFallbackOptions;
@@ -60,7 +60,7 @@ export interface WalOptions extends OriginSessionOptions {
 
 /** How many keys are read in one statement, and returned at once from a large transaction. */
 const chunkKeys = 1000;
-/** How many bytes the states of such a chunk may use. */
+/** How many bytes the states of one chunk of keys may use. */
 const chunkBytes = 8 * 1024 * 1024;
 
 interface OpenTransaction {
@@ -175,8 +175,8 @@ class Reading {
   /** The newest position that the stream has passed but not yet reported to the consumer. */
   private passed: Position | null = null;
   /**
-   * The newest position that was returned, or that waits in the rereader. While the origin is idle, keepalives repeat
-   * it or may be behind it.
+   * The newest position that was returned, or that waits in the rereader. While the origin is idle, keepalives may
+   * carry this position or an older one.
    */
   private reached: Position;
 
@@ -283,7 +283,7 @@ class Reading {
     }
   }
 
-  /** Rows are never joined across a schema change. */
+  /** Ends the current batch at a schema change, because rows are never joined across one. */
   private async schemaChanged(joined: Joined): Promise<LogBatch | null> {
     await this.catalog.waitFor(this.current().xid, this.options.signal);
     return this.finish(joined, null);

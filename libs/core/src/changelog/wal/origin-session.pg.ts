@@ -1,6 +1,7 @@
 /**
- * The session on which a WAL reader queries its origin, beside the stream. An idle reader of a distant origin closes
- * this session, and sends its short statements on the status session of the process. The next change reopens it.
+ * The SQL session on which a WAL reader queries its origin, separate from the replication connection. An idle reader of
+ * a distant origin closes this session, and sends its short statements on the status session, which the whole process
+ * shares. The next change reopens the reader's own session.
  *
  * Invariant: every statement reaches the server that began the stream, with no restart in between. After a restart the
  * server may have another database, which must not be mixed with the changes that are still queued here.
@@ -20,7 +21,9 @@ export interface OriginSessionOptions {
   readonly status?: (() => StatusSession | undefined) | undefined;
 }
 
-/** If a table is locked for longer, its collection is copied later. The other collections do not wait. */
+/**
+ * The lock timeout. If a table is locked for longer, its collection is copied later, so that the others do not wait.
+ */
 const lockedMs = 10_000;
 const idleMs = 30_000;
 const startedSql = 'select pg_postmaster_start_time()::text as started';
@@ -45,7 +48,7 @@ export class OriginSession implements AsyncDisposable {
     return monotonicMs() - this.#neededAtMs > idleMs && this.#options.status?.()?.isIdle === true;
   }
 
-  /** Whether the origin is idle, and no probe has found a change since this time. */
+  /** Whether the origin is idle, and no status probe has found a change on it since `atMs`. */
   isIdleSince(atMs: number): boolean {
     return this.isIdle && (this.#options.status?.()?.changedAtMs ?? Infinity) < atMs;
   }
@@ -59,7 +62,7 @@ export class OriginSession implements AsyncDisposable {
   /** Call this for each change, so that the session is already open when a later change has to be read again. */
   expectUse(): void {
     this.#neededAtMs = monotonicMs();
-    // The next caller of `own` tries again, and gets the error.
+    // Ignore a failure to connect: the next caller of `own` tries again, and gets the error.
     if (this.#opening === null) this.own().catch(() => undefined);
   }
 
@@ -77,7 +80,7 @@ export class OriginSession implements AsyncDisposable {
     }
   }
 
-  /** Call this while nobody uses what `own` has returned. */
+  /** Closes the session if the origin is idle. Call this only while nobody uses the client that `own` has returned. */
   closeIfIdle(): void {
     if (this.#isOpen && this.#running === 0 && this.isIdle) void this.#close();
   }
@@ -117,6 +120,6 @@ export class OriginSession implements AsyncDisposable {
   async #close(): Promise<void> {
     const opening = this.#opening;
     [this.#opening, this.#isOpen] = [null, false];
-    await opening?.then(closeClient, () => undefined); // it never opened
+    await opening?.then(closeClient, () => undefined); // ignore a failed attempt to open
   }
 }

@@ -8,15 +8,19 @@
  */
 import type pg from 'pg';
 
-/** Ignores origins of subscriptions in other databases of the server, because they tag only writes there. */
+/**
+ * SQL: whether a replication origin exists that is not pgquorum's. Origins of subscriptions in other databases of the
+ * server are ignored, because they tag only writes in those databases.
+ */
 export const foreignOriginsSql = `exists (select from pg_replication_origin o where o.roname not like 'pgquorum\\_%'
   and not exists (
   select from pg_subscription s join pg_database d on d.oid = s.subdbid where d.datname <> current_database()
   and o.roname ~ ('^pg_' || s.oid || '(_|$)')))`;
 
 /**
- * Whether a foreign origin may tag a write to a collection. A subscription can cause one only through a trigger that
- * fires on a replica. Nothing is known about the origins of other programs.
+ * SQL: whether a replication origin that is not pgquorum's may tag a write to a collection. A subscription can cause
+ * such a write only through a trigger that is enabled for `replica` or `always`. Origins of other programs always
+ * count, because nothing is known about them.
  */
 export const foreignWritesSql = `exists (select from pg_replication_origin o where o.roname not like 'pgquorum\\_%'
     and not exists (select from pg_subscription s where o.roname ~ ('^pg_' || s.oid || '(_|$)')))

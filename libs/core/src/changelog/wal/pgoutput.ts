@@ -19,8 +19,8 @@ export interface Relation {
 }
 
 /**
- * Marks a value that was not sent in binary format. Either it is stored out of line and did not change, or its type has
- * no binary format.
+ * Stands for a value that was not sent in binary format. Either the value is stored out of line and did not change, or
+ * its type has no binary format.
  */
 export const unchanged: unique symbol = Symbol('unchanged');
 export type TupleValue = Buffer | null | typeof unchanged;
@@ -142,9 +142,9 @@ export function parsePgoutput(message: Buffer): PgoutputMessage {
 }
 
 /**
- * Postgres sends a value that is stored out of line only if it changed. This can also apply to a key. The old tuple has
- * such a value: Postgres sends it with each update of a row with such a key, and with every update if the table has
- * replica identity full.
+ * Postgres sends a value that is stored out of line only if it changed. Even a key can be left out in this way. The
+ * value is then taken from the old tuple. Postgres sends the old tuple if the key is stored out of line, and with every
+ * update if the table has replica identity full.
  */
 function parseUpdate(message: Buffer): PgoutputMessage {
   let at = 5;

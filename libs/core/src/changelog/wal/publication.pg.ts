@@ -34,7 +34,7 @@ const checkSql = `select c.name, array_agg(format('alter publication %I add tabl
   where ${publicationsIdSql} is not null
   and (t.member is null or t.member <> all(c.published)) group by c.name order by c.name`;
 
-/** SQL: whether the server may have skipped changes, and its readers have not been told yet. */
+/** SQL: whether the server may have skipped changes that are not yet reported to its readers as a gap. */
 export const mayHaveSkippedSql = `(exists (${checkSql}) or ${publicationNames.length} > (select count(*)
     from pg_publication p where p.pubname = any ('{${publicationNames.join()}}')
     and p.pubinsert and p.pubupdate and p.pubviaroot)
@@ -81,7 +81,10 @@ export async function publishMissing(
   return names;
 }
 
-/** How often a running stream checks. An idle stream of a far origin checks only if a probe finds a change. */
+/**
+ * How often a running stream checks the publication. An idle stream of a distant origin checks only if a status probe
+ * finds a change.
+ */
 export const publicationCheckMs = 2000;
 
 /** Reads only the catalog tables, in one MVCC snapshot. */
@@ -93,7 +96,7 @@ const publishedSql = `select n.name, ${publicationsIdSql} as id, p.pubinsert and
   where t.relnamespace = 'pgquorum'::regnamespace and t.relname = any ('{${ownPublishedTables.join()}}')
   order by p.oid is not null, n.name, t.relname`;
 
-/** SQL: changes whenever `PublicationCheck` would read something else. Probes query it. */
+/** SQL: a fingerprint of everything that `PublicationCheck` reads. Status probes query it. */
 export const publishedFingerprintSql = `(select sum(hashtextextended(p::text, 0)) from (${publishedSql}) p)`;
 
 /**
@@ -137,7 +140,7 @@ export class PublicationCheck {
 
   /**
    * Starts a check in the background if one is due. The reader need not wait for it: changes that pass meanwhile are
-   * valid, and after `position_lost` everything is copied, wherever the reader stood.
+   * valid, and after `position_lost` everything is copied, whatever position the reader had reached.
    */
   startIfDue(nowMs: number): void {
     if (nowMs - this.atMs < publicationCheckMs) return;

@@ -1,8 +1,8 @@
 /**
  * Reads changes from other replicas if their rows are no longer on the origin.
  *
- * Capture sometimes has to read a row again. If the origin has given up the shard meanwhile, the row was cleaned away
- * there. All replicas of the shard have the change, so other nodes need nothing. But readers outside the cluster would
+ * Capture sometimes has to read a row again. If the origin has given up the shard meanwhile, the origin has deleted the
+ * row. All replicas of the shard have the change, so other nodes need nothing. But readers outside the cluster would
  * never get it. For them, the current state of the key is read from one of the replicas.
  */
 import type pg from 'pg';
@@ -56,7 +56,7 @@ export class ReplicaFallback {
       signal.throwIfAborted();
       // The shard may have moved since the last attempt.
       const places = await findReplicas(origin, collection, missing);
-      missing = missing.filter((one) => places.has(keyText(one.key))); // else the collection was dropped
+      missing = missing.filter((one) => places.has(keyText(one.key))); // skips a dropped collection
       for (const node of this.#options.nodes) {
         const here = missing.filter((one) => places.get(keyText(one.key))!.includes(node.name));
         if (here.length === 0 || monotonicMs() < (this.#retryAtMs.get(node.name) ?? 0)) continue;
@@ -146,7 +146,10 @@ async function readAt(
   }
 }
 
-/** Call this after reading the states. If the node holds the shard now, a key that was absent has been purged. */
+/**
+ * Returns the keys whose shard the node holds. Call this after reading the states: if the node holds the shard now, a
+ * key that was absent has been purged.
+ */
 async function findHeld(
   client: pg.Client,
   collection: string,

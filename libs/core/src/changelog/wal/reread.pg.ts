@@ -5,7 +5,7 @@
  * Row, version and open losers come from the snapshot of one statement, and are never mixed with anything else. Two
  * things could go wrong:
  * - With synchronous replication, the WAL is decoded before the commit is visible. Then `seen` does not cover the dot
- *   of the change. Wait and read again.
+ *   of the change. So the reader waits and reads again.
  * - A commit with `synchronous_commit = off` is visible before it is durable. After a crash, its dot would be used
  *   again for another write. So the states are returned only after the WAL is flushed up to the insert position that
  *   was taken after the read.
@@ -96,7 +96,7 @@ export async function rereadWrites(
     }
     missing = invisible;
     if (missing.length === 0) return true;
-    signal.throwIfAborted(); // part of a chunk must not be taken for the whole chunk
+    signal.throwIfAborted(); // throw, because a partial result would look complete
     if (missing.some((one) => !states.has(keyText(one.key))) && !(await isSameTable(client, source)))
       return true;
     missing = await withoutPurged(client, source, missing);
@@ -223,7 +223,7 @@ class EarlierCommits {
 }
 
 /**
- * Finds changes that were cleaned away because this node does not hold their shard any more. Every replica of the shard
+ * Finds changes that were deleted here because this node does not hold their shard any more. Every replica of the shard
  * has them (replication/purging/cleaner.pg.ts).
  */
 async function findCleaned(
@@ -281,9 +281,10 @@ type RequestJson = [request: string, origin: number, counter: string, hlc: strin
 interface ReadOptions {
   /**
    * Which requests of overwritten writes a state includes. A key may have one for each write of a whole day.
-   * - `all`: for copies, which do not start from a write.
-   * - `none`: for re-reads. The log contains each of them anyway.
-   * - `latest`: for states that overtake the log. The latest with an idempotency key, and always `request`.
+   * - `all`: for copying states, where no particular write is being sent.
+   * - `none`: for re-reads. The log contains each request anyway.
+   * - `latest`: for states that arrive ahead of the log. Includes the latest requests with an idempotency key, and
+   *   always `request`.
    */
   readonly requests: 'all' | 'none' | 'latest';
   readonly request?: string | undefined;
@@ -300,8 +301,8 @@ export async function readStates(
 ): Promise<Map<string, WriteChange>> {
   const columns = source.keyColumns.map((_, at) => at);
   const names = columns.map((at) => `k${at}`).join(', ');
-  // For an array of unknown length the server expects many keys. For a single key it would plan the statement anew each
-  // time.
+  // A single key gets its own statement. For an array of unknown length the planner expects many keys, so with one key
+  // the server would plan the statement anew each time.
   const wanted: WantedKeys =
     keys.length === 1
       ? {
@@ -409,7 +410,7 @@ export async function copyOutStates(
   source: PublishedCollection,
   keys: readonly KeyTexts[],
 ): Promise<Map<string, WriteChange>> {
-  // `copy` takes no parameters.
+  // The keys are written as literals, because `copy` takes no parameters.
   const arrays = source.keyColumns.map(
     (_, at) => `array[${keys.map((key) => quoteText(key[at]!)).join(',')}]::text[]`,
   );

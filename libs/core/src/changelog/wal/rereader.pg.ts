@@ -6,7 +6,8 @@
  * wrote. So a delta stays a delta, and the whole row is attached to it as `shown`. If the row is gone, consumers get
  * its delete, which carries the delta as `original`.
  *
- * Invariant: transactions leave in the order in which they came, and about `bytesMax` of states are in memory at most.
+ * Invariant: transactions are returned in the order in which they came. At most about `bytesMax` bytes of states are in
+ * memory.
  */
 import type pg from 'pg';
 import { noteUnversionedSql } from '../../collections/unversioned-writes.ts';
@@ -45,7 +46,9 @@ export interface RereaderOptions {
   readonly fallback: ReplicaFallback | null;
   readonly signal: AbortSignal;
   readonly bytesMax: number;
-  /** A transaction goes row by row if the total size of its states exceeds this. */
+  /**
+   * If the total size of a transaction's states exceeds this, the transaction is not applied atomically (`rowByRow`).
+   */
   readonly transactionBytesMax: number;
   /** How many keys are read in one statement. */
   readonly keysMax: number;

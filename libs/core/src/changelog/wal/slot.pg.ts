@@ -50,8 +50,8 @@ export interface SlotOptions {
    */
   readonly copyOf?: readonly string[] | undefined;
   /**
-   * Set if only the caller may read the slot. Another reader must then be left over from a process that had this right
-   * before, and is terminated.
+   * Set if only the caller may read the slot. Any other reader is then a leftover of an earlier process, and is
+   * terminated.
    */
   readonly sole?: boolean | undefined;
   /** If set, the stream reads only from a server that was confirmed to be this node since it started. */
@@ -70,8 +70,8 @@ export interface SlotOptions {
 /** How long another reader may take to end after it was terminated. */
 const leftReaderWithinMs = 10_000;
 /**
- * How long the start of the stream may take, with all checks before it. If the server stops answering on the way, no
- * error arrives.
+ * How long the start of the stream may take, with all checks before it. The limit is needed because no error arrives if
+ * the server stops answering.
  */
 const beginsWithinMsDefault = 30_000;
 
@@ -107,8 +107,8 @@ export class SlotStream {
   private head = 0;
   private queuedBytes = 0;
   /**
-   * Whether the socket is paused because too much is queued. `held` pauses it for the speed limit. It is read only if
-   * neither applies.
+   * `paused` is true if too much is queued. `held` is set while the speed limit requires a pause. The socket is read
+   * only if neither applies.
    */
   private paused = false;
   private held: Timer | null = null;
@@ -194,8 +194,8 @@ export class SlotStream {
     // Never ask for `messages`. Every role can emit a logical message, with any content and of up to 1 GB.
     const publication = this.options.kind === 'thin' ? thinPublicationName : publicationName;
     const options = [`proto_version '1'`, `publication_names '${publication}'`, `binary 'true'`];
-    // If appliers may tag their writes, the server need not send what replication applied. This only saves bytes: the
-    // versions of such writes have `applied` set anyway.
+    // If no other program uses replication origins, the server need not send what replication applied. This only saves
+    // bytes: the versions of such writes have `applied` set anyway.
     if (this.skipsReplicated) options.push(`origin 'none'`);
     const command = `START_REPLICATION SLOT ${quoteName(slot)} LOGICAL ${lsnText(from)} (${options.join(', ')})`;
     await startReplication(
@@ -214,7 +214,7 @@ export class SlotStream {
         keepalive: (lsn, wantsReply) => {
           this.enqueue({ kind: 'keepalive', lsn }, 0);
           if (!wantsReply) return this.ended ? undefined : this.keepalives.onKeepalive(lsn);
-          // A server that shuts down waits for the true position, so stop muting keepalives.
+          // A server that shuts down waits until the reader reports its true position, so stop muting keepalives.
           this.awakeUntilMs = monotonicMs() + awakeMs;
           this.keepalives.stop();
           this.sendStatus();
@@ -224,8 +224,9 @@ export class SlotStream {
   }
 
   /**
-   * Every role that can connect can take this lock, so only sessions of pgquorum's own role count as readers. If
-   * another role holds the lock and two readers pass this check, Postgres still allows only one on the slot.
+   * Takes the advisory lock of the slot. Every role that can connect can take this lock, so only sessions of pgquorum's
+   * own role count as readers. If another role holds the lock and two readers pass this check, Postgres still allows
+   * only one of them on the slot.
    */
   private async lock(client: pg.Client): Promise<void> {
     const { slot, sole } = this.options;
@@ -252,8 +253,8 @@ export class SlotStream {
   }
 
   /**
-   * A slot can be copied while others read it. The copy decodes everything from its start position, so the newest slot
-   * is the cheapest.
+   * Creates the temporary copy of a slot, which is possible while others read that slot. The copy decodes everything
+   * from its start position, so the newest slot is the cheapest to copy.
    */
   private async copySlot(client: pg.Client): Promise<void> {
     const { slot, from, copyOf } = this.options;
@@ -272,8 +273,8 @@ export class SlotStream {
   }
 
   /**
-   * The slot must have everything after `from`, and the publication must be the one for which the slot was created. The
-   * same name proves neither.
+   * Checks that the slot has everything after `from`, and that the publication is the one for which the slot was
+   * created. The names alone do not prove this, because both may have been dropped and created again.
    */
   private async checkSlot(client: pg.Client): Promise<void> {
     const { slot, from, publication } = this.options;
@@ -392,7 +393,10 @@ export class SlotStream {
     if (!this.keepalives.isIdle) this.sendStatus();
   }
 
-  /** While a stream is idle, it gets no keepalives, and confirms at every second interval. Changes come as always. */
+  /**
+   * An idle stream gets no keepalives, and confirms its position only at every second status interval. Changes still
+   * arrive without delay.
+   */
   setIdle(mayIdle: boolean): void {
     if (!this.ended) this.keepalives.setIdle(mayIdle && monotonicMs() >= this.awakeUntilMs);
   }
@@ -411,7 +415,7 @@ export class SlotStream {
     const silentMs = monotonicMs() - this.lastMessageMs;
     const isSilent = silentMs > 4 * (this.options.statusIntervalMs ?? 5000);
     if (!isSilent || this.paused || this.held !== null) {
-      // Heartbeats show that the server is there.
+      // An idle stream needs no reply while heartbeats arrive, because they show that the server is alive.
       const wantsReply = !this.keepalives.isIdle || silentMs > (this.options.statusIntervalMs ?? 5000);
       this.skippedStatus = !wantsReply && !this.skippedStatus;
       if (!this.skippedStatus) this.sendStatus(wantsReply);
@@ -447,7 +451,7 @@ export class SlotStream {
         async (client) => (await client.query(work, [this.pid])).rowCount === 1,
       );
     } catch {
-      return false; // it does not answer here either
+      return false; // the server does not answer on this connection either
     }
   }
 
@@ -494,10 +498,11 @@ const lasting: readonly Condition[] = [
 ];
 
 /**
- * The slot can never get past this change, so only a new slot reaches what follows. Returns null for any other error.
+ * Returns `position_lost` if the server cannot decode the next change: the slot can never get past it, so a new slot is
+ * needed. Returns null for any other error.
  */
 function undecodable(slot: string, cause: unknown): PgquorumError | null {
-  // A missing privilege can be granted again.
+  // A missing privilege is not permanent, because it can be granted again.
   if (!hasCondition(cause, ...lasting) || hasCondition(cause, 'insufficient_privilege')) return null;
   return new PgquorumError(
     'position_lost',

@@ -14,7 +14,7 @@ export class SpilledRows {
   readonly #tables: TableImage[] = [];
 
   constructor() {
-    // Loaded late, because older versions of Node.js print a warning when it is loaded.
+    // node:sqlite is loaded only here, because older versions of Node.js print a warning when it is loaded.
     this.#file = new (process.getBuiltinModule('node:sqlite').DatabaseSync)('');
     this.#file.exec(`pragma journal_mode = off;
       create table held (collection text, key text, image integer, data blob, primary key (collection, key)); begin`);
@@ -25,7 +25,7 @@ export class SpilledRows {
     );
   }
 
-  /** Null: the key was written, but its row is not known. */
+  /** A null `row` means that the key was written, but its row is not known. */
   set(collection: string, key: string, row: RowDelta | null): void {
     if (row === null) return void this.#set.run(collection, key, null, null);
     const known = this.#tables.lastIndexOf(row.table);

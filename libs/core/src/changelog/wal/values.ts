@@ -46,7 +46,7 @@ function timestampText(value: Buffer, zone: string): string {
   return dateText(Number((micros - ofDay) / microsPerDay)).replace(/( BC)?$/, ` ${time}${fraction}${zone}$1`);
 }
 
-/** Drops the last characters while they are `last`. A regular expression would take quadratic time. */
+/** Removes all trailing characters that equal `last`. A regular expression would take quadratic time. */
 function trimmed(text: string, last: string): string {
   let end = text.length;
   while (text[end - 1] === last) end--;

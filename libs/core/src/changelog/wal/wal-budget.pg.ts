@@ -12,7 +12,7 @@ import { withConnection } from '../../postgres/connect.pg.ts';
 import { slotPrefix } from '../../model/names.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
 
-/** A peer that is starting, or whose edge is restarting, reads again within this time. */
+/** A slot counts as abandoned after this long without a reader. A peer that only restarts reads again sooner. */
 const deadAfterMs = 10_000;
 
 export interface Released {

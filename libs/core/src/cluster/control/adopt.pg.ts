@@ -28,7 +28,7 @@ export async function adoptNumber(
     [peer.number],
   );
   const here = rows[0];
-  // A node that has never been a member becomes one by initialization, not here.
+  // A node that has never been a member gets its first numbers when it is initialized, not here.
   if (here === undefined || here.known || !here.initialized) return false;
   const olds = await client.query<{ number: number }>(
     'select number from pgquorum.member where name = $1 and not spare and not retired',

@@ -33,10 +33,10 @@ export class ControlConnections implements AsyncDisposable {
   readonly #kept: KeptConnections | undefined;
   readonly #opened = new Map<string, Promise<pg.Client>>();
   readonly #usedAtMs = new Map<string, number>();
-  /** The results of the promises above, and the addresses that they lead to. */
+  /** For each promise of `#opened` that has resolved: the client, and the address that it is connected to. */
   readonly #ready = new WeakMap<Promise<pg.Client>, Ready>();
 
-  /** Nodes that are not listed are reached at the address that the topology has. */
+  /** `listed` has the addresses from the settings. Any other node is reached at its address in the topology. */
   constructor(
     listed: readonly NodeAddress[],
     {
@@ -77,7 +77,7 @@ export class ControlConnections implements AsyncDisposable {
     return opening;
   }
 
-  /** Opens no connection. */
+  /** Returns the connection to the node if it is already open. Never opens one. */
   ifOpen({ name, url }: NodeAddress): pg.Client | undefined {
     const opening = this.#opened.get(name);
     const ready = opening && this.#ready.get(opening);

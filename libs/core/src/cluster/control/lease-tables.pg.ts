@@ -15,8 +15,8 @@ export const sessionJsonSql = `jsonb_build_object('id', s.id::text, 'opened', s.
 
 /**
  * $1 the new index, $2 the index that the node must have, $3 the leases to write, $4 the sessions to write, $7 the
- * number of writer generations. The lock is taken before anything is changed. A witness stores no events, because
- * nobody would read or delete them.
+ * number of writer generations. If a lease ends, the statement takes the lease lock before it changes anything. A
+ * witness stores no events, because nobody would read or delete them.
  */
 const storeSql = (gone: { readonly leases: string; readonly sessions: string }): string => `with given as (
     select g.lease ->> 'resource' as resource, g.lease ->> 'holder' as holder, (g.lease ->> 'epoch')::bigint as epoch,
@@ -57,12 +57,12 @@ const storeSql = (gone: { readonly leases: string; readonly sessions: string }):
   )
   select from moved`;
 
-/** $5 and $6 name what is deleted. */
+/** $5 and $6 list the leases and the sessions to delete. */
 const change = {
   name: 'change leases',
   text: storeSql({ leases: 'l.resource = any ($5)', sessions: 's.id = any ($6)' }),
 };
-/** $5 and $6 name what stays. */
+/** $5 and $6 list the leases and the sessions to keep. All others are deleted. */
 const replace = {
   name: 'replace leases',
   text: storeSql({ leases: 'l.resource <> all ($5)', sessions: 's.id <> all ($6)' }),
@@ -97,7 +97,7 @@ export async function storeLeases(client: Client, state: LeaseState, before?: Le
   }
 }
 
-/** Commands replace what they change, so this compares objects by identity. */
+/** A command replaces each object that it changes, so comparing by identity finds the changes. */
 const changed = <T>(before: ReadonlyMap<string, T>, after: ReadonlyMap<string, T>): T[] =>
   [...after].flatMap(([name, value]) => (before.get(name) === value ? [] : [value]));
 const deleted = (before: ReadonlyMap<string, unknown>, after: ReadonlyMap<string, unknown>): string[] =>
@@ -110,7 +110,10 @@ export async function isCurrent(client: Client): Promise<boolean> {
   return found.rowCount === 1;
 }
 
-/** The caller has applied everything on this connection that was decided when the server started. */
+/**
+ * Records that the node has caught up since its server started. The caller must have applied, on this connection, all
+ * commands that were decided before that start.
+ */
 export async function noteCurrent(client: Client): Promise<void> {
   await client.query('update pgquorum.topology set current_since = pg_postmaster_start_time()');
 }

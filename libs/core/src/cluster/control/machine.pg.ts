@@ -20,14 +20,17 @@ import { noTopology, type Topology } from '../topology/topology.ts';
 import { clusterVersion, commandOf, versionNeeded } from '../topology/cluster-version.ts';
 import { programVersions, tooOld } from '../../platform/config/versions.ts';
 
-/** The indexes that the tables have. */
+/** The log index up to which the node's tables have each part of the state. */
 export interface Stored {
   readonly topology: number;
   readonly leases: number;
   readonly transactions: number;
 }
 
-/** A version that is too low is no reason to stop: after a start, the log is applied again from an old snapshot. */
+/**
+ * Throws if the cluster version is too new for this program. An old cluster version is accepted, because after a start
+ * the log is replayed from an old snapshot.
+ */
 function stopIfTooOld(topology: Topology): void {
   const version = clusterVersion(topology);
   if (version > programVersions.newest) throw tooOld(`the cluster has version ${version}`);
@@ -38,7 +41,10 @@ export class ControlMachine implements StateMachine {
   leases = noLeases;
   transactions = new TransactionDecisions();
   readonly #client: pg.Client;
-  /** After a start, the log is applied again from the last snapshot. The tables already have most of that. */
+  /**
+   * The indexes that the tables had at the start. The log is replayed from the last snapshot, and entries up to these
+   * indexes are not stored again.
+   */
   readonly #atStart: Stored;
 
   constructor(client: pg.Client, stored: Stored) {
@@ -64,7 +70,9 @@ export class ControlMachine implements StateMachine {
       await storeTopology(this.#client, this.topology, topology);
   }
 
-  /** The tables may have lost commands under the same indexes as this state, so they are replaced as a whole. */
+  /**
+   * Replaces the contents of the tables as a whole. They may still have the effects of commands that the log has lost.
+   */
   async beginGeneration(index: number, leaps: number): Promise<void> {
     ({ topology: this.topology, leases: this.leases } = inNewGeneration(this, index, leaps));
     this.transactions = new TransactionDecisions({ ...this.transactions.stored, index });

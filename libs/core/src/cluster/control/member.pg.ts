@@ -1,10 +1,10 @@
 /**
- * The Raft member of one node. It applies the log to the node's tables (machine.pg.ts), passes on what processes
- * propose at this node, and reports who leads. As the leader it also keeps the voters in step with the topology
+ * The Raft member of one node. It applies the log to the node's tables (machine.pg.ts), forwards the proposals that
+ * processes make at this node, and reports who leads. As the leader it also keeps the voters in step with the topology
  * (voters.ts), and watches the other nodes (watcher.ts).
  *
- * The caller holds the node's lock `control`. That only decides who runs the member: if two do, the storage stops the
- * earlier one (raft/storage.pg.ts).
+ * The caller holds the node's lock `control`. The lock only chooses the process that runs the member. If two processes
+ * run it anyway, the storage stops the earlier one (raft/storage.pg.ts).
  */
 import type pg from 'pg';
 import type { NodeAddress, Settings } from '../../platform/config/settings.ts';
@@ -56,7 +56,7 @@ import type { LentConnection } from '../../postgres/status-session.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import { commandOf, requireProposable } from '../topology/cluster-version.ts';
 
-/** A notification announces each proposal. So this only bounds how late a silent database is noticed. */
+/** NOTIFY wakes the member for each proposal. This interval only limits how late it notices a silent database. */
 const pollEveryMs = 2000;
 
 /** After an operator asks a member to resume, it still waits this long for the other voters. */
@@ -64,12 +64,15 @@ const askedResumeAfterMs = 1000;
 
 /** After this time without a decision, the connections of a member only carry heartbeats. */
 const idleAfterMs = 5000;
-/** A statement on a lent connection may take this share of the interval of heartbeats. */
+/** A status query that borrows a Raft connection (`lend`) may take this fraction of the heartbeat interval. */
 const lentShare = 0.2;
 
 /** The settings of a Raft member. */
 export interface ControlSettings extends Omit<RaftNodeSettings, 'requestTimeoutMs' | 'snapshotBytes'> {
-  /** When a member resumes unconfirmed (raft/core/recovery.ts). Without it, or with 0, an operator decides. */
+  /**
+   * After a restart of its server, a member waits this long for the missing voters, and then resumes without their
+   * answers (raft/core/recovery.ts). If unset or 0, an operator decides.
+   */
   readonly resumeAfterMs?: number;
 }
 
@@ -77,11 +80,14 @@ export interface MemberOptions {
   readonly node: NodeAddress;
   readonly connections: ControlConnections;
   readonly settings: ControlSettings;
-  /** Without it, the member asks the others after each start of its server. */
+  /** Remembers the last Raft write. If unset, the member must ask the other voters after each start of its server. */
   readonly memory?: RaftMemory;
-  /** Without it, the member does not watch the liveness of others. A stand-in does not run long enough for that. */
+  /**
+   * If unset, the member does not watch the liveness of other nodes. A stand-in (stand-ins.pg.ts) runs too briefly for
+   * that.
+   */
   readonly watch?: WatchOptions;
-  /** The member stops when its node cannot write, unless this is the reason. */
+  /** The member stops when its node cannot write, except for the reason given here. */
   readonly endures?: Unwritable;
   readonly logger?: Logger;
 }
@@ -92,9 +98,9 @@ const takeProposalsSql = `with taken as (delete from pgquorum.proposal returning
   from pgquorum.topology t, pgquorum.raft r`;
 
 /**
- * Writes an event if the member has learned of a new leader. A member that replays its log after a start sees old
- * voters again, which must not replace newer ones. A witness stores no events, because nobody would read or delete
- * them.
+ * Stores the term, the leader and the voters, and emits an event if the member has learned of a new leader. A member
+ * that replays its log after a start sees old voters again, which must not replace newer ones. A witness stores no
+ * events, because nobody would read or delete them.
  */
 const reportSql = `with reported as (
     update pgquorum.topology t set term = greatest(t.term, $1), leader = case when t.term <= $1 then $3::integer end,
@@ -108,8 +114,9 @@ const reportSql = `with reported as (
     and exists (select from pgquorum.node)`;
 
 /**
- * $1: another member knows that this one has lost writes. This is stored, because that member may forget it. A changed
- * node number also means lost writes: the node has detected the loss by itself (identity/identity.ts).
+ * Returns whether an operator has asked the member to resume, and whether its database has lost writes. $1 is true if
+ * another member knows of lost writes. The statement stores that fact, because the other member may forget it. A node
+ * number other than $2 also means lost writes: the node has detected the loss by itself (identity/identity.ts).
  */
 const waitingSql = `update pgquorum.raft r set lineage = case when not $1 then r.lineage end
   returning r.resume_asked is not distinct from pg_postmaster_start_time() as "isAsked",
@@ -136,7 +143,10 @@ export class ControlMember {
   readonly #stopping = new AbortController();
   #failure: Error | undefined;
   #hint = new AbortController();
-  /** The tables may be ahead of the log. A member that was away finds the address of a new leader there. */
+  /**
+   * The topology in the node's tables, which may be newer than that of the log. A member that was away finds the
+   * address of a new leader here.
+   */
   #stored: Topology;
   #reported = '';
   #isStepping = false;
@@ -230,7 +240,7 @@ export class ControlMember {
     await this.ended.catch(() => undefined); // as above
   }
 
-  /** Returns the connection to a peer if it is open (nodes/borrowed-session.pg.ts). */
+  /** Lends the Raft connection to a peer for status queries, if it is open (nodes/borrowed-session.pg.ts). */
   lend(peer: NodeAddress): LentConnection | undefined {
     const { node, connections, settings } = this.#options;
     const { appliedIndex: index, leaderId } = this.raft;
@@ -264,7 +274,7 @@ export class ControlMember {
       while (!this.#stopping.signal.aborted) {
         this.#hint = new AbortController();
         await this.#poll();
-        // A leader also waits for learners to catch up.
+        // A leader polls more often, to see when learners have caught up. So does a member that waits for other voters.
         const isBusy = this.raft.isLeader || this.raft.waiting !== null;
         await pauseTogether(isBusy ? pollEveryMs / 2 : pollEveryMs, this.#hint.signal);
       }
@@ -278,14 +288,15 @@ export class ControlMember {
   }
 
   /**
-   * After a start of its server the node may lack leases, because it was restored or was a standby (leases/reader.ts).
+   * Catches up with the log, and then records that the node's leases are current. After a start of its server the node
+   * may lack leases, because it may have been restored or promoted (leases/reader.ts).
    */
   async #becomeCurrent(): Promise<void> {
     const { signal } = this.#stopping;
     if (await isCurrent(this.#client)) return;
     while (!signal.aborted) {
       const read = this.raft.waitForLeader().then(() => this.raft.readIndex());
-      // Without a majority this fails. Health reports that.
+      // The read fails while there is no majority. The health check reports that problem.
       if ((await read.catch(() => null)) !== null) return noteCurrent(this.#client);
       await pause(this.#options.settings.heartbeatIntervalMs, signal);
     }
@@ -347,11 +358,11 @@ export class ControlMember {
     this.raft.resume();
   }
 
-  /** The proposer waits for the decision in the history, and asks again if there is none. */
+  /** Only logs a failure. The proposer polls for the decision, and proposes again if there is none. */
   async #propose(proposal: Proposal | TransactionCommand): Promise<void> {
     try {
       requireProposable(this.#topology, commandOf(proposal));
-      // A command that cannot be applied would stop every member for good. So it is tried first.
+      // Try the command before proposing it. If applying it throws, it would stop every member permanently.
       if (isTransactionCommand(proposal)) {
         const machine = this.raft.stateMachine;
         new TransactionDecisions().apply(proposal, 1, machine);
@@ -392,7 +403,7 @@ export class ControlMember {
     await this.#noteGeneration();
   }
 
-  /** Makes the voters of leases follow those of the Raft group. */
+  /** Proposes the next change that brings the voters for leases in line with the voters of the Raft group. */
   async #noteVotes(): Promise<void> {
     const { topology } = this.raft.stateMachine;
     const note = nextVoteNote(topology, this.raft.membership.voters);
@@ -423,7 +434,10 @@ export class ControlMember {
     }
   }
 
-  /** Records that all voters have reached the new generation. Until then, health reports it. */
+  /**
+   * Records in the topology that all voters have reached the new Raft generation (raft/core/recovery.ts). Until then,
+   * the health check reports the generation.
+   */
   async #noteGeneration(): Promise<void> {
     const { raft } = this;
     const setting = raft.stateMachine.topology.settings.get(generationSetting);
@@ -493,7 +507,7 @@ const checking = { application: 'pgquorum control', patience: 'brief', answerWit
 export async function runControlMember(
   options: Omit<MemberOptions, 'connections'> & {
     readonly listed: readonly NodeAddress[];
-    /** Contains the member while it runs. */
+    /** The member is added to this set while it runs. */
     readonly running?: Set<ControlMember>;
   },
   schedule: Schedule,
@@ -512,7 +526,7 @@ export async function runControlMember(
     signal.addEventListener('abort', stop, { once: true });
     options.running?.add(member);
     try {
-      // If there is a leader, the others refuse, and nothing happens.
+      // Start an election. If there is a leader already, the other members refuse to vote, and nothing changes.
       await pause(random() * firstCampaignWithinMs, signal);
       member.raft.campaign();
       if (!signal.aborted) await Promise.race([member.ended, lock.whenLost()]);

@@ -1,8 +1,9 @@
 /**
  * Reconciles one node with the nodes, edges and shard maps of the topology. Writers and appliers lock the rows of
- * pgquorum.member and pgquorum.shard_role, so changing them may have to wait. That is why it is not done while the log
- * is applied. The proposer of a command does it at once, and the replicator of the node if the proposer could not
- * (schema/reconcile-node.pg.ts). Both may do it at the same time, and neither can go back to an older topology.
+ * pgquorum.member and pgquorum.shard_role, so changing them may have to wait. So reconciling is a separate step after
+ * the log is applied. The proposer of a command reconciles the node at once. If that fails, the replicator of the node
+ * does it later (schema/reconcile-node.pg.ts). Both may do it at the same time, and neither can go back to an older
+ * topology.
  */
 import type pg from 'pg';
 import { adoptEntries } from '../../collections/shard-map.pg.ts';
@@ -86,7 +87,8 @@ export async function adoptMembers(client: pg.Client, topology: Topology, self: 
     if (own === undefined) return;
     for (const node of nodes)
       if (node.removed && node.index > Number(own.members_index)) await retireNumbers(client, node);
-    // If the topology has another number for this node, its rows are left to the identity check (identity.pg.ts).
+    // If the topology has another number for this node, skip the node's own rows. The identity check updates them
+    // (identity.pg.ts).
     const isSure = own.number === self.number;
     const rows = nodes.filter(({ name }) => isSure || name !== self.name).flatMap(memberRows);
     await client.query(putMembersSql, [JSON.stringify(rows)]);

@@ -2,13 +2,13 @@
  * Makes a node forget another node that was removed. The numbers of the removed node are retired forever, and
  * everything that was stored for the edges from and to it is deleted.
  *
- * The order makes sure that nothing comes back:
+ * The steps run in this order, so that no deleted row is written again:
  * 1. The numbers are retired. Then processes stop using the node, and positions for it are refused
  *    (replication/resync/pin-position.pg.ts).
  * 2. Its sources are deleted, so that no edge can begin.
  * 3. The sessions of edges that still run are ended, and what they may have written since is deleted.
  *
- * Dead letters and conflict records stay, because they contain rows of users. May be repeated.
+ * Dead letters and conflict records stay, because they contain rows of users. All steps are safe to repeat.
  */
 import type pg from 'pg';
 import { emitEvent } from '../../jobs/events/log.pg.ts';
@@ -30,7 +30,7 @@ export async function retireNumbers(
   { name, highest, change }: TopologyNode,
 ): Promise<void> {
   const lost = change === 'lost';
-  // Also mark the numbers that the node has used earlier, because an older copy may come back under them.
+  // Also update the numbers that the node has used earlier, because an old copy of its database may return with one.
   const numbers = [name, highest];
   await client.query('update pgquorum.member set change = $3 where name = $1 and number <= $2', [
     ...numbers,
@@ -60,8 +60,8 @@ const joins = async (client: pg.Client): Promise<boolean> =>
   0;
 
 /**
- * Runs in a transaction on a joining node, and makes it copy again. What is left of the lost node is on the remaining
- * nodes. They may have received a key after the joining node had copied it from them.
+ * Runs in a transaction on a joining node, and makes it copy again. The writes of the lost node now exist only on the
+ * remaining nodes. Such a write may have arrived there after the joining node had copied its key.
  */
 export async function copyAnew(client: pg.Client, lost: string): Promise<void> {
   const { rows } = await client.query<{ origin: number; log: string }>(
@@ -77,11 +77,14 @@ export async function copyAnew(client: pg.Client, lost: string): Promise<void> {
     });
 }
 
-/** The lock of an edge shares its session with other locks. Deleting its key keeps further sessions from joining it. */
+/**
+ * The lock of an edge shares its session with other locks. Deleting its row in pgquorum.lock keeps further sessions
+ * from becoming members of that lock.
+ */
 const forgetKeysSql = `delete from pgquorum.lock l using pgquorum.member m, unnest(array['wal', 'kafka']) log
   where m.name = $1 and l.resource = 'edge ' || log || ' ' || m.number`;
 
-/** Ends the sessions of edges. Also ends those that hold or belong to the lock of a copy. */
+/** Terminates the sessions that hold, or are members of, the lock of an edge or of a copy from the removed node. */
 const endSql = `select pg_terminate_backend(a.pid, ${endWithinMs})
   from pgquorum.member m, unnest(array['edge', 'copy']) what, unnest(array['wal', 'kafka']) log,
   lateral (select what || ' ' || log || ' ' || m.number as name) resource, pg_stat_activity a

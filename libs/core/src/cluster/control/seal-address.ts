@@ -1,6 +1,6 @@
 /**
- * Seals the password of an address before the address is stored. The reasons are in sealed-address.ts, which also opens
- * the seal.
+ * Seals (encrypts) the password in an address before the address is stored. sealed-address.ts explains why, and
+ * decrypts it.
  */
 import { createCipheriv, randomBytes } from 'node:crypto';
 import {

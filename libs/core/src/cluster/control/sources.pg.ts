@@ -1,6 +1,7 @@
 /**
- * Makes the sources and slots of one node follow the edges of the topology (topology/edges.ts). A new source has no
- * position yet: its edge gets one when it starts (replication/resync/prepare-edge.ts).
+ * Reconciles the sources and slots of one node with the edges of the topology (topology/edges.ts). A source is a row of
+ * pgquorum.source, and stands for a peer whose changes the node reads. A new source has no position yet: its edge gets
+ * one when it starts (replication/resync/prepare-edge.ts).
  */
 import type pg from 'pg';
 import { slotPrefix, type EdgeKind } from '../../model/names.ts';
@@ -16,7 +17,10 @@ const peersSql = `select m.number, p.kind, p.since
   from jsonb_to_recordset($1::jsonb) p(name text, kind text, since bigint)
   join pgquorum.member m on m.name = p.name and not m.spare and not m.retired`;
 
-/** Parked changes stay, and so does their pause: they are applied without an edge. */
+/**
+ * Deletes the sources whose edges are closed. Parked changes and their pause stay, because they are applied without an
+ * edge.
+ */
 const closeSql = `with closed as (
     delete from pgquorum.source s where s.log <> 'capture'
       and (s.origin, s.since) not in (select p.number, p.since from (${peersSql}) p) returning s.origin
@@ -55,7 +59,7 @@ export async function putSources(client: pg.Client, topology: Topology, name: st
   await client.query(openSql, [given, slotPrefix(rows[0].cluster)]);
 }
 
-/** An edge starts again when any of this changes. */
+/** A source that the node should read. Its edge restarts when any of these fields changes. */
 export interface WantedSource {
   readonly origin: string;
   readonly since: number;

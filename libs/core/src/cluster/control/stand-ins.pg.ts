@@ -1,7 +1,7 @@
 /**
- * Runs Raft members for the time of one decision, if too few replicators run to make a majority. So an operator can
- * create a collection or remove a node whenever most databases are up. A replicator that starts meanwhile waits for
- * the lock of its node, as it would for another replicator.
+ * A stand-in is a Raft member that this process runs for one decision, if too few replicators run to make a majority.
+ * So an operator can create a collection or remove a node whenever most databases are up. A replicator that starts
+ * meanwhile waits for the lock of its node, as it would for another replicator.
  */
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { monotonicMs } from '../../platform/runtime.ts';
@@ -30,7 +30,7 @@ export class StandIns {
   #campaigns = 0;
   #campaignAtMs = 0;
 
-  /** The locks are taken on these connections, and end with them. */
+  /** The `control` locks of the nodes are taken on these connections, and are released when they close. */
   constructor(connections: ControlConnections) {
     this.#connections = connections;
   }

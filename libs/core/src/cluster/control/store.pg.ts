@@ -3,8 +3,9 @@
  * of work, and dispose of it afterwards.
  *
  * Contract:
- * - `read` returns the newest topology that a reachable node has. It needs no leader, and may be a moment old. Commands
- *   name what they are based on, so an old topology leads to a refusal and never to a wrong decision.
+ * - `read` returns the newest topology that a reachable node has. It needs no leader, and may be a moment old. Each
+ *   command names the revision that it is based on, so an old topology leads to a refusal and never to a wrong
+ *   decision.
  * - `propose` resolves when the command is decided, and throws its refusal if it is not allowed. It needs a majority of
  *   the voters. After `replicas_unavailable` the command may still be decided, so it must be safe to repeat.
  * - `decide` also reconciles the nodes that can be reached with the new topology (reconcile.pg.ts). The other nodes do
@@ -57,7 +58,7 @@ const decidedWithinMs = 10_000;
 /** If the decision takes longer, the next node is asked too. */
 const askNextMs = 1000;
 const pollBackoff = { firstMs: 4, maxMs: 100, growth: 1.05 };
-/** A proposal relies on the answers to `prepare` for this long. */
+/** For this long after `prepare`, a proposal reuses the statuses of the nodes instead of reading them again. */
 const preparedForMs = 500;
 /** The history shows this name for the decisions that pgquorum makes by itself. */
 const itself = 'pgquorum';
@@ -159,15 +160,15 @@ export class TopologyStore implements AsyncDisposable {
     return this.#known;
   }
 
-  /** Resolves when a node has a decision about the transaction. That may be an earlier one. */
+  /** Resolves when a node has a decision about the transaction. The decision may come from an earlier command. */
   async decideTransaction(command: AbortCommand | CommitCommand): Promise<void> {
     const read = (client: pg.Client) => client.query(transactionDecidedSql, [command.id]);
     await this.#send(randomId(), command, async (one) => (await this.#on(one, read))?.rowCount === 1);
   }
 
   /**
-   * Gives the proposal to one member after the other, until one of them has applied it. A near member is better than a
-   * far leader: the proposal travels the same way, but polling for the decision costs nothing.
+   * Gives the proposal to one member after the other, until one of them has applied it. A near member is preferred to a
+   * far leader: the proposal travels the same distance, but each poll for the decision is fast.
    */
   async #send(rowId: string, proposal: object, isDecidedOn: (one: ReachedMember) => Promise<boolean>) {
     const asked: ReachedMember[] = [];
@@ -197,7 +198,7 @@ export class TopologyStore implements AsyncDisposable {
     return topology;
   }
 
-  /** Changes a setting. If somebody else was first, this calls `valueFor` again with the newer topology. */
+  /** Changes a setting. If another process has changed it meanwhile, calls `valueFor` again with the newer topology. */
   async set<T>(
     name: string,
     valueFor: (before: Topology) => T,
@@ -239,14 +240,17 @@ export class TopologyStore implements AsyncDisposable {
     await this.#withLeader(() => this.#hasVote(member, false));
   }
 
-  /** Resolves when this member votes. It must run for that, so a stand-in runs it if no replicator does. */
+  /**
+   * Resolves when this member votes. Only a running member can get a vote, so this process runs it if no replicator
+   * does.
+   */
   async untilVoter(member: number): Promise<void> {
     const idle = (await this.#reachAll()).filter((one) => one.member === member && !one.isRunning);
     await this.#standIns.standIn(idle.map(({ address }) => address));
     await this.#withLeader(() => this.#hasVote(member, true));
   }
 
-  /** Whether the Raft group and the leases both agree with `votes` about this member. */
+  /** Whether the member has a vote (or has none, if `votes` is false), both in the Raft group and for leases. */
   async #hasVote(member: number, votes: boolean): Promise<boolean> {
     const { voters } = latestStatus(await this.#reach())!;
     const node = this.#known.nodes.get(String(member));
@@ -254,8 +258,8 @@ export class TopologyStore implements AsyncDisposable {
   }
 
   /**
-   * Lets all voters that wait after a start of their server take part unconfirmed (raft/core/recovery.ts).
-   * Resolves with their names when the cluster decides again.
+   * After a restart of its server, a voter waits for the answers of the other voters (raft/core/recovery.ts). This lets
+   * all waiting voters resume without these answers. Resolves with their names when the cluster decides again.
    */
   async resume(by = itself): Promise<string[]> {
     const { voting } = await this.#voting();
@@ -266,9 +270,10 @@ export class TopologyStore implements AsyncDisposable {
   }
 
   /**
-   * Begins a new Raft group with the voters that can be reached, and decides one command in it. This is the way out if
-   * a majority is gone for good. What only the missing voters had stored is lost. They must never run as a group again.
-   * All nodes that the store was given must answer. The caller holds their locks for membership and collections.
+   * Begins a new Raft group with the voters that can be reached, and decides one command in it. Use it if a majority is
+   * permanently gone. Decisions that only the missing voters had stored are lost. The missing voters must never run as
+   * a group again. All nodes that the store was given must answer. The caller holds their locks for membership and
+   * collections.
    */
   async decideWithoutMajority(command: Command, by = itself): Promise<void> {
     await this.#standIns.stop();
@@ -347,7 +352,7 @@ export class TopologyStore implements AsyncDisposable {
     return this.#reachAll();
   }
 
-  /** Waits for something that needs a leader. `ask` is called now and then with the nodes whose members run. */
+  /** Polls until `isDone`, which needs a Raft leader. `ask` is called periodically with the nodes whose members run. */
   async #withLeader(
     isDone: () => Promise<boolean>,
     ask?: (running: readonly ReachedMember[]) => Promise<void>,
@@ -398,7 +403,10 @@ export class TopologyStore implements AsyncDisposable {
     return voting.toSorted((a, b) => a.member - b.member);
   }
 
-  /** Like `#reachAll`, without the nodes that can store nothing. A full disk may have the space for a decision. */
+  /**
+   * Like `#reachAll`, without the nodes that cannot write. A node with a full disk stays, because a decision needs
+   * little space.
+   */
   async #reachWritable(): Promise<ReachedMember[]> {
     const reached = await this.#reachAll();
     this.#refusals = reached.flatMap(({ name, unwritable }) =>
@@ -478,7 +486,10 @@ export class TopologyStore implements AsyncDisposable {
     return reasons.length === 0 ? '' : ` (${reasons.join('; ')})`;
   }
 
-  /** Stops its stand-ins and closes its connections, so that another store can stand in. It may be used again. */
+  /**
+   * Stops its stand-ins and closes its connections, so that another store can run these members. This store may be used
+   * again afterwards.
+   */
   async release(): Promise<void> {
     await this.#standIns.stop();
     if (!this.#standIns.wereAsked) this.#connections.giveBack();

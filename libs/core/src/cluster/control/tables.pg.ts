@@ -1,6 +1,6 @@
 /**
  * The topology in the tables of one node (migrations/000011_topology.sql). The node's Raft member writes it there. Any
- * other process may store a newer one that it has read on another node: what was decided is true everywhere.
+ * other process may store a newer topology that it has read on another node, because a decision is valid on all nodes.
  *
  * Each write is one statement, and takes no lock that users or appliers could hold.
  */
@@ -95,7 +95,7 @@ export async function storeTopology(client: Client, topology: Topology, before?:
 
 export const proposalChannel = 'pgquorum_proposal';
 
-/** A proposal that no member has taken by then is dropped, because its proposer has asked elsewhere. */
+/** A proposal expires if no member takes it within 2 seconds, because its proposer has asked another node by then. */
 const proposeSql = `insert into pgquorum.proposal (id, body, expires_at)
   values ($1, $2, clock_timestamp() + interval '2 seconds') on conflict do nothing`;
 
@@ -134,7 +134,8 @@ export async function beginTopology(
     'insert into pgquorum.topology (cluster, name, member) values ($1, $2, $3) on conflict do nothing',
     [cluster, name, member],
   );
-  // This may be a new database for a member that has voted before. So it first asks the others (core/recovery.ts).
+  // This may be a new database for a member that has voted before. The old `server_started` makes the member ask the
+  // other voters first (raft/core/recovery.ts).
   await client.query(
     `insert into pgquorum.raft (epoch, member, server_started) values (0, $1, 'epoch') on conflict do nothing`,
     [member],
@@ -143,8 +144,8 @@ export async function beginTopology(
 }
 
 /**
- * Begins the Raft log of a node anew, with this topology as its snapshot. All voters must get the same. All leases end.
- * A process that runs the member at this moment can write nothing any more.
+ * Resets the Raft log of a node, with this topology as its snapshot. All voters must get the same snapshot. All leases
+ * end. A process that runs the member at this moment can no longer write.
  */
 export async function beginLog(
   client: pg.Client,
@@ -161,7 +162,8 @@ export async function beginLog(
   },
 ): Promise<void> {
   const leases = { ...noLeases, index: topology.index, generations };
-  // The old log may have aborted any transaction that is still under way. So none of them commits.
+  // The old log may have aborted any transaction that is still running. Setting `forgotten` keeps all of them from
+  // committing.
   const transactions = { index: topology.index, forgotten: topology.index, decisions };
   const position = { index: topology.index, term };
   const storage = new PostgresRaftStorage({ client }, member);

@@ -9,8 +9,8 @@ import type { DecisionChanges, StoredDecisions, TransactionDecision } from '../t
 type Client = Pick<pg.ClientBase, 'query'>;
 
 /**
- * $1 the new index, $2 the decisions to write, $3 the finished ones. `isGone` may use $4. It does not wait for the
- * disk: a majority has the command there, and after a crash the member applies it again.
+ * $1 the new index, $2 the decisions to write, $3 the finished ones. `isGone` may use $4. The commit is asynchronous: a
+ * majority has the command on disk, and after a crash the member applies it again.
  */
 const storeSql = (isGone: string): string => `with moved as (
     update pgquorum.topology set transaction_index = $1 where transaction_index < $1
@@ -66,7 +66,10 @@ const readSql = `select d.id, d.index::float8 as index, d.is_committed as "isCom
 export const readAllDecisions = async (client: Client): Promise<TransactionDecision[]> =>
   (await client.query<TransactionDecision>(readSql)).rows;
 
-/** The node must have all commands before this one. Does nothing if it has this one too. */
+/**
+ * Stores the changes of the command at `index`, unless the node has them already. The node must have all earlier
+ * commands.
+ */
 export async function storeDecisionChanges(
   client: Client,
   index: number,

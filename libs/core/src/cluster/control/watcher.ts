@@ -1,6 +1,7 @@
 /**
- * While a member leads, this proposes the changes that liveness.ts detects. It sends no statement of its own: it uses
- * the answers to Raft's heartbeats, and the probes that its process sends anyway.
+ * While its Raft member is the leader, the watcher proposes the changes of node liveness that liveness.ts detects. It
+ * sends no statement of its own: it uses the answers to Raft's heartbeats, and the probes that its process sends
+ * anyway.
  */
 import type { Logger } from '../../platform/observability/logger.ts';
 import { pauseTogether } from '../../platform/loops.ts';
@@ -28,7 +29,7 @@ export interface WatcherOptions extends WatchOptions, LivenessSettings {
 
 export class Watcher {
   readonly #options: WatcherOptions;
-  /** The members whose liveness is being proposed. */
+  /** The members for which a change of liveness is being proposed. */
   readonly #deciding = new Set<number>();
   #leading: { readonly term: number; readonly watch: LivenessWatch } | undefined;
 

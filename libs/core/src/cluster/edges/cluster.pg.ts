@@ -14,7 +14,10 @@ import type { KeptConnections } from '../../postgres/kept-connections.pg.ts';
 const openSourcesSql = `select m.name, s.read_kind as kind from pgquorum.source s
   join pgquorum.member m on m.number = s.origin where s.log <> 'capture' and s.state <> 'creating'`;
 
-/** Without a free replication origin an edge still works, so that is left to `pgquorum doctor`. */
+/**
+ * Checks that $1 more slots and WAL senders are free. An edge works without a free replication origin, so only
+ * `pgquorum doctor` checks those.
+ */
 const freeSlotsSql = `select format('its %s is %s, and %s are in use', l.setting, current_setting(l.setting), l.used)
     as problem
   from pgquorum.node n, (values ('max_replication_slots', (select count(*) from pg_replication_slots)),

@@ -21,7 +21,7 @@ import {
 } from '../../replication/door.ts';
 
 export interface Cutover<T, Fenced> extends Partial<Unapplied> {
-  /** A function is called before each drain. */
+  /** The nodes whose changes must be drained. If this is a function, it is called before each drain. */
   readonly origins: readonly LogReplica[] | (() => Promise<readonly LogReplica[]>);
   readonly targets: readonly LogReplica[];
   /**
@@ -30,7 +30,7 @@ export interface Cutover<T, Fenced> extends Partial<Unapplied> {
   readonly catchUpMs?: number;
   /** The limit for the drain, during which writers wait. */
   readonly drainMs: number;
-  /** How often to drain inside the fence, if not once. See `drainsOfMerges`. */
+  /** How many times to drain inside the fence. Default: 1. See `drainsOfMerges`. */
   readonly drains?: number;
   readonly signal?: AbortSignal | undefined;
   /** Stops the writers, runs `inside`, and releases the temporary parts of the fence. It may run `inside` again. */
@@ -63,7 +63,7 @@ export async function cutover<T, Fenced = void>(steps: Cutover<T, Fenced>): Prom
   });
 }
 
-/** A fence that stays, whatever happens afterwards. Its caller has another way to release it. */
+/** A fence that the cutover never releases, even after an error. The caller releases it in another way. */
 export const lastingFence =
   (close: () => Promise<unknown>) =>
   async <T>(inside: () => Promise<T>): Promise<T> => {

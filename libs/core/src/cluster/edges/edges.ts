@@ -15,7 +15,7 @@ const openedPollMs = 50;
 
 /**
  * Resolves with true when the edges are open between the nodes that can be reached, and with false if that takes too
- * long. Throws `too_few_slots` if a server cannot have them. Nothing is decided then.
+ * long. Throws `too_few_slots`, before anything is decided, if a server has too few slots for them.
  */
 export async function openEdges(
   cluster: ClusterPort,
@@ -59,7 +59,7 @@ export async function openEdges(
   return await until(areOpen, { everyMs: openedPollMs, ...patience });
 }
 
-/** What `openEdges` must open before this command. */
+/** Returns the edges that `openEdges` must open before this command. */
 export const edgesFor = (
   topology: Topology,
   command: Command,
@@ -70,7 +70,7 @@ export const edgesFor = (
 
 const drainMs = 5000;
 
-/** Closes those of the edges whose logs are applied in both directions. The others stay until a later call. */
+/** Closes each surplus edge whose changes are fully applied in both directions. The others stay until a later call. */
 export async function closeEdges(
   cluster: ClusterPort,
   surplus: readonly PairEdge[],

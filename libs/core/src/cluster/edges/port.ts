@@ -1,6 +1,6 @@
 /**
- * What the protocols that open edges and move shards ask of a cluster. They know no SQL, so the simulation runs them as
- * they are (docs/internals/simulation.md). cluster.pg.ts implements it with Postgres.
+ * The interface through which the protocols that open edges and move shards use a cluster. These protocols contain no
+ * SQL, so the simulation runs them unchanged (docs/internals/simulation.md). cluster.pg.ts implements it with Postgres.
  */
 import type { EdgeKind } from '../../model/names.ts';
 import type { LogReplica } from '../../replication/door.ts';
@@ -12,7 +12,7 @@ export interface ClusterPort<R extends EdgeReplica = EdgeReplica> {
   topology(): Promise<Topology>;
   /** Afterwards the nodes that can be reached have the new edges and shard maps. See `TopologyStore.decide`. */
   decide(command: Command, by?: string): Promise<Topology>;
-  /** Connects to those of these nodes that answer. */
+  /** Connects to the named nodes, and skips those that do not answer. */
   reach(names: readonly string[]): Promise<Reach<R>>;
 }
 
@@ -21,7 +21,7 @@ export interface Reach<R> extends AsyncDisposable {
 }
 
 export interface EdgeReplica extends LogReplica {
-  /** The origins whose logs this node reads, and how. */
+  /** The peers whose logs this node reads, each with the kind of its edge. */
   openSources(): Promise<ReadonlyMap<string, EdgeKind>>;
   /** Returns which setting of its server is too low for so many more peers. Null if none is. */
   lacksSlotsFor(peers: number): Promise<string | null>;

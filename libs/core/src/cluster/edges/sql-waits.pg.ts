@@ -2,12 +2,12 @@
  * The loop `sql-waits` of a replicator. It answers the calls of pgquorum.await_replicas on its node
  * (migrations/000019_sql_waits.sql).
  *
- * Invariant: the position of a round is read after its ticket, so it covers the commits of all sessions that drew a
- * ticket up to that one. A peer counts if it has applied the log up to that position, has set no change of this node
- * aside, and has flushed its WAL afterwards.
+ * Each calling session draws a ticket from a sequence. A round reads the last ticket, and then the WAL position.
+ * Invariant: this position covers the commits of all sessions up to that ticket. A peer counts if it has applied the
+ * log up to that position, has left no change of this node unapplied, and has flushed its WAL afterwards.
  *
  * The query to a peer is sent together with the commit, and waits on the peer. So a call takes one round trip. A
- * session asks again four times a second, so nothing here is retried, and nothing has to survive a restart.
+ * waiting session asks again four times a second, so nothing here is retried, and nothing has to survive a restart.
  */
 import type pg from 'pg';
 import { confirmedSql, mayHaveSkippedSql, publicationsIdSql } from '../../changelog/door.pg.ts';
@@ -38,16 +38,16 @@ const channel = 'pgquorum_wait';
 const overlapMs = 20;
 /** A peer runs its queries in order, and each waits up to `waitMs`. `max` such waits stay below the timeout. */
 const questions = { max: 16, waitMs: 200 };
-/** A peer with a problem is left alone for this time. */
+/** After a peer has reported a problem, it gets no queries for this time. */
 const retryPauseMs = 200;
-/** An edge stays expedited for a second. */
+/** How often a peer is asked to expedite its edge from this node. The effect of one request lasts a second. */
 const expediteEveryMs = 400;
 /** After this time without a call, the connections are closed. */
 const idleMs = 300_000;
 
 /**
- * SQL: why the positions of this node prove nothing now.
- * - After a restore, the peers have positions of this number that belong to other commits.
+ * SQL: the reason why this node cannot confirm a wait now, or null.
+ * - After a restore, the positions that the peers have for this node's number belong to other commits.
  * - A collection is committed a moment before the topology that names its replicas.
  */
 const ownProblemSql = `case
@@ -67,11 +67,14 @@ const roundSql = `with taken as materialized (
     ${publicationsIdSql} as publication, ${ownProblemSql} as problem
   from taken k, pgquorum.node n, pgquorum.topology t`;
 
-/** An edge notices only after some seconds that the publications of its origin were created again. */
+/**
+ * Waits on a peer for a position. It also compares the publications, because an edge takes some seconds to notice that
+ * the publications of its origin were created again.
+ */
 const questionSql = `select a.applied, coalesce(a.problem, (select 'has missed changes' from pgquorum.source s
     where s.origin = $1 and s.log = 'wal' and s.publication <> $4)) as problem
   from pgquorum.await_position($1::bigint, $2, $3, ${questions.waitMs}) a`;
-/** The topology is read after the wait. */
+/** Runs on the peer after the wait: flushes its WAL, and returns the index of its topology. */
 const flushedSql = `select t.index::float8, (select count(*) from (${flushIfBehindSql}) f) from pgquorum.topology t`;
 
 const answerSql = (level: WaitLevel): string => `select setval('pgquorum.wait_${level}', $1)`;
@@ -137,13 +140,13 @@ class SqlWaits implements AsyncDisposable {
     this.#onChange?.();
   }
 
-  /** The next step throws the error. */
+  /** Records an error. The next call of `step` throws it. */
   fail(cause: unknown): void {
     this.#failure ??= cause as Error;
     this.notice();
   }
 
-  /** Waits for a call, and begins a round for it. */
+  /** Waits for a call of pgquorum.await_replicas, and begins a round for it. */
   async step(signal: AbortSignal): Promise<void> {
     if (!(await this.#waitFor(() => this.#mayHaveTickets, idleMs)))
       return this.#connections[Symbol.asyncDispose]();
@@ -266,7 +269,7 @@ class SqlWaits implements AsyncDisposable {
     this.#isDisposed = true;
     await this.#connections[Symbol.asyncDispose]();
     await Promise.all(this.#asking);
-    // An answer that was being handled may have opened one again.
+    // An answer that was still being handled may have opened a connection again.
     await this.#connections[Symbol.asyncDispose]();
   }
 }

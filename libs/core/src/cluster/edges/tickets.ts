@@ -14,7 +14,8 @@ export interface Round {
 }
 
 /**
- * While a replica is down, no round reaches the level `all`. Rounds can be dropped, because a later one covers them.
+ * Limits the waiting rounds: while a replica is down, none reaches the level `all`. The oldest can be dropped, because
+ * a later round covers it.
  */
 const roundsMax = 4096;
 
@@ -35,12 +36,12 @@ export class Tickets {
     return this.#known?.index ?? -1;
   }
 
-  /** The other nodes that count. */
+  /** The other nodes that count for a consistency level. */
   get peers(): string[] {
     return everyReplica(this.#known?.sets ?? []).filter((name) => name !== this.#own);
   }
 
-  /** `index` is that of the topology. An older one is ignored. */
+  /** Takes the replica sets of the topology at `index`. Ignores them if a newer topology is known. */
   useSets(index: number, sets: ReplicaLists): void {
     if (index > this.index) this.#known = { index, sets };
   }
@@ -51,7 +52,10 @@ export class Tickets {
     if (this.#rounds.push(round) > roundsMax) this.#rounds.shift();
   }
 
-  /** A peer with a newer topology does not count. It may have given up a shard, and skipped its changes. */
+  /**
+   * Records the position of a peer, unless the peer has a newer topology. Such a peer may have given up a shard, and
+   * skipped the changes of that shard.
+   */
   heard(peer: string, { position, index }: { readonly position: bigint; readonly index: number }): void {
     if (index <= this.index) this.#positions.set(peer, position);
   }

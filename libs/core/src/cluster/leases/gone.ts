@@ -25,7 +25,7 @@ export async function goneSessions(links: Links, own: string): Promise<SessionSt
   const mayBeGone = (free: Free, id: string): boolean =>
     links.isMajority((name) => !free.has(name) || isFreeOn(free, name, id));
   const allSeized = Promise.withResolvers<void>();
-  /** Node -> the locks that the caller still held when it released them. */
+  /** Node -> the sessions whose locks the caller has held without a break until it released them. */
   const kept = new Map<string, Promise<readonly SessionState[]>>();
   const seized = await links.ask(
     async (link, name) => {
@@ -35,7 +35,7 @@ export async function goneSessions(links: Links, own: string): Promise<SessionSt
         if (free.length > 0) await link.letGo(free.map(({ id }) => id));
         return free;
       };
-      // If this fails, the link is lost, and it may have lost the locks at any time.
+      // If the release fails, the link is lost. Its locks may have been freed at any time, so none of them counts.
       kept.set(
         name,
         letGo().catch(() => []),

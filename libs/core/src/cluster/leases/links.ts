@@ -17,12 +17,12 @@ import {
 
 /** After a node refuses a link, the next attempt waits this long. */
 const retryPauseMs = 200;
-/** A link gets no further calls while so many wait for their answers. */
+/** A link gets no further calls while this many calls wait for their answers. */
 const pendingMax = 16;
 
 interface Place {
   readonly link: Promise<LeaseLink>;
-  /** No report on the link counts before this has resolved. */
+  /** Resolves when `LinksOptions.prepare` has run on the link. No report of the link counts before that. */
   readonly prepared: Promise<void>;
   pending: number;
 }
@@ -82,7 +82,7 @@ export class Links {
     return voters.filter(({ name }) => isMeant(name)).length * 2 > voters.length;
   }
 
-  /** Returns the reports that have come when there are enough, when no more can come, or when the time is over. */
+  /** Asks the nodes. Returns their reports as soon as there are enough, no more can arrive, or the time is over. */
   async read(question: Question, patience: Patience<Report>): Promise<Map<string, Report>> {
     const reports = await this.ask(async (link, name, prepared) => {
       const askedAtMs = this.#network.timers.now();

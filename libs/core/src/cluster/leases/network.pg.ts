@@ -50,7 +50,10 @@ export class PostgresLeaseNetwork implements LeaseNetwork {
   readonly timers = timers;
   readonly #cluster: string;
   readonly #nodes: () => readonly Address[];
-  /** Their passwords may open the sealed addresses in the topology, even after these nodes are removed. */
+  /**
+   * The nodes that were listed at the start. Their passwords can decrypt the sealed addresses in the topology, even
+   * after these nodes are removed.
+   */
   readonly #first: readonly Address[];
   /** The addresses of nodes and witnesses that only the topology has. Their passwords are sealed. */
   #urls = { index: 0, byName: new Map<string, string>() };
@@ -58,7 +61,8 @@ export class PostgresLeaseNetwork implements LeaseNetwork {
   readonly #opened = new Map<string, Server>();
 
   /**
-   * Any node of the cluster is enough. A process that tracks the nodes passes a function, because all may be replaced.
+   * Any one node of the cluster is enough in `nodes`. A process that tracks the nodes passes a function, because all
+   * nodes may be replaced over time.
    */
   constructor(cluster: string, nodes: readonly Address[] | (() => readonly Address[])) {
     this.#cluster = cluster;
@@ -160,7 +164,11 @@ const readPage = {
   ),
 };
 
-/** Any role may take an advisory lock. A role that cannot hold leases must not keep a dead session alive. */
+/**
+ * Takes the locks of other sessions that are free, and returns those sessions. A lock also counts as free if its holder
+ * is a role that may not hold leases: any role can take an advisory lock, and must not keep a dead session alive that
+ * way.
+ */
 const seizeSql = `select ${sessionJsonSql} as session from pgquorum.lease_session s
   where case when s.id = $1 then false when pg_try_advisory_lock_shared(s.id) then true
     else s.id in (select (l.classid::bigint << 32) | l.objid::bigint from pg_locks l

@@ -7,7 +7,7 @@ import { WorkChecks } from '../../postgres/work-checks.pg.ts';
 
 export interface OwnLeaseOptions {
   readonly cluster: string;
-  /** The node for which the work is done. It is the name of the holder. */
+  /** The node for which the work is done. Its name is used as the name of the holder. */
   readonly node: Pick<ClusterNode, 'name'>;
   readonly nodes: readonly ClusterNode[];
   readonly ttlMs?: number;

@@ -27,7 +27,7 @@ export interface Question {
 /** The answer of a node to `read`, from one snapshot. */
 export interface Report {
   readonly member: number;
-  /** The index of its leases. */
+  /** The log index up to which the node has the leases. */
   readonly index: number;
   /** False after its server has started, until it has caught up. It may have been restored, and have lost leases. */
   readonly isCurrent: boolean;
@@ -41,7 +41,10 @@ export interface Report {
     readonly index: number;
     /** All nodes and witnesses that are neither removed nor lost. */
     readonly nodes: readonly LeaseNode[];
-    /** The index of the last command that has changed a node. The index of leases reaches it with that command. */
+    /**
+     * The log index of the last command that has changed a node. Applying that command also raises `Report.index` to
+     * this value.
+     */
     readonly changed: number;
   } | null;
 }
@@ -52,7 +55,10 @@ export interface LeaseLink {
   read(question: Question, topologyIndex: number): Promise<Report>;
   /** Gives a command to the Raft member of the node. The command may get lost, or be decided much later. */
   propose(command: LeaseCommand): Promise<void>;
-  /** Returns the other sessions whose locks are free. They cannot take them again until `letGo`. */
+  /**
+   * Takes the free locks of other sessions, and returns those sessions. They cannot take their locks again until
+   * `letGo`.
+   */
   seize(own: string): Promise<SessionState[]>;
   letGo(sessions: readonly string[]): Promise<void>;
   close(): Promise<void>;
@@ -68,7 +74,7 @@ export interface LeaseTimers {
 }
 
 export interface LeaseNetwork {
-  /** The names of some nodes. They know the others. */
+  /** The names of the nodes to ask first. Their reports name the other nodes. */
   readonly seeds: readonly string[];
   open(name: string, onLost: () => void): Promise<LeaseLink>;
   /** How long to wait for nodes that need `workMs` to answer. It adds the round trip, and the time to open links. */

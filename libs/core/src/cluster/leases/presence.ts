@@ -11,9 +11,15 @@ import { Links } from './links.ts';
 import { orAfter, type LeaseNetwork, type LeaseTimers, type Question, type Report } from './port.ts';
 import { readMajority } from './reader.ts';
 
-/** Leaves room for clocks that run at different speeds, and for the holder to stop. */
+/**
+ * The process trusts its locks for this fraction of the TTL. The rest allows for clock drift, and gives the holder time
+ * to stop.
+ */
 const trustedShare = 0.9;
-/** The links are used four times in each TTL, and an answer may take twice as long as usual. */
+/**
+ * A TTL must be at least this many round trips long: the links are used four times in each TTL, and an answer may take
+ * twice as long as usual.
+ */
 const roundTripsPerTtl = 8;
 const measurements = 3;
 /** A longer round trip means that the node is slow, not that it is far. */
@@ -93,7 +99,7 @@ export class Presence {
     return !this.over.aborted;
   }
 
-  /** How long it stays alive if no node answers any more. */
+  /** How long the session stays alive if no node answers any more. */
   remainingMs(): number {
     return this.isAlive() ? Math.max(0, this.#safeUntilMs() - this.#timers.now()) : 0;
   }

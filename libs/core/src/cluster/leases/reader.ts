@@ -5,8 +5,9 @@
  * one of these nodes, and never returns an earlier holder. Fencing depends on this. A node counts only if it is
  * current: a restored node may have forgotten a lease for which it was counted.
  *
- * After removals, a majority may have none of the nodes that were counted. So one answer must also come from a node
- * that has applied the last change of the nodes, and with it all leases from before.
+ * After nodes were removed, a majority may contain none of the nodes that had the lease when it was granted. So one
+ * answer must also come from a node that has applied the last change of the nodes, and therefore has all earlier
+ * leases.
  */
 import { newestReport, type Links } from './links.ts';
 import { pauseOn, type LeaseTimers, type Question, type Report } from './port.ts';
@@ -17,7 +18,7 @@ const answeredWithinMs = 3000;
 const againMs = 50;
 /** For this long, only the fastest nodes are asked. Then all are asked again. */
 const fastestForMs = 1000;
-/** If they take this much longer than before, all nodes are asked. */
+/** If the fastest nodes take this much longer than before, all nodes are asked. */
 const lateMs = 50;
 
 const isEnoughOf =
@@ -46,7 +47,7 @@ export async function readMajority(
 
 export type LeasesRead = ReadonlyMap<string, Lease>;
 
-/** Callers that ask while a read is under way share the next one. */
+/** Reads leases in batches: all callers that arrive during a read share the next read. */
 export class LeaseReader {
   readonly #links: Links;
   readonly #timers: LeaseTimers;
@@ -73,8 +74,8 @@ export class LeaseReader {
   }
 
   /**
-   * A guess from the node that answers first, so it waits for no far node. Returns false if no node is near. Only the
-   * log decides whether a claim is granted.
+   * Guesses whether the resource is free, from the first node that answers. Returns false if no node answers quickly.
+   * Only the Raft log decides whether a claim is granted.
    */
   async seemsFree(resource: string): Promise<boolean> {
     const reports = await this.#links.read(
@@ -109,7 +110,7 @@ export class LeaseReader {
 
   async #readAll(): Promise<void> {
     this.#isReading = true;
-    // The writes of one transaction ask at the same moment.
+    // Yield once, so that the writes of one transaction, which ask at the same moment, share this read.
     await Promise.resolve();
     for (let round = this.#next; round !== undefined; round = this.#next) {
       this.#next = undefined;
@@ -122,7 +123,9 @@ export class LeaseReader {
     this.#isReading = false;
   }
 
-  /** Any majority will do, and each answer costs processor time. */
+  /**
+   * Asks only the fastest majority if possible. Any majority is enough, and each further answer costs processor time.
+   */
   async #ask(question: Question): Promise<Report> {
     const [links, timers] = [this.#links, this.#timers];
     const { names: only, tookMs, untilMs } = this.#fastest;

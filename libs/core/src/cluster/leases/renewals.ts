@@ -34,7 +34,7 @@ interface Kept {
 }
 
 export class RenewedLeases {
-  /** Needs no session. */
+  /** Reads leases without opening a lease session. */
   readonly reader: LeaseReader;
   readonly #network: LeaseNetwork;
   readonly #stores = new Map<number, LeaseStore>();
@@ -43,7 +43,7 @@ export class RenewedLeases {
   readonly #shares = new Shares();
   readonly #heldMax: number;
 
-  /** The default of `heldMax` leaves room in a session for the callers that wait. */
+  /** The default of `heldMax` is below a session's limit of claims, so that waiting callers fit in too. */
   constructor(network: LeaseNetwork, heldMax = 18_000) {
     this.#network = network;
     this.#heldMax = heldMax;
@@ -93,7 +93,10 @@ export class RenewedLeases {
     return acquire(options.waitMs);
   }
 
-  /** An adopted lease counts for the share of the caller, but is never refused for it. */
+  /**
+   * A lease that is adopted from another gateway counts towards the caller's share, but is never refused because of
+   * that share.
+   */
   async renew(resource: string, epoch: string, caller?: Claimant): Promise<Renewed | Lost> {
     checkResource(resource);
     const wanted = parseEpoch(epoch);

@@ -1,5 +1,5 @@
 /**
- * The claims of one process, and its commands. Pure.
+ * The lease session of one process: its claims (requests for leases), and the commands that it sends to the log. Pure.
  *
  * One loop does everything. Each round asks all nodes, which also keeps the locks (presence.ts). Steps that come while
  * a command is on its way go together in the next one. While nothing happens, a round reads one row, however many
@@ -25,7 +25,7 @@ type WithoutTicket<S> = S extends unknown ? Omit<S, 'ticket'> : never;
 export class OwnClaim {
   readonly resource: string;
   readonly ticket: number;
-  /** Resolves when the log has the claim. */
+  /** Resolves when the claim is in the Raft log. */
   readonly placed = Promise.withResolvers<void>();
   /** Null if the claim has ended before it was granted. */
   readonly granted = Promise.withResolvers<Lease | null>();
@@ -46,7 +46,7 @@ interface Queued {
   readonly stored?: () => void;
 }
 
-/** Waits until the nodes have the log up to an index. */
+/** A callback that waits until the nodes have applied the log up to `index`. */
 interface Storing {
   readonly index: number;
   readonly done: () => void;
@@ -57,12 +57,12 @@ interface Storing {
 const stepsMax = 1000;
 const fewSteps = 32;
 const claimsMax = 20_000;
-/** If a command is not decided in this time and its round trips, the next node is asked. */
+/** If a command is not decided within this time plus `roundTripsToDecide` round trips, the next node is asked. */
 const askNextMs = 400;
 const roundTripsToDecide = 3;
 /** The reads between the rounds: how many in a round trip, how many at most, and the shortest interval. */
 const between = { perRoundTrip: 10, max: 50, everyMsMin: 8 };
-/** With a shorter round trip, the rounds alone are frequent enough. */
+/** If the round trip is shorter than this, the rounds are frequent enough, and no reads are sent between them. */
 const farMs = 30;
 const pollBackoff = { firstMs: 3, maxMs: 100, growth: 1.3 };
 /** How often a session that waits for a lease checks whether its holder is gone. */
@@ -79,7 +79,7 @@ export class LeaseSession {
   readonly closed: Promise<void>;
   readonly #timers: LeaseTimers;
   readonly #claims = new Map<number, OwnClaim>();
-  /** The claims that the log has, and that do not hold their lease. */
+  /** The claims that are in the log, and still wait for their lease. */
   readonly #waiting = new Set<OwnClaim>();
   readonly #queue: Queued[] = [];
   #sent: {
@@ -91,7 +91,10 @@ export class LeaseSession {
     isRead: boolean;
   } | null = null;
   #storing: Storing[] = [];
-  /** Node -> an index that it did not reach in time. Nobody waits for it until it has. */
+  /**
+   * Node -> a log index that the node did not reach in time. New holders do not wait for the node until it reaches that
+   * index.
+   */
   readonly #late = new Map<string, number>();
   #state: SessionState | null = null;
   /** Another session has changed a claim, and it is not known yet which one. */
@@ -177,7 +180,8 @@ export class LeaseSession {
   #enqueue(queued: Queued): void {
     this.#queue.push(queued);
     if (this.#sent !== null) return;
-    // The loop may be waiting for a round, and the command need not. Steps of the same moment still go together.
+    // Send the command without waiting for the current round to end. The microtask lets steps of the same moment share
+    // one command.
     void Promise.resolve().then(() => this.presence.isAlive() && this.#sendNext());
     this.#hurry();
   }
@@ -205,7 +209,7 @@ export class LeaseSession {
         await pauseOn(this.#timers, Math.min(beatMs, pollMs), this.#wake.signal);
         this.#pauses += 1;
       }
-      // This only saves time: the other sessions would notice the end a moment later.
+      // Propose the end of this session. That only saves time: the other sessions would notice the end a moment later.
       if (this.#state !== null)
         await orAfter(this.#timers, goodbyeWithinMs, this.#propose(this.#ending([this.#state]), 0));
     } finally {
@@ -267,7 +271,7 @@ export class LeaseSession {
     const ask = async (name: string): Promise<void> => {
       const count = (more: number): unknown =>
         this.#unanswered.set(name, (this.#unanswered.get(name) ?? 0) + more);
-      // A node that hangs must leave room on its link for the rounds.
+      // Limit the unanswered reads of a node that hangs, so that its link can still take the reads of the rounds.
       if ((this.#unanswered.get(name) ?? 0) > between.perRoundTrip) return;
       count(1);
       const patience = { withinMs: Infinity, isEnough: () => false, only: [name] };
@@ -296,7 +300,7 @@ export class LeaseSession {
     if (this.#isTouched) this.#hurry();
     this.#state = session;
     if (this.#sent !== null && session.last === this.#commands) {
-      // The read may have been sent before the command.
+      // The read may have been sent before the command, and then lacks the leases of the command.
       if (this.#sent.batch.every(({ step }) => resources.has(step.resource)))
         this.#noteDecided(this.#sent.batch);
       else {

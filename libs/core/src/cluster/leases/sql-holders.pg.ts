@@ -86,7 +86,8 @@ class SqlHolders {
     for (const request of rows) {
       const { id, state, isWanted } = request;
       const served = this.#served.get(id);
-      // A request that an earlier process has taken begins again. A lease from that process has ended with the process.
+      // A request in state `taken` belonged to an earlier process, and starts again. Any lease for it ended with that
+      // process.
       if (isWanted && served === undefined && (state === 'new' || state === 'taken')) {
         const giveUp = new AbortController();
         this.#served.set(id, { giveUp, lease: this.#watched(this.#serve(request, giveUp.signal)) });
@@ -95,7 +96,7 @@ class SqlHolders {
     return rows.length > 0;
   }
 
-  /** The next poll throws the error. */
+  /** Catches an error of `work`. The next poll throws it. */
   #watched<T>(work: Promise<T>): Promise<T | null> {
     return work.catch((cause: unknown) => {
       this.#failure ??= cause;

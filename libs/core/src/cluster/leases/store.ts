@@ -24,11 +24,13 @@ import { LeaseSession, type OwnClaim } from './session.ts';
 import { waitingMax, type Lease } from '../topology/lease-state.ts';
 
 export interface LeaseStoreOptions {
-  /** The name under which it holds leases, unless a call gives another one. */
+  /** The name under which the store holds leases, unless a call gives another name. */
   readonly holder: string;
   /** If the process is frozen or cut off for this long, it loses its leases. */
   readonly ttlMs?: number | undefined;
-  /** For pgquorum's own work. It may use the reserved names, and also runs on two nodes. */
+  /**
+   * Set for pgquorum's own work. The store may then use the reserved names, and also works in a cluster of two nodes.
+   */
   readonly isOwn?: boolean;
 }
 
@@ -86,12 +88,15 @@ export class LeaseStore implements AsyncDisposable {
     this.#options = { ...options, ttlMs };
   }
 
-  /** Does not wait for a holder that is alive. */
+  /** Like `acquire`, but returns `held` at once if a living process has the lease. */
   tryAcquire(resource: string, options: Omit<AcquireOptions, 'waitMs'> = {}): Promise<Granted | Held> {
     return this.acquire(resource, { ...options, waitMs: 0 });
   }
 
-  /** Waits in line. Returns `held` when `waitMs` is over. Throws the reason of the signal if that aborts. */
+  /**
+   * Waits in the queue for the lease. Returns `held` when `waitMs` is over. Throws the reason of the signal if that
+   * aborts.
+   */
   async acquire(resource: string, options: AcquireOptions = {}): Promise<Granted | Held> {
     const { holder = this.#options.holder, waitMs = Infinity, signal } = options;
     const { timers } = this.#network;
@@ -108,8 +113,8 @@ export class LeaseStore implements AsyncDisposable {
         if (outcome !== null) return outcome;
         if (timers.now() > untilMs + decidedWithinMs) throw undecided();
       } catch (cause) {
-        // A caller that waits for a lease also waits for the nodes. If they have never answered, a setting may be
-        // wrong.
+        // A caller that waits for a lease also waits for the nodes. But if they have never answered, it gives up
+        // sooner, because a setting may be wrong.
         const patientUntilMs = acquiring.wasInLine
           ? untilMs
           : Math.min(untilMs, beganMs + firstAnswerWithinMs);
@@ -137,7 +142,10 @@ export class LeaseStore implements AsyncDisposable {
     return now;
   }
 
-  /** A guess that waits for no far node. It also opens the session, which an acquisition needs next. */
+  /**
+   * Guesses whether the resource is free, without waiting for far nodes. Also opens the session, which `acquire` needs
+   * next.
+   */
   seemsFree(resource: string): Promise<boolean> {
     return this.#using(({ reader }) => reader.seemsFree(resource));
   }
@@ -149,7 +157,7 @@ export class LeaseStore implements AsyncDisposable {
     return lease && leaseInfo(lease);
   }
 
-  /** In the order of their resources. The prefix `pgquorum:` lists pgquorum's own leases. */
+  /** Lists leases, sorted by resource. The prefix `pgquorum:` lists pgquorum's own leases. */
   async list({ prefix = '', after = '', limit = 1000 } = {}): Promise<LeaseInfo[]> {
     return (await this.#using(({ reader }) => reader.listShown({ prefix, after, limit }))).map(leaseInfo);
   }
@@ -172,7 +180,8 @@ export class LeaseStore implements AsyncDisposable {
   async transfer(resource: string, epoch: string, to: string): Promise<Held | Lost> {
     checkHolder(to, 'to');
     return this.#changing(resource, epoch, async ({ session, reader }, lease) => {
-      // The log decides whether the holder waits. A read can miss a holder that an earlier read has shown.
+      // Do not check beforehand whether `to` waits: the log decides that. A read can miss a waiter that an earlier read
+      // has shown.
       await this.#decided(session, session.send({ kind: 'transfer', resource, epoch: lease.epoch, to }));
       const now = await reader.get(resource);
       if (now?.epoch !== lease.epoch) return now?.holder === to ? held(now) : lost(now);
@@ -258,7 +267,8 @@ export class LeaseStore implements AsyncDisposable {
         `${waitingMax} holders already wait for the lease of ${resource}`,
       );
     if (granted === null) return null;
-    // Otherwise the next attempt of this caller could find the lease held by this claim.
+    // Wait until the claim is dropped. Otherwise the caller's next attempt could find the lease held by its own old
+    // claim.
     await orAfter(timers, decidedWithinMs, left);
     const now = await open.reader.get(resource);
     return now === null ? null : held(now);
@@ -362,7 +372,7 @@ interface Holding {
 export class WriterLease implements AsyncDisposable {
   readonly resource: string;
   readonly holder: string;
-  /** Higher than that of every earlier holder. Writes name it. */
+  /** Higher than the epoch of every earlier holder. A write sends it as its fencing token. */
   readonly epoch: string;
   readonly since: string;
   readonly #lease: Lease;
@@ -383,7 +393,10 @@ export class WriterLease implements AsyncDisposable {
     return this.#holding.signal;
   }
 
-  /** This process answers it without asking the cluster. Only a fence makes a write safe. */
+  /**
+   * Whether this process believes that it holds the lease. The cluster is not asked, so only a fence makes a write
+   * safe.
+   */
   get isHeld(): boolean {
     return this.#holding.isHeld();
   }
@@ -398,7 +411,7 @@ export class WriterLease implements AsyncDisposable {
     return session === this.#lease.session && ticket === this.#lease.ticket;
   }
 
-  /** Asks a majority of the nodes. */
+  /** Asks a majority of the nodes whether this lease is still held. */
   check(): Promise<Held | Fenced> {
     return this.#holding.store.check(this.resource, this.epoch);
   }

@@ -3,7 +3,7 @@
  * status queries to an idle node borrow it, so that the node needs no second connection (node.pg.ts).
  *
  * Invariant: a borrowed statement delays Raft by at most `limitMs`. The server cancels it then, and its commit waits
- * for neither the disk nor a standby. After a failure the connection is left alone for a while.
+ * for neither the disk nor a standby. After a failure the connection is not borrowed for a while.
  */
 import type pg from 'pg';
 import { PgquorumError } from '../../platform/errors/error.ts';
@@ -21,7 +21,7 @@ interface BorrowOptions {
   readonly server: Server;
   /** Undefined if no connection may be borrowed now. */
   readonly lend: () => LentConnection | undefined;
-  /** The connections for status, which are used otherwise. */
+  /** Runs work on the node's own status connections. Used when no connection can be borrowed. */
   readonly useOwn: StatusSession['useStatus'];
   readonly answerWithinMs: number;
   /** Called when a connection that was borrowed has ended. */
@@ -49,7 +49,8 @@ export class BorrowedSession {
       return await Promise.race([this.#check(lent).then(work), over.promise]);
     } catch (cause) {
       this.#avoidedUntilMs = monotonicMs() + avoidedMs;
-      // A second try would make a dead node count as up for longer.
+      // Do not retry on a status connection after these errors. A second timeout would delay the detection of a dead
+      // node.
       if (cause === silence || isConnectionError(cause)) throw cause;
     } finally {
       clearTimer(timer);
@@ -69,7 +70,10 @@ export class BorrowedSession {
   }
 }
 
-/** Sends each statement in one transaction with its limits. It is planned as on a connection for status. */
+/**
+ * Wraps a lent connection, so that each statement runs in one transaction with a timeout, an asynchronous commit, and
+ * the planner settings of a status connection.
+ */
 function limited({ client, limitMs }: LentConnection): Querying {
   const limits = {
     name: 'lent',

@@ -19,8 +19,8 @@ export interface Followed {
   /** The start time of its server. */
   readonly started: string;
   /**
-   * Since the last start of the server, the database was confirmed as the one that its peers remember. No resync is
-   * running or needed, and no new collection is being copied.
+   * True if no resync is running or needed, no new collection is being copied, and the database was confirmed, since
+   * the last start of its server, as the one that its peers remember.
    */
   readonly whole: boolean;
   /** Its replicator writes heartbeats, which are sent through its change log. */
@@ -37,8 +37,8 @@ export interface Applied {
 }
 
 /**
- * A process that has just started does not know which nodes were away. It assumes that a node was not away if it lags
- * by less than this.
+ * A process that has just started does not know which nodes were away. It assumes that a node was not away if that node
+ * lags by less than this.
  */
 export const graceMs = 5000;
 
@@ -89,7 +89,10 @@ export class CatchingUp {
     }
   }
 
-  /** For a node that kept answering probes, but may have applied nothing, because no replicator served it. */
+  /**
+   * Treats the node as if it had just returned. Use it for a node that kept answering probes, but may have applied
+   * nothing, because no replicator served it.
+   */
   cameBack(name: string): void {
     const known = this.#nodes.get(name);
     if (known !== undefined) this.answered(name, known.last, true);

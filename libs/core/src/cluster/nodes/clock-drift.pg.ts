@@ -45,7 +45,7 @@ const hasChanged = (found: Findings, before: Findings): boolean =>
     ([node, [offsetMs]]) => !(Math.abs(offsetMs - (before.get(node)?.[0] ?? NaN)) < changeMinMs),
   );
 
-/** The findings are part of each status, so they have few digits. Only differences of offsets matter. */
+/** Rounds to 0.1 ms, because the offsets are sent with each status. Only the differences between offsets matter. */
 const inTenths = (ms: number): number => Math.round(10 * ms) / 10;
 
 class WatchedClock {
@@ -66,7 +66,7 @@ class WatchedClock {
   }
 }
 
-/** The commit does not wait for the disk, because probes need the session. */
+/** The commit is asynchronous, so that it does not delay the probes, which use the same connection. */
 const writeSql = `with later as materialized (select set_config('synchronous_commit', 'off', true))
   insert into pgquorum.clock_view (found, at) select $1, clock_timestamp() from later
   on conflict (only_row) do update set found = excluded.found, at = excluded.at`;

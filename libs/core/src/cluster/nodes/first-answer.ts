@@ -2,7 +2,10 @@
 import { clearTimer, setTimer, type Timer } from '../../platform/runtime.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
 
-/** Must end soon after the signal of the deadline aborts, and must also end what it runs on servers. */
+/**
+ * One attempt of a read. When the signal of the deadline aborts, it must end soon, and also end its statements on the
+ * servers.
+ */
 export type Attempt<T> = (deadline: Deadline) => Promise<T>;
 
 export interface TwoAttempts<T> {

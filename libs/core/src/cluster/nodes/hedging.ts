@@ -4,20 +4,21 @@
  * overload do not get twice the load. Pure: the caller passes the times.
  */
 
-/** Latencies that are kept for each kind of read. */
+/** The number of latencies that are kept for each kind of read. */
 const samplesMax = 64;
-/** With fewer latencies, the usual latency is not known. */
+/** With fewer samples than this, the usual latency counts as unknown. */
 const samplesMin = 10;
 const usualShare = 0.95;
 const unknownMs = 100;
-/** If the delay were shorter, a second read would cost more than waiting. */
+/** The shortest delay before a second read. Below this, a second read would cost more than waiting. */
 const delayMinMs = 25;
 /**
- * How many second reads are allowed for each first read, and how many can be saved up for the moment when a node stops.
+ * The budget for second reads. Each first read adds `share` to it, up to `savedMax`. The savings are for the moment
+ * when a node stops.
  */
 const share = 0.1;
 const savedMax = 20;
-/** Kinds of reads (collections times nodes). If there are more, all latencies are forgotten. */
+/** The most kinds of reads (collections times nodes) that are tracked. Beyond this, all latencies are forgotten. */
 const kindsMax = 10_000;
 
 export class Hedging {

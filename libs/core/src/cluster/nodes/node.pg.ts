@@ -3,11 +3,11 @@
  * connection or a probe fails, and again after probes succeed (breaker.ts). While it is down, only probes ask it.
  * Probes use their own connections, so that a busy pool does not look like a dead node.
  *
- * Bytes to a far node cost money, and a new connection to it takes six round trips. So a far node is idle while nothing
- * happens in the process and the cluster (nodes.pg.ts): it is probed less often. And while no request uses its pool,
- * the probes go through that pool. This keeps one connection ready for the next request, and needs no second one. A
- * replicator has no requests, so its near nodes are idle too. It probes an idle far node on the connection of Raft
- * (borrowed-session.pg.ts), and does not probe an idle node that is not a peer.
+ * Bytes to a far node cost money, and a new connection to it takes six round trips. So while nothing happens in the
+ * process and the cluster (nodes.pg.ts), a far node counts as idle and is probed less often. And while no request uses
+ * its pool, the probes go through that pool. This keeps one connection ready for the next request, and needs no second
+ * one. A replicator has no requests, so its near nodes are idle too. It probes an idle far node on the connection of
+ * Raft (borrowed-session.pg.ts), and does not probe an idle node that is not a peer.
  */
 import type pg from 'pg';
 import type { ChangedTable } from '../../collections/changed-table.ts';
@@ -77,7 +77,10 @@ const probeTimeoutMs = 2000;
 const trialMs = 25;
 /** A node counts as silent if requests wait for a connection and a probe has waited this long for its answer. */
 const silentMsMin = 800;
-/** For this long after a loss, the node may still be up. A probe on a silent connection takes most of this time. */
+/**
+ * For this long after a node was marked as down, it may in fact be up (`isInDoubt`). A probe on a silent connection
+ * takes most of this time.
+ */
 const momentMs = 3000;
 /** How long a node counts as late after another node had to answer a read for it. */
 const lateMs = 1000;
@@ -95,8 +98,8 @@ export interface NodeOptions {
   /** Connections to the node, without those for probes and status. */
   readonly poolMax: number;
   /**
-   * How many of them may be used at once for work other than requests (connection-budget.pg.ts). 0 = that work is not
-   * counted.
+   * How many of the `poolMax` connections may be used at once for work other than requests (connection-budget.pg.ts). 0
+   * = that work is not counted.
    */
   readonly othersMax?: number;
   /** The name of the application that the servers see. */
@@ -104,11 +107,11 @@ export interface NodeOptions {
   readonly probeEveryMs?: number | undefined;
   /** The process serves requests, so one connection of the pool stays open if the node is far. */
   readonly staysReady?: boolean | undefined;
-  /** Returns a connection of other work that the status may use while the node is idle. */
+  /** Returns a connection of other work, such as Raft, that status queries may borrow while the node is idle. */
   readonly lend?: ((address: NodeAddress) => LentConnection | undefined) | undefined;
   /** The process writes to no collection through this node, so it needs no `changedTables`. */
   readonly onlyWatches?: boolean | undefined;
-  /** For how long nothing has happened. */
+  /** Returns the time since the last request, failed probe or change on any node. */
   readonly idleMs?: () => number;
   /** While this is true, the node is not probed as long as it counts as up. */
   readonly isUnwatched?: () => boolean;
@@ -123,7 +126,7 @@ export interface NodeOptions {
 }
 
 interface RunOptions extends Pick<SessionOptions, 'bytesMax'> {
-  /** Gets a function that cuts off the work. */
+  /** Called when the work starts, with a function that cuts it off. */
   readonly onStart?: (cut: () => void) => void;
 }
 
@@ -166,7 +169,7 @@ export class Node implements RoutedNode, StatusSession {
   #answered = { count: 0, leastMs: Infinity };
   #requestedAtMs = -Infinity;
   #changedAtMs = Infinity;
-  /** A probe has the connection of the pool. */
+  /** True while a probe uses a connection of the request pool. */
   #isLent = false;
   #hasLoan = false;
   /** Resolves when the last statement for status has ended. */
@@ -198,7 +201,8 @@ export class Node implements RoutedNode, StatusSession {
       // A gateway is asked for its status at intervals. Other processes need a second connection only by chance.
       ...(options.staysReady === true ? {} : { idleMs: probeIdleMs + 2 * probeUpMs }),
     });
-    // The server may have stopped, or the pool has closed an old connection.
+    // Probe an idle node at once when a pool loses its last connection. The server may have stopped, or the pool has
+    // only closed an old connection.
     for (const pool of [this.pool, this.statusPool])
       pool.on('remove', () => this.isIdle && pool.totalCount === 0 && this.#schedule(0));
     this.#borrowed = new BorrowedSession({
@@ -258,7 +262,7 @@ export class Node implements RoutedNode, StatusSession {
     return this.isUp && (idleMs?.() ?? 0) > afterMs;
   }
 
-  /** Nobody asks the node now, and what is known of it may be old. */
+  /** True while the node is not probed. Its known state may then be out of date. */
   get isDormant(): boolean {
     return this.isIdle && this.#options.isUnwatched?.() === true;
   }
@@ -267,13 +271,14 @@ export class Node implements RoutedNode, StatusSession {
     return this.#changedAtMs;
   }
 
-  /** Ends the long pause of a node that was idle. */
+  /** Probes at once, instead of after the long probe interval of an idle node. */
   wake(): void {
     this.#schedule(0);
   }
 
   /**
-   * Runs the callers one after the other. They poll at the same moments, and would otherwise each need a connection.
+   * Runs status queries one after the other. Their callers poll at the same moments, and would otherwise each need a
+   * connection.
    */
   useStatus<T>(work: (client: Querying) => Promise<T>): Promise<T> {
     const using = endsWithin(this.#turn, turnMs + 2 * this.#roundTripMs).then(() => this.#borrowed.use(work));
@@ -281,7 +286,10 @@ export class Node implements RoutedNode, StatusSession {
     return using;
   }
 
-  /** When the node stops being idle, the status needs its own connection again. It borrows until that one is open. */
+  /**
+   * Returns the connection that a status query may borrow. When the node stops being idle, this opens a status
+   * connection again, and queries borrow only until that one is open.
+   */
   #toBorrow(): LentConnection | undefined {
     const lent = this.isUp && this.isFar && !this.#closed ? this.#options.lend?.(this.address) : undefined;
     if (lent === undefined || (lent.isIdle && this.isIdle)) return lent;
@@ -424,7 +432,8 @@ export class Node implements RoutedNode, StatusSession {
 
   /**
    * Lends an open connection to a far node, for work that would otherwise open its own. Returns null if none is free.
-   * It is cut when the node is found to be down. There is one loan at a time, because such work may wait for locks.
+   * The connection is cut when the node is found to be down. There is one loan at a time, because such work may wait
+   * for locks.
    */
   async lend(): Promise<Loan | null> {
     // With an empty pool, this call must not count as a request. That would keep the probe from opening a connection.
@@ -522,12 +531,14 @@ export class Node implements RoutedNode, StatusSession {
   }
 
   /**
-   * A failure does not count against the node, because the update may have caused it. The next probe comes as planned.
+   * Sends a probe together with `update`. A failure does not count against the node, because the update may have caused
+   * it. The next probe then comes as planned.
    */
   async probeWith(update: Prepared): Promise<boolean> {
     const probed = await this.useStatus((client) => this.#probes.ask(client, this.isIdle, update));
     this.#accept(probed);
-    // Wait a whole pause. A probe at the next common moment could come just before the next update, and be wasted.
+    // Wait a full probe interval. A probe at the usual aligned time could come just before the next update, and be
+    // wasted.
     this.#askIn(this.#pauseMs);
     return probed.hasUpdated;
   }
@@ -538,8 +549,8 @@ export class Node implements RoutedNode, StatusSession {
   }
 
   /**
-   * The known state may be out of date, so this waits briefly for a probe. The first request after a restart finds the
-   * node at once. Throws if the node is still down.
+   * Throws if the node is still down. The known state may be out of date, so this first waits briefly for a probe. So
+   * the first request after a restart finds the node at once.
    */
   async #requireUp(): Promise<void> {
     if (this.#breaker.state === 'open') await this.isProbed(trialMs);
@@ -604,7 +615,7 @@ export class Node implements RoutedNode, StatusSession {
     }
   }
 
-  /** The time counts from when the connection is open, which takes many round trips and does not make the node slow. */
+  /** Sends one probe. Its duration excludes the time to connect, which takes many round trips even on a fast node. */
   async #probe(use: Use): Promise<void> {
     try {
       this.#accept(await use((client) => this.#probes.ask(client, this.isIdle)));
@@ -668,7 +679,10 @@ export class Node implements RoutedNode, StatusSession {
   }
 }
 
-/** Callers wait here as long as they would for the pool. The gateway limits their number. */
+/**
+ * The admission queue in front of the pool. Callers wait in it as long as they would wait for the pool. Its length has
+ * no limit, because the gateway limits the number of callers.
+ */
 const callersOf = (node: { readonly pool: pg.Pool; readonly connectionWaitMs: number }): AdmissionQueue =>
   new AdmissionQueue({
     get runningMax() {

@@ -32,8 +32,8 @@ export interface NodesOptions {
   /** Connections to each node, without those for probes and status. */
   readonly poolMax: number;
   /**
-   * How many of them may be used at once for work other than requests (connection-budget.pg.ts). 0 = that work is not
-   * counted.
+   * How many of the `poolMax` connections may be used at once for work other than requests (connection-budget.pg.ts). 0
+   * = that work is not counted.
    */
   readonly othersMax?: number;
   readonly zone?: string | undefined;
@@ -46,7 +46,7 @@ export interface NodesOptions {
   readonly lend?: NodeOptions['lend'];
   /** The process writes to no collection through these nodes. `checkTables` then finds nothing. */
   readonly onlyWatches?: boolean;
-  /** Whether the process needs to know of a node even while nothing happens. Default: true. */
+  /** Whether the process must keep probing this node while the node is idle. Default: true. */
   readonly watches?: (name: string, topology: NodeTopology) => boolean;
   /** Listed nodes that could not join yet. */
   readonly waiting?: readonly WaitingNode[];
@@ -151,7 +151,7 @@ export class Nodes implements RoutedNodes<Node> {
     return this.#all.filter((node) => node.isUp && !node.isAside);
   }
 
-  /** The nodes that count for a consistency level. A node that leaves still does. */
+  /** The nodes that count for a consistency level. A node that is leaving still counts. */
   get counted(): readonly Node[] {
     return this.all.filter((node) => !node.isJoining);
   }
@@ -198,8 +198,8 @@ export class Nodes implements RoutedNodes<Node> {
     const before = witnesses();
     const topology = newestOf([this.#followed, ...answers.map((answer) => answer.topology)]);
     this.#topology = topology;
-    // A new node waits until a node accepts its number. Before that, its database may not be set up, and all nodes
-    // would refuse a write that counts on it.
+    // A new node is not used until some node accepts its number. Before that, its database may not be set up, and all
+    // nodes would refuse a write that counts on it.
     const highest = Math.max(...answers.map(({ highestNumber }) => highestNumber));
     const listed = [...this.#all, ...this.waiting.filter(({ name }) => !this.#byName.has(name))];
     const fresh = nodeAddresses(
@@ -244,8 +244,8 @@ export class Nodes implements RoutedNodes<Node> {
   }
 
   /**
-   * Call this after changing a collection. A node that still lacks the change has missed it. This does not wait for far
-   * nodes that are known to have it.
+   * Call this after changing a collection. Probes all nodes, and treats those that still lack the change as having
+   * missed it. Does not wait for far nodes that are known to have the change.
    */
   async learnChange(collection: string, deadline: Deadline, committed?: Committed): Promise<void> {
     if (committed !== undefined) this.#revisions.committed(collection, committed, monotonicMs());

@@ -30,7 +30,10 @@ export interface NodeState {
   readonly topology: NodeTopology;
 }
 
-/** SQL: the steady fields of a NodeState as arguments of json_build_object, with `n` as the row of pgquorum.node. */
+/**
+ * SQL: the rarely changing fields of a NodeState as arguments of json_build_object, with `n` as the row of
+ * pgquorum.node.
+ */
 export const nodeStateSql = `'number', n.number, 'started', pg_postmaster_start_time(),
   'joining', n.joining_since is not null,
   'leaving', exists (select from pgquorum.member m where m.number = n.number and m.change is not null),
@@ -42,7 +45,7 @@ export interface ProbeAnswer extends NodeState, Followed {
   readonly changedTables?: readonly ChangedTable[];
   /** The node was declared lost, and was told so when it came back. Its own topology does not show that. */
   readonly isClosed: boolean;
-  /** The highest node number that its statements accept. It follows the topology after a moment. */
+  /** The highest node number that the node accepts in statements. It may lag a moment behind the topology. */
   readonly highestNumber: number;
   /** The index up to which the node is reconciled with the topology. */
   readonly reconciled: number;
@@ -53,7 +56,10 @@ export interface ProbeAnswer extends NodeState, Followed {
   readonly clusterVersion: number;
 }
 
-/** `published` is here only for the hash: when it changes, idle readers of the WAL check the publication. */
+/**
+ * The rarely changing part of a probe (repeated-question.pg.ts). `published` is included only to change the hash of
+ * this part: idle readers of the WAL then check the publication.
+ */
 const steady = `${nodeStateSql},
   'published', ${publishedFingerprintSql}, 'clusterVersion', ${clusterVersionSql},
   'isClosed', (select coalesce(bool_and(m.retired), false) from pgquorum.member m where m.name = n.name),
@@ -67,7 +73,10 @@ const steady = `${nodeStateSql},
   'beats', exists (select from pgquorum.pulse b
     where b.at between statement_timestamp() - interval '2 minutes' and statement_timestamp() + interval '2 minutes')`;
 
-/** $2: the client needs no positions unless something has changed. */
+/**
+ * The part of a probe that changes all the time. If $2 is true, the positions are sent only if the steady part has
+ * changed.
+ */
 const moving = `${msSql('clock_timestamp()')}, case when not ($2 and ${isKnownSql}) then json_build_array(
   (case when pg_is_in_recovery() then pg_last_wal_replay_lsn() else pg_current_wal_insert_lsn() end
     - '0/0'::pg_lsn)::float8,
@@ -87,7 +96,7 @@ type Positions = [
 ];
 type Moving = [nowMs: number, positions: Positions | null, updated?: number];
 
-/** Only the check of the tables costs more with each collection. */
+/** The check of the tables is optional, because it is the only part whose cost grows with the number of collections. */
 const steadyWithTables = `${steady}, 'changedTables', ${changedTablesSql}`;
 
 export interface Probed {
@@ -95,7 +104,7 @@ export interface Probed {
   readonly askedAtMs: number;
   /** Something other than times and positions differs from the last answer. */
   readonly hasChanged: boolean;
-  /** False if the answer has the positions of an earlier one. */
+  /** False if the node sent no positions. `answer` then has those of an earlier probe. */
   readonly hasPositions: boolean;
   readonly hasUpdated: boolean;
 }
@@ -103,7 +112,7 @@ export interface Probed {
 /** The probes of one node. */
 export class Probe {
   readonly #question = new RepeatedQuestion<Steady, Moving>();
-  /** The first answer always has them. */
+  /** The last positions that the node has sent. The first answer always has positions. */
   #positions: Positions = [0, 0, []];
 
   readonly #steady: string;

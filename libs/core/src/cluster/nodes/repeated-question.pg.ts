@@ -17,7 +17,10 @@ export interface Question {
 /** SQL for the moving part: whether the client has the steady part already. */
 export const isKnownSql = 'hashed.hash = $1';
 
-/** These parts are not hashed. The steady part has the index of the topology, which changes whenever they do. */
+/**
+ * The parts of the topology that are sent with the steady part. They are not hashed, because the steady part has the
+ * index of the topology, which changes whenever they do.
+ */
 const partsSql = `(select coalesce(json_agg(p), '[]') from pgquorum.topology_part p
   where p.kind in ('nodes', 'liveness', 'edges', 'sets', 'aliases'))`;
 
@@ -44,7 +47,7 @@ export class RepeatedQuestion<Steady extends { readonly topology: NodeTopology }
     question: Question,
     ...more: unknown[]
   ): Promise<{ steady: Steady; moving: Moving; hasChanged: boolean }> {
-    // Another call may replace it before the answer arrives.
+    // Keep a local reference, because another call may replace `#known` before the answer arrives.
     let known = this.#known;
     const { rows } = await runPrepared<{ moving: string; changed: string | null }>(client, {
       ...question,

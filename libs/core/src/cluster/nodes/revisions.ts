@@ -1,7 +1,7 @@
 /**
- * Finds the nodes that lack the last change of a collection, because they were down or the table was
- * locked. Such a node may lack the table, or still have a dropped one of the name, so it gets no requests for that
- * collection. Pure: the caller reports what its probes found, and when.
+ * Finds the nodes that lack the last change of a collection, because they were down or the table was locked. Such a
+ * node may lack the table, or still have a dropped table of the same name, so it gets no requests for that collection.
+ * Pure: the caller reports what its probes found, and when.
  */
 
 /** The nodes commit a change one after the other, within this time. Until then, a node without it has not missed it. */
@@ -10,7 +10,7 @@ const commitsWithinMs = 250;
 interface Report {
   readonly revisions: ReadonlyMap<string, number>;
   readonly askedAtMs: number;
-  /** The collections that it lacked when it was asked. */
+  /** The collections whose last change the node lacked when it was asked. */
   readonly lacking: ReadonlySet<string>;
 }
 
@@ -24,7 +24,7 @@ interface Newest {
   readonly revision: number;
   /** Every node should have the revision from this time on. */
   readonly dueMs: number;
-  /** These nodes have it, whatever a probe from before `atMs` says. */
+  /** These nodes have the revision, even if a probe from before `atMs` says otherwise. */
   readonly committed?: { readonly nodes: readonly string[]; readonly atMs: number };
 }
 
@@ -73,7 +73,7 @@ export class Revisions {
       this.#newest.set(collection, { revision, dueMs: atMs, committed: { nodes, atMs } });
   }
 
-  /** The last change of the collection is over, and all nodes have committed it or were asked since. */
+  /** Call this when a change of the collection is over, and each node has committed it or was probed since. */
   changeEnded(collection: string): void {
     const newest = this.#newest.get(collection);
     if (newest !== undefined) this.#newest.set(collection, { ...newest, dueMs: -Infinity });

@@ -78,7 +78,7 @@ export function inOrderOf<N extends RoutedNode>(
   return asked.toSorted((a, b) => ranks.get(a)! - ranks.get(b)!);
 }
 
-/** The last probe is the most recent measurement. */
+/** The round trip to the node. Prefers the time of the last probe, which is the most recent measurement. */
 export const roundTripTo = (node: RoutedNode): number => node.clock?.roundTripMs ?? roundTripMs(node.address);
 
 /** The same as the shortest interval between two polls of the locks of a node (table-locks.pg.ts). */

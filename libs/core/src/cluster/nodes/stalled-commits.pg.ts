@@ -40,8 +40,8 @@ export class StalledCommits {
   }
 
   /**
-   * The connection has no limit for answers. If it gave up, the commit would still hang on the server and keep its
-   * session.
+   * Sends test commits until one is fast. Their connection has no timeout: if the client gave up, the commit would
+   * still hang on the server and keep its session.
    */
   async #test(): Promise<void> {
     if (this.#isTesting) return;

@@ -81,7 +81,7 @@ export class TableLocks {
     return true;
   }
 
-  /** Whether such a lock was seen a short while ago. */
+  /** Whether a lock that keeps writes out was seen within the last `behindMs`. */
   stoppedWrites(collection: string): boolean {
     return monotonicMs() - (this.#seenAtMs.get(collection) ?? -Infinity) < behindMs;
   }
@@ -113,7 +113,7 @@ export class TableLocks {
     };
   }
 
-  /** Names the lock that was in the way at the last poll. */
+  /** Returns a `table_busy` error that names the lock, if one was in the way at the last poll. */
   errorFor(use: TableUse): PgquorumError | undefined {
     const lock = this.#inTheWay(use);
     if (lock === undefined) return undefined;

@@ -7,14 +7,14 @@
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { collectionNamed, type DecidedAlias, type Topology } from './topology.ts';
 
-/** Gateways read all aliases whenever the topology has changed. */
+/** The number of aliases is limited, because gateways read all of them whenever the topology has changed. */
 const aliasesMax = 1000;
 
 export interface AliasChange {
   readonly alias: string;
   /** Null removes the alias. */
   readonly collection: string | null;
-  /** What the name must stand for now. A name that is no alias stands for itself. */
+  /** The collection that the name must stand for before the change. A name that is no alias stands for itself. */
   readonly from: string;
   /** Whether a new alias may hide a collection of its name. */
   readonly mayHide: boolean;
@@ -32,7 +32,7 @@ export const standsFor = ({ aliases }: Pick<Topology, 'aliases'>, name: string):
 export const aliasesOf = ({ aliases }: Pick<Topology, 'aliases'>, collection: string): string[] =>
   [...aliases].flatMap(([name, alias]) => (alias.collection === collection ? [name] : [])).toSorted();
 
-/** Whether the topology is as the changes would leave it. A repeated request then succeeds, whatever it expects. */
+/** Whether the aliases already have the wanted targets. A repeated request then succeeds, whatever its `from` says. */
 const isDone = ({ aliases }: Topology, changes: readonly AliasChange[]): boolean =>
   changes.every(({ alias, collection }) => (aliases.get(alias)?.collection ?? null) === collection);
 

@@ -17,7 +17,9 @@ export const backupVerifications = ['off', 'files', 'restore'] as const;
 export interface BackupSchedule {
   readonly everyMs: number;
   readonly keep: BackupRetention;
-  /** The place itself, not the default, so that all processes use the same one. */
+  /**
+   * Where backups are stored. A default is resolved before it is stored here, so that all processes use the same place.
+   */
   readonly target: string;
   readonly verify: (typeof backupVerifications)[number];
   /** When it was set. */
@@ -42,11 +44,13 @@ export const backupSteps = ['backup', 'verify'] as const;
 export interface BackupRun {
   readonly step: (typeof backupSteps)[number];
   readonly job: string;
-  /** The home of the job. */
+  /** The node that stores the job. */
   readonly node: string;
   readonly target: string;
   readonly startedAt: string;
-  /** False if the backup was not due, and is made only because the archive needs a new beginning. */
+  /**
+   * False if the backup was not due, and is made only because the archive of changes cannot go on without a new one.
+   */
   readonly isRegular: boolean;
   /** Set in the step `verify`. */
   readonly backup?: string | undefined;
@@ -99,7 +103,7 @@ export function nextRunAtMs(schedule: BackupSchedule, runs: BackupRuns, isNeeded
   const { failure } = runs;
   const { everyMs, since } = schedule;
   if (failure === null) return isNeeded ? 0 : regularAtMs(schedule, runs);
-  // An operator who has removed the cause sets the schedule again.
+  // Setting the schedule again retries at once. An operator does that after removing the cause of the failure.
   if (failure.at < since) return Date.parse(since);
   if (failure.code === 'node_unreachable' && failure.runs === 1) return Date.parse(failure.at);
   // Another backup does not help if an operator has cancelled this one, or if the server cannot verify any.
@@ -131,7 +135,7 @@ export function beginsAt(
   return isNeeded && running.step === 'verify' && !isAwaited;
 }
 
-/** A backup that is due may take twice as long as the last one, and a part of the interval on top. */
+/** When a backup counts as overdue. It may take twice as long as the last one, plus a part of the interval. */
 export function overdueAtMs(schedule: BackupSchedule, runs: BackupRuns): number {
   const tookMs = runs.last === null ? 0 : Date.parse(runs.last.finishedAt) - Date.parse(runs.last.startedAt);
   return regularAtMs(schedule, runs) + 2 * tookMs + Math.min(hourMs, Math.max(60_000, schedule.everyMs / 4));

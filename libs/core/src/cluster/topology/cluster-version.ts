@@ -20,7 +20,7 @@ export const clusterVersionSql = `coalesce((select (s.value ->> 'value')::intege
 export const clusterVersion = ({ settings }: Topology): number =>
   (settings.get(versionSetting)?.value as number | undefined) ?? 1;
 
-/** For the first topology of a cluster. */
+/** Sets the cluster version in the first topology of a new cluster. */
 export function withVersion(topology: Topology, version: number): Topology {
   if (version === clusterVersion(topology)) return topology;
   const setting = { value: version, revision: 1, by: 'pgquorum' };

@@ -32,7 +32,10 @@ export type CollectionChange =
       readonly definition: CollectionDefinition;
       /** The replicas of each shard. Empty if every node holds every shard. */
       readonly replicas: readonly (readonly string[])[];
-      /** Set if it takes the place of a collection of this name, whose changes must not enter it. */
+      /**
+       * Set if the new collection replaces one of the same name. The new epoch keeps out the changes of the old
+       * collection.
+       */
       readonly epoch?: number;
       /** The restore that has loaded its tables. */
       readonly restore?: string;
@@ -57,7 +60,10 @@ export interface ShardCommand extends Pick<
   readonly epoch: number;
 }
 
-/** A node is no longer a former holder of shards, or is one again. Entries with another epoch stay as they are. */
+/**
+ * `release-shards` removes a node from the former holders of shards, and `hold-shards` adds it again. Shard entries
+ * with another epoch stay as they are.
+ */
 export interface HolderCommand {
   readonly kind: 'release-shards' | 'hold-shards';
   readonly name: string;
@@ -103,7 +109,10 @@ const firstMap = ({ name, epoch }: DecidedCollection, replicas: readonly (readon
     next: null,
   }));
 
-/** A new factor moves nothing by itself: a job then adds and removes replicas, one at a time. */
+/**
+ * The shard map after a change of the definition. A new replication factor moves no shard: a job adds and removes
+ * replicas later, one at a time.
+ */
 function mapAfter(
   topology: Topology,
   collection: DecidedCollection,
@@ -137,7 +146,8 @@ function created(
   if (next.live !== null && epoch === next.epoch)
     throw new PgquorumError('collection_exists', `collection ${name}`);
   if (next.live === null) checkNoAlias(topology, name);
-  // Otherwise a write could be committed before its replication slot exists.
+  // Refuse while a joining node is still preparing. A write could otherwise be committed before the node's replication
+  // slots exist.
   const preparing = presentNodes(topology).find(
     ({ joining, change }) => joining === 'preparing' && change === null,
   );
@@ -146,7 +156,7 @@ function created(
       'not_ready',
       `node ${preparing.name} does not receive the changes of the others yet`,
     );
-  // A leaving node is being closed to writes, table by table.
+  // Refuse while a node is leaving. Its tables are being closed to writes one by one, and a new table could be missed.
   const leaving = presentNodes(topology).find(
     ({ role, change }) => change === 'leaving' && role !== 'witness',
   );
@@ -200,7 +210,7 @@ export function changedHolders(
   });
 }
 
-/** Returns the collections of which a removed node was a former holder, without it. */
+/** Removes a node from the former holders of all shards. Returns the collections that change. */
 export const withoutHolder = (topology: Topology, name: string): DecidedCollection[] =>
   [...topology.collections.values()].flatMap(({ live, ...decided }) => {
     if (live?.map.some(({ former }) => former?.includes(name)) !== true) return [];
@@ -221,7 +231,7 @@ export function entryOf(
   return entry;
 }
 
-/** A node that is being removed gets no more shards: its removal has found that it holds none. */
+/** A node that is being removed gets no more shards, because its removal has already checked that it holds none. */
 function refuseLeaving(topology: Topology, names: readonly string[]): void {
   for (const { name, change } of topology.nodes.values())
     if (change !== null && names.includes(name) && nodeNamed(topology, name)?.change !== null)

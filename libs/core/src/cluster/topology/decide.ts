@@ -44,7 +44,7 @@ import {
 export type Command =
   | NodeCommand
   | CollectionCommand
-  /** All or none of them. */
+  /** Applies all of its commands, or none. */
   | { readonly kind: 'change-collections'; readonly commands: readonly CollectionCommand[] }
   | ShardCommand
   | HolderCommand
@@ -59,7 +59,7 @@ export type Command =
       readonly epoch: number;
       readonly horizons: DecidedHorizons;
     }
-  /** With `was`, it is refused if the node has another state by now. */
+  /** If `was` is set, the command is refused unless the node is still in that state. */
   | {
       readonly kind: 'note-liveness';
       readonly name: string;
@@ -79,7 +79,10 @@ export interface TopologyProposal {
   readonly command: Command;
 }
 
-/** The history must outlast the repeats of a proposal. Those take seconds, in which far fewer are decided. */
+/**
+ * The history detects repeated proposals, so it must reach back further than any repeat. Repeats come within seconds,
+ * and far fewer proposals than this are decided in that time.
+ */
 export const historyMax = 1000;
 
 export function decide(topology: Topology, proposal: TopologyProposal, index: number): Topology {

@@ -33,7 +33,10 @@ export type EdgeCommand =
 
 /** An edge that was opened ahead of its need stays for this time. Proposers wait up to 30 s for it. */
 const reservedMs = 45_000;
-/** With the factor 3, a cluster up to this size is one replica set. Its first collection should not wait for slots. */
+/**
+ * A cluster up to this size has all edges even without collections, so that its first collection need not wait for
+ * slots. With replication factor 3, such a cluster is one replica set anyway.
+ */
 const smallCluster = 5;
 
 const pairText = (a: string, b: string): string => (a < b ? `${a} ${b}` : `${b} ${a}`);
@@ -54,7 +57,7 @@ export const peersOf = ({ edges }: Pick<Topology, 'edges'>, name: string): strin
 export const covers = (kind: EdgeKind | undefined, other: EdgeKind | undefined): boolean =>
   kind === 'full' || kind === other || other === undefined;
 
-/** By `pairText`. */
+/** The edges that the topology needs, keyed by `pairText`. */
 function neededEdges(topology: Topology): Map<string, PairEdge> {
   const names = presentNodes(topology).flatMap(({ name, role }) => (role === 'witness' ? [] : name));
   const collections = [...topology.collections.values()].flatMap(({ live }) => live ?? []);
@@ -151,7 +154,7 @@ export function edgesToOpen(topology: Topology, next: Topology): PairEdge[] {
   });
 }
 
-/** The edges that bring more than is needed. */
+/** The edges that are not needed, or that are full where a thin edge is enough. */
 export function surplusEdges(topology: Topology, nowMs: number): PairEdge[] {
   const needed = neededEdges(topology);
   return [...storedEdges(topology)].flatMap(([text, { nodes, kind, reservedUntilMs = 0 }]) =>

@@ -23,9 +23,9 @@ export interface Claim {
 
 /** A series of holders of a shard's lease, each of which handed all its writes to the next (writers/handover.pg.ts). */
 export interface WriterGeneration {
-  /** The epoch of the first of them. */
+  /** The lease epoch of the first holder in the series. */
   readonly epoch: number;
-  /** Counts the writer generations of the cluster. The versions of rows have it (collections/epoch.ts). */
+  /** Counts the writer generations of the cluster. Each row version stores this number (collections/epoch.ts). */
   readonly number: number;
 }
 
@@ -33,9 +33,9 @@ export interface Lease extends Claim {
   readonly resource: string;
   /** The index of the command that granted it. */
   readonly epoch: number;
-  /** By the clock of the process that proposed that command. It is only shown. */
+  /** When the lease was granted, by the clock of the proposer. It is only displayed. */
   readonly since: string;
-  /** The first of them gets the lease next. */
+  /** The claims that wait for the lease. The first one gets it next. */
   readonly waiting: readonly Claim[];
   readonly generation: WriterGeneration | null;
 }
@@ -64,8 +64,9 @@ export interface LeaseState {
 export const noLeases: LeaseState = { index: 0, generations: 0, leases: new Map(), sessions: new Map() };
 
 /**
- * A Raft group cannot have lost this many writer generations. Rows have the number of their writer generation, and no
- * writer with a lower one may write them.
+ * After commands may have been lost, the count of writer generations jumps by this number, which is more than a Raft
+ * group can have lost. The count must not go back: a row stores its writer generation, and refuses writers with a lower
+ * one.
  */
 export const generationsLeap = 10_000;
 
@@ -95,7 +96,7 @@ export const isLeaseCommand = (entry: object): entry is LeaseCommand => 'kind' i
 /** The resources of pgquorum itself begin with this. */
 export const ownPrefix = 'pgquorum:';
 
-/** Every change of a lease writes all its claims. */
+/** The number of waiting claims is limited, because every change of a lease writes all of them. */
 export const waitingMax = 256;
 
 export function decideLeases(state: LeaseState, command: LeaseCommand, index: number): LeaseState {

@@ -1,6 +1,6 @@
 /**
  * How the leader decides that a node is suspect, down, returning or up again. It goes by the answers to its heartbeats.
- * Each leader begins with a new `LivenessWatch`. What must outlast it is in the topology. Pure.
+ * Each leader begins with a new `LivenessWatch`. State that must survive a change of leader is in the topology. Pure.
  *
  *     up -> suspect -> down -> returning -> up        suspect -> returning        returning -> down
  *
@@ -20,11 +20,11 @@ export interface LivenessSettings {
 const gapsMax = 100;
 /** A silence is unusual if it is this many standard deviations longer than the mean gap. */
 const deviations = 4;
-/** A multiple of the shortest limit. It caps the limit that a slow node can get. */
+/** The silence limit of a slow node is at most this many times `shortestLimitMs`. */
 const limitTimesMax = 6;
-/** A multiple of the limit of the node. */
+/** A suspect node is declared down after it was silent for this many times its silence limit. */
 const downTimes = 2;
-/** A multiple of the shortest limit. */
+/** Before it may return, a node must answer for at most this many times `shortestLimitMs`. */
 const steadyTimesMax = 16;
 /** After a node was up for this long, its failures are forgotten. */
 const forgottenAfterMs = 600_000;
@@ -33,7 +33,7 @@ const forgottenAfterMs = 600_000;
 const shortestLimitMs = ({ failureTimeoutMs, heartbeatIntervalMs }: LivenessSettings): number =>
   Math.max(failureTimeoutMs, 5 * heartbeatIntervalMs);
 
-/** How long a node with these gaps may be silent before it is suspect. */
+/** How long a node may be silent before it is suspect. `gaps` are the times between its recent answers. */
 export function silenceLimitMs(gaps: readonly number[], settings: LivenessSettings): number {
   const meanOf = (values: readonly number[]): number =>
     values.reduce((sum, value) => sum + value, 0) / Math.max(1, values.length);
@@ -49,7 +49,7 @@ export function steadyNeededMs(failures: number, settings: LivenessSettings): nu
   return failures <= 1 ? 0 : backoffMs({ firstMs, maxMs: steadyTimesMax * firstMs }, failures - 2);
 }
 
-/** The entry of the topology after a decision. */
+/** Returns the node's liveness entry after the leader has decided on `state`. */
 export function changedLiveness(
   before: Liveness | undefined,
   state: Liveness['state'],
@@ -65,7 +65,7 @@ interface Heard {
   readonly gaps: number[];
   /** Null if this leader has had no answer yet. */
   atMs: number | null;
-  /** Since the last check. */
+  /** Whether the node has answered since the last check. */
   hasAnswered: boolean;
   silentMs: number;
   /** For how long it has answered without exceeding its limit. Null if it does not answer. */
@@ -139,7 +139,7 @@ export class LivenessWatch {
     });
   }
 
-  /** The time that counts since the last check. */
+  /** How much of the time since the last check counts as silence: only the time in which a majority has answered. */
   #step(voters: readonly number[]): number {
     const latest = voters.map((voter) => this.#of(voter).atMs ?? 0).toSorted((a, b) => b - a);
     const before = this.#majorityAtMs;

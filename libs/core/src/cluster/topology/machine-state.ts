@@ -24,13 +24,15 @@ export function nextMachineState(
 ): MachineState {
   if (isLeaseCommand(proposal)) return { topology, leases: decideLeases(leases, proposal, index) };
   const next = decide(topology, proposal, index);
-  // A node may get a topology before its log does. So only the lease index can show that it has applied the change.
+  // A change of the nodes also raises the lease index. Only that index proves that a node has applied the change,
+  // because other processes may store a topology on the node ahead of its log.
   return { topology: next, leases: lastNodeChange(next) === index ? { ...leases, index } : leases };
 }
 
 /**
- * The state with which a new generation begins (raft/core/recovery.ts). Both parts get its index, so that they
- * replace what a node of the old generation has. All leases end, because lost commands may have given them to others.
+ * The state with which a new generation begins (raft/core/recovery.ts). The topology and the leases both get its index,
+ * so that they replace the state of any node from the old generation. All leases end, because lost commands may have
+ * given them to others.
  */
 export function inNewGeneration(
   { topology, leases }: MachineState,

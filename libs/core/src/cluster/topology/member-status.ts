@@ -23,7 +23,7 @@ export interface MemberStatus {
   readonly since: string | null;
   readonly voters: readonly number[];
   readonly learners: readonly number[];
-  /** The start of its server, if its member has not taken part since then. */
+  /** When its server started. Null once the member has taken part in the Raft group since that start. */
   readonly restartedMs: number | null;
   /** Only meaningful with `restartedMs`. */
   readonly waitsFor?: WaitsFor | null;

@@ -1,8 +1,8 @@
 /**
  * The commands that change the nodes of the cluster. Each may be repeated. Pure.
  *
- * Invariant: the nodes that count for the majority of a write change by one node at a time, and a lost node goes first
- * (model/consistency.ts). A majority of the old set and a majority of the new one then always overlap.
+ * Invariant: the nodes that count for the majority of a write change by one node at a time, and a lost node is removed
+ * first (model/consistency.ts). A majority of the old set and a majority of the new one then always overlap.
  */
 import { PgquorumError, unreachable } from '../../platform/errors/error.ts';
 import { holdersOf } from '../../model/shards/entry.ts';
@@ -20,14 +20,14 @@ import {
 } from './topology.ts';
 
 export type NodeCommand =
-  /** It is refused if `cancel-join` was decided for its `attempt`. */
+  /** The command is refused if `cancel-join` was decided for its `attempt`. */
   | ({ readonly kind: 'add-node'; readonly attempt?: string | undefined } & Pick<
       TopologyNode,
       'name' | 'zone' | 'weight' | 'url' | 'role' | 'withoutShards'
     >)
-  /** Changes only the history. A node that this attempt has added already stays. */
+  /** Changes only the history. If this attempt has already added the node, the node stays. */
   | { readonly kind: 'cancel-join'; readonly name: string; readonly attempt: string }
-  /** It is refused unless `after` is the index of the last change of a node. */
+  /** Sets whether the node votes for leases. Refused unless `after` is the index of the last change of a node. */
   | { readonly kind: 'note-vote'; readonly name: string; readonly votes: boolean; readonly after: number }
   /** The node has finished joining. */
   | { readonly kind: 'activate-node'; readonly name: string }
@@ -52,7 +52,10 @@ export type NodeCommand =
   /** A removed node does not have to be reached any more. */
   | { readonly kind: 'forget-address'; readonly name: string };
 
-/** Takes nodes out of the replica sets, or puts them in, all at once. Nodes that are not `from` stay as they are. */
+/**
+ * Takes nodes out of the replica sets, or puts them in, all at once. A node changes only if its `withoutShards` matches
+ * `from`.
+ */
 export interface PlaceCommand {
   readonly kind: 'place-nodes';
   readonly names: readonly string[];
@@ -104,7 +107,7 @@ export function changedNodes(topology: Topology, command: NodeCommand): Topology
       checkRemovable(topology, node, command.lost);
       return [{ ...node, change: command.lost ? 'lost' : 'leaving', job: command.job }];
     case 'cancel-removal':
-      // The job stays, so that its runner cannot begin afterwards if it was only frozen.
+      // Keep the id of the job. If its runner was only frozen, `begin-removal` then refuses it when it wakes up.
       return node.change === null || node.job === command.job
         ? [{ ...node, change: null, job: command.job }]
         : [];
@@ -198,7 +201,10 @@ function renumbered(topology: Topology, node: TopologyNode, command: Of<'renumbe
   return { ...node, number, former, spare, highest: Math.max(node.highest, spare) };
 }
 
-/** A node that joins or leaves may wait for a lost node. So a lost node may be removed at any time. */
+/**
+ * A lost node may be removed even while another node joins or leaves, because that node may be waiting for the lost
+ * one.
+ */
 function checkRemovable(topology: Topology, node: TopologyNode, lost: boolean): void {
   const others = presentNodes(topology).filter((other) => other !== node);
   if (node.role === 'witness') return;

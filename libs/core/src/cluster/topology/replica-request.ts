@@ -32,7 +32,10 @@ export interface AddSecret {
 export interface RemoveArguments {
   readonly node: string;
   readonly lost: boolean;
-  /** A lost node must not answer. If something answers at its address, this names the answer that is to be ignored. */
+  /**
+   * A node can be declared lost only if it does not answer. If something answers at its address, `despite` names the
+   * answer to ignore.
+   */
   readonly despite: string | null;
   readonly topics: 'keep' | 'delete';
   /** Who asked for it, for the history. */
@@ -112,7 +115,7 @@ export interface ResizeJob {
     readonly remove: readonly string[];
     readonly by?: string | undefined;
   };
-  /** In the order of `add`. */
+  /** The addresses of the new nodes, in the order of `add`. */
   readonly secret: readonly AddSecret[];
   readonly unit: 'steps';
   /** `inner` is the checkpoint of the step that comes next. */

@@ -11,7 +11,10 @@ import { PgquorumError } from '../../platform/errors/error.ts';
 import type { PlacementSettings } from './shard-placement.ts';
 import { presentNodes, type NodeTopology, type Topology, type TopologyNode } from './topology.ts';
 
-/** The nodes that are in the sets, the oldest first. `joined` count even if their activation is not decided yet. */
+/**
+ * The nodes that are in the sets, the oldest first. The nodes in `joined` count even if their activation is not decided
+ * yet.
+ */
 export const shardTakers = (topology: NodeTopology, joined: readonly string[] = []): TopologyNode[] =>
   presentNodes(topology).filter(
     ({ name, role, joining, change, withoutShards }) =>
@@ -28,7 +31,7 @@ export const setsOf = (topology: Topology, factor: number, joined?: readonly str
 const factorsOf = ({ collections }: Topology): Set<number> =>
   new Set([...collections.values()].flatMap(({ live }) => live?.definition.replicationFactor ?? []));
 
-/** Makes the sets follow the nodes and the collections. */
+/** Updates the replica sets to match the nodes and the collections. */
 export function withSets(topology: Topology): Topology {
   const sets = [...factorsOf(topology)].map((factor) => {
     const [before, after] = [topology.sets.get(String(factor)), setsOf(topology, factor)];
@@ -74,12 +77,13 @@ export class SetPlacement {
 
   /** Undefined if no node takes shards. */
   setOf({ collection, shard }: Shard): ReplicaSet | undefined {
-    // With the same key as for nodes, a set would get only shards that prefer some of its nodes.
+    // Hash another key than for the order of the nodes. With the same key, all shards of a set would prefer the same
+    // few nodes.
     const name = this.#ofSets.owner(`set of ${collection}/${shard}`);
     return this.sets.find((set) => set.name === name);
   }
 
-  /** The set in which these replicas are in the right place. Undefined if they lie in several. */
+  /** Returns the set for which these replicas are a valid placement. Undefined if they are spread over several sets. */
   homeOf(shard: Shard, replicas: readonly string[]): ReplicaSet | undefined {
     const near = this.sets.filter(({ nodes }) => nodes.some((name) => replicas.includes(name)));
     return near.find((set) => {

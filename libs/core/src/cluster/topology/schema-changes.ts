@@ -1,11 +1,11 @@
-/** The setting that says in which schemas the changes are replicated, and on which node they are made. Pure. */
+/** The setting that says for which schemas DDL is replicated, and on which node DDL must run. Pure. */
 import type { Topology } from './topology.ts';
 
 export const schemaChangesSetting = 'schema-changes';
 
 export interface SchemaChanges {
   readonly schemas: readonly string[];
-  /** The schema node. Null while the role moves to another node. */
+  /** The schema node, on which DDL must run. Null while this role moves to another node. */
   readonly node: string | null;
   /** While the role moves: the node that had it. */
   readonly from?: string;
@@ -17,7 +17,7 @@ export type MadeSchemas = Readonly<Record<string, boolean>>;
 export const schemasAfter = (before: readonly string[], made: MadeSchemas): string[] =>
   [...new Set([...before, ...Object.keys(made)])].filter((name) => made[name] !== false).toSorted();
 
-/** Null if they are not replicated. */
+/** Null if schema changes are not replicated. */
 export const schemaChangesOf = ({ settings }: Pick<Topology, 'settings'>): SchemaChanges | null =>
   (settings.get(schemaChangesSetting)?.value as SchemaChanges | null | undefined) ?? null;
 

@@ -24,11 +24,11 @@ export interface TopologyNode {
   /** A `learner` holds data and never votes. A `witness` votes and holds no data. */
   readonly role: 'voter' | 'learner' | 'witness';
   /**
-   * Whether it counts for the majorities of leases. The leader makes this follow the voters of the Raft group, by one
-   * node at a time (voters.ts).
+   * Whether it counts for the majorities of leases. The leader keeps this in line with the voters of the Raft group,
+   * and changes one node at a time (voters.ts).
    */
   readonly votes: boolean;
-  /** The origin of its writes. */
+  /** The number that identifies the node as the origin of its writes. */
   readonly number: number;
   readonly spare: number | null;
   /** The numbers under which it has written before. */
@@ -44,7 +44,7 @@ export interface TopologyNode {
   readonly withoutShards?: WithoutShards;
   /** How the node is being removed, or was removed. */
   readonly change: 'leaving' | 'lost' | null;
-  /** The last job that was to remove it. Earlier jobs neither continue nor undo anything. */
+  /** The last job that was started to remove the node. Earlier jobs can neither continue nor undo the removal. */
   readonly job: string | null;
   readonly removed: boolean;
   /** The index of the last command that changed this node. */
@@ -55,7 +55,7 @@ export interface TopologyNode {
 export interface Liveness {
   /** `returning`: it answers again, but has not caught up yet. */
   readonly state: 'up' | 'suspect' | 'down' | 'returning';
-  /** By the clock of the leader that decided it. */
+  /** When the state was decided, by the clock of the leader. */
   readonly since: string;
   /** The number of its recent failures. Each one delays its return further (liveness.ts). */
   readonly failures: number;
@@ -77,12 +77,15 @@ export interface LiveCollection {
   readonly restore?: string;
 }
 
-/** Stays after a drop, because changes of the dropped collection may arrive at any later time. */
+/**
+ * The entry for a collection name. It stays after a drop, because changes of the dropped collection may arrive at any
+ * later time.
+ */
 export interface DecidedCollection {
   readonly name: string;
   /**
-   * Tells collections of the same name apart. It is 0 for the first one, and each drop raises it above the index
-   * of the topology on which the drop was based. Every version of a row has it, so changes carry it.
+   * Distinguishes collections of the same name. It is 0 for the first one, and each drop raises it above the index of
+   * the topology on which the drop was based. Every row version stores the epoch, so every change carries it.
    */
   readonly epoch: number;
   /** Counts the commands for this name, except those that move shards. */
@@ -113,7 +116,10 @@ export interface DecidedSetting {
   readonly by: string;
 }
 
-/** This setting records the last generation that began because a member resumed unconfirmed. */
+/**
+ * This setting records the last Raft generation. A new one begins when a member resumes without the answers of enough
+ * other voters (raft/core/recovery.ts).
+ */
 export const generationSetting = 'generation';
 
 export interface Generation {
@@ -127,12 +133,14 @@ export interface DecidedEdge {
   readonly kind: EdgeKind;
   /** The index of the command that has opened it. An edge that was closed and opened again counts as a new edge. */
   readonly since: number;
-  /** Set while it is open ahead of its need, by the clock of its proposer. */
+  /**
+   * Set if the edge was opened before it is needed. It is not closed before this time, by the clock of its proposer.
+   */
   readonly reservedUntilMs?: number;
 }
 
 export interface NodeEdges {
-  /** The index of the last command that has changed them. */
+  /** The index of the last command that has changed the edges of this node. */
   readonly index: number;
   /** By the name of the peer. */
   readonly peers: Readonly<Record<string, DecidedEdge>>;
@@ -324,7 +332,9 @@ export interface TopologyPart {
   readonly value: unknown;
 }
 
-/** Returns the parts that differ. Commands replace what they change, so this compares objects by identity. */
+/**
+ * Returns the parts that differ. A command replaces each object that it changes, so comparing by identity is enough.
+ */
 export const changedParts = (before: Topology, after: Topology): TopologyPart[] =>
   kinds.flatMap((kind) =>
     before[kind] === after[kind]

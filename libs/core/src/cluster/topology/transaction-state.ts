@@ -16,7 +16,7 @@ export interface TransactionPart {
   readonly origin: number;
   readonly collection: string;
   readonly shards: readonly number[];
-  /** See cluster/transactions/write-set.ts. */
+  /** The encoded state of each written key (cluster/transactions/write-set.ts). */
   readonly states: readonly string[];
 }
 
@@ -34,7 +34,7 @@ export interface TransactionKey {
 export interface CommitCommand {
   readonly kind: 'commit-transaction';
   readonly id: string;
-  /** An index of this state from before the first part was prepared. */
+  /** The log index of the decisions, read before the first part was prepared. */
   readonly basedOn: number;
   readonly key: TransactionKey | null;
   readonly parts: readonly TransactionPart[];
@@ -49,9 +49,9 @@ export interface AbortCommand {
 
 export interface SettleCommand {
   readonly kind: 'settle-transactions';
-  /** Their second phase is done. */
+  /** The transactions whose second phase is done. */
   readonly finished: readonly string[];
-  /** Nobody needs their decision or their write set any more. */
+  /** The transactions whose decision and write set nobody needs any more. */
   readonly forgotten: readonly string[];
 }
 

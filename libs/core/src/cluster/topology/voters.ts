@@ -9,7 +9,7 @@ export const votersMax = 7;
 /**
  * Returns member numbers. If there are too many candidates, these rules choose, in order of priority:
  * 1. A voter that is down gives way to a node that is up.
- * 2. The zones take turns.
+ * 2. The votes are spread evenly over the zones.
  * 3. Whoever votes now keeps its vote. So a node that returns changes nothing, unless its zone has too few votes.
  * 4. Older nodes come first.
  */
@@ -76,7 +76,7 @@ export function nextVoterStep(
 
 /**
  * The command that brings the voters of leases one node closer to the voters of the Raft group, or null if they are the
- * same. The leader proposes it when the topology is known widely (`isKnownWidely`).
+ * same. The leader proposes it when a majority of the voters has stored the topology (`isKnownWidely`).
  */
 export function nextVoteNote(topology: Topology, voters: readonly number[]): NodeCommand | null {
   const node = presentNodes(topology)
@@ -86,7 +86,7 @@ export function nextVoteNote(topology: Topology, voters: readonly number[]): Nod
   return { kind: 'note-vote', name: node.name, votes: !node.votes, after: lastNodeChange(topology) };
 }
 
-/** For a Raft group that begins with these voters, and without leases. */
+/** Sets the voters for leases all at once. Only for a Raft group that begins with these voters and without leases. */
 export const withVoters = (topology: Topology, voters: readonly number[]): Topology => ({
   ...topology,
   nodes: new Map(

@@ -1,6 +1,6 @@
 /**
- * Has the Raft log decide about a transaction. The command goes to one node, and that node answers when it has applied
- * a decision. If it takes long, the next node is asked: only the first command in the log counts.
+ * Proposes the commit or abort of a transaction to the Raft log. The command goes to one node, and that node answers
+ * when it has applied a decision. If it takes long, the next node is asked: only the first command in the log counts.
  */
 import { hasRetryCode } from '../../platform/errors/error.ts';
 import { pause } from '../../platform/runtime.ts';

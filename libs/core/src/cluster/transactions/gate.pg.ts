@@ -20,7 +20,7 @@ export interface Gates {
   readonly collections: readonly string[];
   /** If omitted, all shards. */
   readonly shard?: number;
-  /** Ends the waits for transactions. */
+  /** Aborts the wait for open transactions. */
   readonly signal?: AbortSignal | undefined;
 }
 
@@ -102,7 +102,7 @@ class NodeGates {
   readonly #name: string;
   readonly #client: pg.ClientBase;
   readonly #which: readonly unknown[];
-  /** The time that this process has written, and the number of gates. */
+  /** The `closed_until` that this process has written, and the number of gates that it has closed. */
   #closed: { readonly until: string; readonly count: number } | null = null;
   #passed: readonly string[] = [];
 
@@ -125,7 +125,7 @@ class NodeGates {
    * Records the transactions that hold a gate, and returns their number. `again` keeps only those of the previous call.
    */
   async notePassed(again = false): Promise<number> {
-    // The lock does not say which gates they hold.
+    // This lists the holders of any gate on the node, because the table lock does not show which gates they hold.
     this.#passed = await listLockHolders(this.#client, {
       table: 'pgquorum.transaction_gate',
       mode: 'RowShareLock',
@@ -139,7 +139,7 @@ class NodeGates {
     if (closed === null) return;
     const which = [...this.#which];
     this.#closed = await transactionWith(client, { settings: { lock_timeout: workMs } }, async () => {
-      // With these locks no newer entry comes, and no transaction passes, between the checks and the commit.
+      // These row locks keep out a newer shard entry, and any new transaction, between the checks and the commit.
       const roles = await client.query<{ epoch: number }>(
         `select g.epoch::float8 from pgquorum.shard_role g where ${ofGates} for share`,
         which,
@@ -154,14 +154,14 @@ class NodeGates {
     });
   }
 
-  /** A seal stays, because its change may still be decided. */
+  /** Reopens the gates. A seal stays, because the change of the shard map that it waits for may still be decided. */
   async open(): Promise<void> {
     if (this.#closed !== null) await this.#client.query(openSql, [...this.#which, this.#closed.until]);
     this.#closed = null;
   }
 }
 
-/** The shards whose gates are sealed for a change that has not come in time. */
+/** The shards whose gates are sealed for a change of the shard map that has not arrived in time. */
 export async function sealedShards(client: pg.ClientBase): Promise<{ collection: string; shard: number }[]> {
   const { rows } = await client.query<{ collection: string; shard: number }>(
     `select g.collection, g.shard from pgquorum.transaction_gate g

@@ -4,8 +4,9 @@ import type pg from 'pg';
 const rowsPerStep = 5000;
 
 /**
- * Without its marker, the part of a decision would look lost. A node that has not caught up with the log since its
- * server started may lack decisions, so it keeps all markers.
+ * Deletes expired markers, except those whose decision still exists: without its marker, a committed part would look
+ * lost. A node that has not caught up with the log since its server started may lack decisions, so it keeps all
+ * markers.
  */
 const pruneSql = `delete from pgquorum.transaction_marker where ctid = any (array(
     select m.ctid from pgquorum.transaction_marker m

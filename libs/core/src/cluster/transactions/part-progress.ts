@@ -1,8 +1,9 @@
 /**
- * Says how a prepared part must end, and where a committed part must be redone. Pure.
+ * A part is what one node has written in a transaction. This file decides how a prepared part must end, and where a
+ * committed part must be redone. Pure.
  *
  * A part reaches the replicas of its shards in one of two ways. If its node has committed it, the change log brings it.
- * Otherwise each replica needs a redo of its own, because a node does not send on what it has applied.
+ * Otherwise each replica needs a redo of its own, because a node does not forward changes that it has applied.
  */
 import { holdersOf } from '../../model/shards/entry.ts';
 import { collectionNamed, livenessOf, nodeNamed, presentNodes, type Topology } from '../topology/topology.ts';
@@ -10,7 +11,7 @@ import { collectionNamed, livenessOf, nodeNamed, presentNodes, type Topology } f
 /** The knowledge of one node about a transaction. */
 export interface Evidence {
   readonly id: string;
-  /** It has committed or redone a part. */
+  /** The node has committed or redone a part of the transaction. */
   readonly hasMarker: boolean;
   readonly decision: { readonly isCommitted: boolean; readonly index: number; readonly ageMs: number } | null;
 }
@@ -18,8 +19,9 @@ export interface Evidence {
 /**
  * How the prepared parts of a transaction must end. Null if that is not decided.
  *
- * The log may have lost or forgotten a decision, and then decided again. A marker counts most, because that commit
- * cannot be undone. Otherwise the newest decision counts: a node that was away may have one that the log has lost.
+ * The log may have lost or forgotten a decision, and then decided again. A marker takes precedence, because it shows a
+ * commit that cannot be undone. Otherwise the newest decision counts: a node that was away may have one that the log
+ * has lost.
  */
 export function endingOf(all: readonly Evidence[]): 'commit' | 'rollback' | null {
   if (all.some(({ hasMarker }) => hasMarker)) return 'commit';
@@ -36,7 +38,7 @@ export interface DecidedPart {
   readonly collections: readonly { readonly collection: string; readonly shards: readonly number[] }[];
 }
 
-/** How a node has a part. `committed`: it has committed the prepared transaction itself. */
+/** The state of a part on one node. `committed`: the node has committed the prepared transaction itself. */
 export type Trace = 'prepared' | 'committed' | 'redone' | 'none';
 
 /** The shards of a part that one node holds, in one collection. Without a shard map there are no epochs. */
@@ -46,7 +48,7 @@ export interface Share {
   readonly epochs: readonly number[] | null;
 }
 
-/** By the name of the node. A dropped collection has no holders. */
+/** Returns the shares of the part, by the name of the node that holds them. A dropped collection has no holders. */
 export function sharesOf(topology: Topology, { collections }: DecidedPart): Map<string, Share[]> {
   const shares = new Map<string, Share[]>();
   for (const { name, role, change } of presentNodes(topology)) {
@@ -91,12 +93,14 @@ export function progressOf(
     node === undefined || node.change === 'lost' || node.role === 'witness' || node.name === gone;
   const own = isGone ? 'none' : traceOn(part.node);
   if (own === 'committed') return { kind: 'committed', lacking: [], needsRedo: false };
-  // The part's node gets a marker even if the shards have moved away. It shows that nothing is prepared there.
+  // The part's own node needs a redo even if the shards have moved away. Its marker then shows that nothing is prepared
+  // there.
   const lacking = [...new Set([...sharesOf(topology, part).keys(), part.node])].filter(
     (name) => traceOn(name) !== 'redone' && !(isGone && name === part.node),
   );
   if (own === 'none' || own === 'redone') return { kind: 'lost', lacking, needsRedo: true };
-  // The replicas got a finished part from the change log. The node may be back soon, so they need no marker yet.
+  // The replicas got a finished part from the change log. The part's node may be back soon, so the replicas need no
+  // marker yet.
   if (own === undefined && part.isFinished) return { kind: 'pending', lacking: [], needsRedo: false };
   return { kind: 'pending', lacking, needsRedo: own === undefined && livenessOf(topology, node!) === 'down' };
 }

@@ -1,6 +1,6 @@
 /**
- * The part of the port to a replica that decides and recovers transactions with two phases. decide.ts, round.ts and
- * recovery.ts ask a node only through it. replica.pg.ts implements it with Postgres. The rest of the port is in
+ * The interface to a node for deciding and recovering two-phase transactions. decide.ts, round.ts and recovery.ts ask a
+ * node only through this interface. replica.pg.ts implements it with Postgres. The other calls to a node are in
  * replica/port.ts, which also lists the errors, and in data/transactions/port.ts.
  */
 import type { WriteChange } from '../../model/changes/change.ts';
@@ -18,7 +18,7 @@ import type { DecidedPart, Evidence, Share, Trace } from './part-progress.ts';
 export interface DecisionReplicas<N extends RoutedNode = RoutedNode> {
   readonly nodes: RoutedNodes<N>;
   of(node: N): DecisionReplica;
-  /** It may keep a session to each node, until it is disposed of. */
+  /** The redoer may keep a session to each node, until it is disposed of. */
   openRedoer(): PartRedoer<N>;
 }
 
@@ -57,7 +57,7 @@ export type Ending = 'commit' | 'rollback';
 
 export type Verdict = Pick<TransactionDecision, 'isCommitted' | 'reason'>;
 
-/** With the Raft member that leads, as far as the node knows. */
+/** A verdict, together with the Raft leader as far as the answering node knows. */
 export type SeenVerdict = Verdict & { readonly leader: number | null };
 
 /** The time that a node has to answer a query of recovery. */

@@ -7,7 +7,7 @@ import type { PreparedPart } from './port.ts';
 
 type Client = Pick<pg.ClientBase, 'query'>;
 
-/** Names must be unique on a server, which may have several nodes. */
+/** The name includes the node, because it must be unique on the server, and one server may host several nodes. */
 export const preparedName = ({ id, node }: PreparedPart): string => `pgquorum:${id}:${node}`;
 
 /**

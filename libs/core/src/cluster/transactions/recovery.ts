@@ -12,16 +12,25 @@ import { Round, type Page, type RoundOptions } from './round.ts';
 import { sharesOf, type DecidedPart } from './part-progress.ts';
 
 export interface RecoveryOptions extends Omit<RoundOptions, 'gone' | 'signal'> {
-  /** One process runs rounds all the time. The others run one only now and then, in case that process cannot. */
+  /**
+   * True in the one process that runs rounds all the time. The others run a round only now and then, in case that
+   * process cannot.
+   */
   readonly isFirst: () => boolean;
 }
 
-/** How long finished decisions are kept. So a promoted standby that lagged by less gets its lost parts redone. */
+/**
+ * How long finished decisions are kept. If a promoted standby lagged by less than this, the parts that it has lost can
+ * be redone.
+ */
 const keptMs = 60_000;
 /** This takes the place of `keptMs` while the write sets are larger than `crowdedBytes`. */
 const crowdedKeptMs = 5000;
 const crowdedBytes = 32 << 20;
-/** Write sets wait at most this long for a lagging replica. It gets the rows from the change log later. */
+/**
+ * A decision waits at most this long for a lagging replica before it counts as finished. The replica gets the rows from
+ * the change log later.
+ */
 const laggingMs = 60_000;
 const othersEveryMs = 3000;
 
@@ -58,7 +67,8 @@ class Closer {
       const finished: string[] = [];
       const forgotten: string[] = [];
       for (const { id, parts, ageMs, finishedForMs } of page.decisions) {
-        // An abort does not wait for nodes that are down: if one has a part, the log aborts the transaction again.
+        // An aborted transaction does not wait for nodes that are down. If such a node returns with a prepared part,
+        // the log aborts the transaction again.
         if (prepared.has(id) || !parts.every((part) => isThere(page, part))) continue;
         if (finishedForMs !== null) {
           if (finishedForMs >= forgetAfterMs) forgotten.push(id);

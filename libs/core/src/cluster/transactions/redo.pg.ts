@@ -2,7 +2,7 @@
  * Redoes a part of a committed transaction on one node: merges the node's share of the write set and writes the marker,
  * in one transaction. It may be repeated, also by several processes at once.
  *
- * The states are merged like any others. So those of a dropped collection are skipped, and a state whose key was
+ * The states are merged like any others. So the states of a dropped collection are skipped, and a state whose key was
  * deleted and purged since becomes a conflict record.
  */
 import type pg from 'pg';
@@ -31,12 +31,14 @@ export async function readWriteSet(client: pg.ClientBase, part: DecidedPart): Pr
   return rows[0] === undefined ? null : { ...rows[0], part, states: rows.flatMap(statesOf) };
 }
 
-/** A request for the outcome may have left a marker that says "not committed". */
+/**
+ * Writes the marker. It overwrites a marker that says "not committed", which a request for the outcome may have left.
+ */
 const markSql = `insert into pgquorum.transaction_marker as m (id, node, is_committed, expires_at)
   values ($1, $2, true, clock_timestamp() + interval '${markersKeptMs} ms')
   on conflict (id, node) do update set is_committed = true, expires_at = excluded.expires_at where not m.is_committed`;
 
-/** The write set has the idempotency key, but not the answer. */
+/** Records the idempotency key. The record has no answer, because the write set does not contain one. */
 const recordSql = `insert into pgquorum.request_record (request, kind, name, body_hash)
   values ($1, 'commit', $2::text || ' redo', $3) on conflict do nothing`;
 
@@ -74,7 +76,10 @@ export class Redoer implements AsyncDisposable {
     }
   }
 
-  /** A node that does not know yet that it holds a shard would skip its states. It must not get the marker then. */
+  /**
+   * Writes the marker, and checks that the node knows that it holds the shards. A node that does not know this yet
+   * would skip their states, and must not get the marker.
+   */
   #mark({ client }: ApplySession, { part, request, bodyHash }: WriteSet, shares: readonly Share[]) {
     return awaitAll([
       ...shares.flatMap(({ collection, shards, epochs }) =>
@@ -98,7 +103,10 @@ export class Redoer implements AsyncDisposable {
   }
 }
 
-/** The same parts as those for which pgquorum.check_settled refuses transactions. */
+/**
+ * Finds the committed parts that this node may lack. pgquorum.check_settled refuses transactions because of the same
+ * parts.
+ */
 const lackingSql = `select p.id, p.node, min(p.origin) as origin, bool_and(p.is_finished) as "isFinished",
     json_agg(json_build_object('collection', p.collection, 'shards', p.shards)) as collections
   from pgquorum.transaction_part p, pgquorum.node own

@@ -40,7 +40,7 @@ export async function resolveTransaction(nodes: Nodes, given: string, by: string
   return { id, outcome: isCommitted ? 'committed' : 'aborted', unreachable };
 }
 
-/** Whether it commits. Undefined if no node that answers knows. */
+/** Whether the transaction commits. Undefined if no reachable node knows. */
 async function outcomeOf(nodes: Nodes, id: string): Promise<boolean | undefined> {
   const answers = await askUp(nodes.all, (client) => readEvidence(client, [id]));
   const ending = endingOf([...answers.values()].flat());

@@ -33,7 +33,7 @@ import { endingOf, sharesOf, progressOf, type DecidedPart, type PartProgress } f
 
 export interface RoundOptions {
   readonly replicas: DecisionReplicas;
-  /** This node counts as removed. */
+  /** The name of a node that is treated as removed. */
   readonly gone?: string | undefined;
   /** Settles only this transaction, and does not leave its second phase to the coordinator. */
   readonly only?: string | undefined;
@@ -43,7 +43,7 @@ export interface RoundOptions {
   readonly logger?: Logger | undefined;
 }
 
-/** Some decisions, and what the nodes had of them before this round has redone anything. */
+/** A page of decisions, and which of their parts the nodes had before this round redid any. */
 export interface Page {
   readonly topology: Topology;
   readonly decisions: readonly Decided[];
@@ -52,7 +52,9 @@ export interface Page {
   readonly progress: ReadonlyMap<DecidedPart, PartProgress>;
 }
 
-/** Beyond its round trips, a coordinator has this long from its prepare to the decision. */
+/**
+ * A coordinator has this long, plus its round trips, from its prepare to the decision. Then recovery proposes an abort.
+ */
 const undecidedMs = 5000;
 /** A coordinator has this long for the second phase. */
 const decidedMs = 1000;
@@ -102,13 +104,13 @@ export class Round {
     for (const id of undecided) {
       if (!prepared.some((one) => one.id === id && one.ageMs >= limitMs)) continue;
       const command = { kind: 'abort-transaction', id, reason } as const;
-      // Without a majority the other transactions would wait in vain too.
+      // Stop if the log does not decide. Without a majority, the remaining transactions would only time out too.
       if ((await decideTransaction(replicas, command, deadlineIn(limitMs, signal))) === null) return;
       await this.#execute([id], 0);
     }
   }
 
-  /** Returns those that are undecided. */
+  /** Commits or rolls back the transactions that were decided at least `afterMs` ago. Returns the undecided ones. */
   async #execute(ids: readonly string[], afterMs: number): Promise<string[]> {
     if (ids.length === 0) return [];
     const answers = await askUp(this.#options.replicas, this.overviews.keys(), (replica, deadline) =>
@@ -146,7 +148,10 @@ export class Round {
     return source === undefined ? 0 : this.#on(source).readWriteSetBytes(this.#deadlineFor(source));
   }
 
-  /** Yields the decisions that may need something, oldest first. It redoes their lost parts before that. */
+  /**
+   * Yields the decisions that may need work, oldest first. Redoes the lost parts of each page before it yields the
+   * page.
+   */
   async *pages(finishedForMs: number): AsyncGenerator<Page> {
     const source = this.#source;
     if (source === undefined) return;
@@ -187,7 +192,8 @@ export class Round {
   async #redo(redoer: PartRedoer, { topology, holdings, progress }: Page, part: DecidedPart): Promise<void> {
     const { replicas, signal, logger } = this.#options;
     const source = this.#source!;
-    // A node that is not confirmed may have given the dots of this part to other writes. These get new dots first.
+    // Skip nodes that are not confirmed since their restart. Such a node may have reused the dots (version ids) of this
+    // part for other writes, and those writes must get new dots first.
     const targets = progress
       .get(part)!
       .lacking.flatMap(
@@ -236,7 +242,7 @@ export class Round {
     this.#options.onEvent?.(event);
   }
 
-  /** A stream of events reads only one node, so all nodes get them. */
+  /** Stores the events on all nodes, because a stream of events reads only one node. */
   async #emitEvents(): Promise<void> {
     const events = this.#events.splice(0);
     if (events.length === 0) return;

@@ -1,4 +1,6 @@
-/** For work that must not overtake a transaction in doubt: moves, removals, changes of tables, backups. */
+/**
+ * Settles the transactions in doubt, for work that must not overtake them: moves, removals, changes of tables, backups.
+ */
 import { hasRetryCode, PgquorumError } from '../../platform/errors/error.ts';
 import { until } from '../../platform/loops.ts';
 import { isNodeFailure } from '../../postgres/classify.ts';
@@ -26,8 +28,8 @@ const everyMs = 100;
  * is prepared there, and each committed part of their shards was either committed on its own node, or redone on them.
  * The parts of the node `gone` are redone, and that node is not asked. This does not wait for the change log.
  *
- * It does the work itself, so it needs no replicator. Only an abort needs a majority of the Raft group. Throws
- * `timeout`. Any node of the cluster is enough to find the others.
+ * This function runs the recovery itself, so it needs no replicator. Only an abort needs a majority of the Raft group.
+ * Throws `timeout`. Any node of the cluster is enough to find the others.
  */
 export async function settleTransactions(
   given: Nodes | readonly ClusterNode[],
@@ -60,7 +62,7 @@ class Settling {
   readonly #options: SettleOptions;
   /** By node: the transactions that were prepared there when it first answered. */
   readonly #prepared = new Map<string, readonly string[]>();
-  /** The newest decision at the first round. */
+  /** The log index of the newest decision at the first round. */
   #index: number | undefined;
 
   constructor(nodes: Nodes, options: SettleOptions) {
@@ -86,7 +88,9 @@ class Settling {
       );
   }
 
-  /** Returns what was still in doubt when the round began. */
+  /**
+   * Runs one round of recovery. Returns a text that says what was still in doubt when the round began, or undefined.
+   */
   async #round(): Promise<string | undefined> {
     const { collection, gone } = this.#options;
     const round = await Round.begin({ ...this.#options, replicas: postgresDecisions(this.#nodes) });

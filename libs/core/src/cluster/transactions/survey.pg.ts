@@ -3,7 +3,7 @@
  *
  * The order of the reads matters. A part is prepared before its decision, and leaves pg_prepared_xacts only after its
  * marker is visible. So a reader takes the decision first, then the prepared transactions, then the markers. If it
- * finds neither of the two, the node has lost the part.
+ * finds neither a prepared transaction nor a marker, the node has lost the part.
  */
 import type pg from 'pg';
 import { confirmedSql } from '../../changelog/door.pg.ts';
@@ -28,7 +28,7 @@ import type { Evidence, Trace } from './part-progress.ts';
 
 type Client = Pick<pg.ClientBase, 'query'>;
 
-/** The answers of those nodes that answer. */
+/** Asks the nodes that are up. Leaves out those that do not answer. */
 export const askUp = <T>(
   nodes: Iterable<Node>,
   ask: (client: pg.PoolClient) => Promise<T>,

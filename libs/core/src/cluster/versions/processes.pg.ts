@@ -88,7 +88,7 @@ export class ProcessReporter {
       this.#last = { node: node.name, atMs };
   }
 
-  /** Health reports a node that fails. The next round tries again. */
+  /** Only logs a failure. The health check reports a failing node, and the next round tries again. */
   async #send(node: Node, statement: { name?: string; text: string; values: unknown[] }): Promise<boolean> {
     try {
       await node.useStatus((client) => client.query(statement));

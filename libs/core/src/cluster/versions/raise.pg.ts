@@ -23,8 +23,8 @@ export async function adoptOwnVersion(
 const connection = { application: 'pgquorum cli', patience: 'brief', answerWithinMs: 5000 } as const;
 
 /**
- * For commands that write to databases without opening the cluster. Throws if this program must not work with it.
- * Nodes that are down are left to the caller.
+ * For commands that write to databases without opening the cluster. Throws if this program must not work with it. Skips
+ * nodes that are down.
  */
 export async function requireVersionOn(nodes: readonly NodeAddress[]): Promise<void> {
   const versions = await awaitAll(

@@ -20,7 +20,7 @@ export interface Upgrade {
   readonly clusterVersion: number;
   /** The highest version that a running process knows. */
   readonly newestVersion: number;
-  /** The number of running processes that do not know it. */
+  /** The number of running processes that do not know `newestVersion`. */
   readonly olderProcesses: number;
 }
 

@@ -1,10 +1,10 @@
 /**
- * Lists the clashes of unique values, and resolves them.
+ * Lists and resolves clashes. A clash is two rows, written on different nodes, with the same unique value.
  *
  * A clash is resolved in one transaction, on the node that wrote the losing row last: that row is deleted, and the one
- * that stays is merged in its place. Two decisions must never delete both rows. So each is made under a lease, from the
- * newest versions of both rows, and only while the nodes that wrote these versions answer: they would have any earlier
- * decision.
+ * that stays is merged in its place. Two decisions must never delete both rows. So each decision is made under a lease,
+ * and from the newest versions of both rows. The nodes that wrote these versions must answer, because any earlier
+ * decision would be on one of them.
  */
 import type pg from 'pg';
 import { requireConfirmedOn } from '../../changelog/door.pg.ts';
@@ -63,7 +63,7 @@ export interface InspectedClash extends Clash {
 export interface ClashDecision {
   /** The key of the row that stays. Null: the row whose last write is older. */
   readonly keep: string | null;
-  /** Whether the rows that refer to the other row are made to refer to the one that stays. */
+  /** Whether rows that refer to the deleted row are changed to refer to the row that stays. */
   readonly merge: boolean;
   readonly decidedBy: string;
 }
@@ -140,7 +140,7 @@ export class Clashes {
     if (staying === undefined) throw invalid(`keep: must be ${clash.keys.join(' or ')}`);
     const losing = sides.find((side) => side !== staying)!;
     const { collection } = clash;
-    // The node must first have all rows that other nodes have just made refer to the losing row.
+    // Wait until the node has caught up. Other nodes may have just written rows that refer to the losing row.
     const patience = { collections: [collection], keys: [], withinMs: waitMs, signal: held };
     if ((await drain(logsOf(reached), logsOf([losing]), patience)).length > 0)
       throw new PgquorumError('timeout', `node ${losing.node.name} has not caught up with the other nodes`);
@@ -254,7 +254,10 @@ interface Replacement {
   readonly held: AbortSignal;
 }
 
-/** Returns null if the losing row is not in the way of the other one. Yields to the locks of users, and tries again. */
+/**
+ * Replaces the losing row by the row that stays. Returns null if no unique index keeps the two rows apart. If users
+ * hold locks on the rows, rolls back and tries again.
+ */
 async function replaceOn(node: ClusterNode, replacement: Replacement): Promise<LossCounts | null> {
   const session = await ApplySession.open({
     node: node.address,
@@ -291,7 +294,8 @@ async function replace(
   try {
     await applyTransaction(session, { changes: state, progress: null, lockTimeoutMs, within: true });
   } catch (cause) {
-    // The row may clash with a third one, too. Its changes wait on this node, and are applied when they fit.
+    // The row that stays may clash with a third row too. Its changes then wait on this node, and are applied when that
+    // clash ends.
     if (classifyFailure(cause).kind !== 'wait-for-other') throw cause;
   }
   held.throwIfAborted();

@@ -2,11 +2,12 @@
  * Deletes the row that loses a clash, in the transaction of the caller. The rows that refer to it are deleted too, or
  * are made to refer to the row that stays. All of these are ordinary writes of this node.
  *
- * Each row that is deleted, or loses its reference, is kept as an open conflict of the kind `clash`. The write has seen
- * that row, so no other node would make the record. It is published, and stays open like a sibling.
+ * Each row that is deleted, or loses its reference, is kept as an open conflict of the kind `clash`. No other node
+ * would create that record, because the new write has seen the row. So the record is replicated, and stays open like a
+ * sibling.
  *
- * This file does what the foreign keys would do, because they are switched off if the role may do that, and because
- * their actions would not keep the deleted rows.
+ * This file performs the actions of the foreign keys itself, for two reasons. The session disables foreign keys if its
+ * role may do so, and their actions would not save the deleted rows as conflicts.
  */
 import { listCollections, type CollectionRow } from '../../collections/catalog.pg.ts';
 import type { CollectionTable } from '../../collections/definition.ts';
@@ -48,7 +49,7 @@ export interface LossCounts {
   readonly moved: number;
 }
 
-/** What is kept as conflicts is held in memory. */
+/** Limits the rows that are saved as conflicts, because they are all held in memory. */
 const keptMax = { rows: 10_000, bytes: 64 * 1024 * 1024 };
 const rowsPerRead = 100;
 
@@ -72,7 +73,7 @@ const keyTextsSql = ({ key }: CollectionTable, alias: string): string =>
 /** Collection -> key as text -> key. */
 type Keys = Map<string, Map<string, KeyTexts>>;
 
-/** Returns the keys that were not there yet. */
+/** Adds the keys to `all`. Returns those that were not there yet. */
 function addKeys(all: Keys, collection: string, keys: readonly KeyTexts[]): KeyTexts[] {
   const known = all.get(collection) ?? new Map<string, KeyTexts>();
   const added = keys.filter((key) => !known.has(keyText(key)));
@@ -103,7 +104,7 @@ export class LosingRow {
     this.#foreignKeys = catalog.foreignKeys;
   }
 
-  /** Locks the row, so that no further row can come to refer to it on this node. */
+  /** Locks the losing row, so that no new reference to it can be written on this node. */
   static async lock(session: ApplySession, loss: Loss): Promise<LosingRow> {
     const { client } = session;
     const collections = await listCollections(client);
@@ -162,7 +163,7 @@ export class LosingRow {
     return columns.filter((_, at) => rows[0]!.differs[at]);
   }
 
-  /** Locks the rows that refer to these parents, and returns at most one key more than can be kept. */
+  /** Locks the rows that refer to these parents, and returns their keys: at most `keptMax.rows` + 1. */
   async #referring(foreignKey: ForeignKey, parents: readonly KeyTexts[]): Promise<KeyTexts[]> {
     const { client } = this.#session;
     const parent = this.#table(foreignKey.parent);
@@ -192,7 +193,7 @@ export class LosingRow {
     return rows.map(({ key }) => key);
   }
 
-  /** Finds what the deletion of these parents takes with it. */
+  /** Finds the rows that are deleted, or lose their reference, when these parents are deleted. */
   async #follow(foreignKey: ForeignKey, parents: readonly KeyTexts[]): Promise<void> {
     const keys = await this.#referring(foreignKey, parents);
     if (keys.length === 0) return;
@@ -210,7 +211,8 @@ export class LosingRow {
   async #move(foreignKey: ForeignKey, columns: ForeignKey['columns']): Promise<number> {
     const { losing, stayingRow } = this.#loss;
     if ((await this.#referring(foreignKey, [losing])).length === 0) return 0;
-    // The referenced value is the same in both rows. The foreign key must not act while neither row is there.
+    // Both rows have the same referenced value, so the referring rows need no update. But the foreign key must be
+    // disabled, or it would act between the delete of one row and the insert of the other.
     if (columns.length === 0) {
       if (this.#session.replicaRole) return 0;
       throw needsReplicaRole();
@@ -236,7 +238,7 @@ export class LosingRow {
     return rowCount!;
   }
 
-  /** The records of the rows as they are now, still without their winners. */
+  /** Builds the conflict records from the rows as they are now. `#store` adds the winning versions. */
   async #readRecords(): Promise<ConflictJson[]> {
     const { client } = this.#session;
     const records: ConflictJson[] = [];
@@ -273,7 +275,10 @@ export class LosingRow {
     };
   }
 
-  /** One statement deletes from all tables, because foreign keys are checked at its end. */
+  /**
+   * Resets the references, and deletes the rows. One statement deletes from all tables, because foreign keys are
+   * checked at the end of a statement.
+   */
   async #write(): Promise<void> {
     const { client } = this.#session;
     for (const { foreignKey, keys } of this.#resets) {
@@ -293,7 +298,7 @@ export class LosingRow {
     await client.query(`with ${deletes.join(', ')} select`, [...this.#deleted.values()].map(jsonOf));
   }
 
-  /** The present version of each key is the winner of its record. */
+  /** Inserts the conflict records, each with the current version of its key as the winner. */
   async #store(collection: string, records: readonly ConflictJson[]): Promise<void> {
     const table = this.#table(collection);
     const ofVersion: Readonly<Record<string, string>> = {

@@ -1,7 +1,8 @@
 /**
- * The loop `clashes` of a node. It applies the changes that a clash has kept out as soon as they fit, also if they are
- * dead letters by now. So a clash ends on every node when one of its rows is deleted or gets another value, by whatever
- * means. It also resolves the clashes of collections that ask for that.
+ * The loop `clashes` of a node. It applies changes that were blocked by a clash of unique values as soon as the
+ * blocking row is gone, even if they have become dead letters. So a clash ends on every node when one of its rows is
+ * deleted or gets another value, by whatever means. It also resolves the clashes of collections whose definition has a
+ * rule for clashes.
  */
 import type { Nodes } from '../../cluster/nodes/door.pg.ts';
 import { inVersions } from '../../collections/key-sql.ts';
@@ -42,7 +43,7 @@ const clashesPerRound = 50;
 const changesPerKey = 20;
 const childrenMax = 10_000;
 
-/** `rule` is null unless the collection asks for a decision, and it is time to try that. */
+/** `rule` is null unless the collection has a rule for resolving clashes, and the next try is due. */
 type Noted = NotedClash & { readonly rule: 'delete' | 'merge' | null };
 
 const pageSql = `select ${clashColumns}, case when ${needsDecisionSql}
@@ -107,7 +108,7 @@ class Round {
       try {
         if ((await this.#lasts(clash)) && clash.rule !== null) await this.#resolve(clash);
       } catch (cause) {
-        // A table that is locked or has changed must not hold up the clashes of others.
+        // A table that is locked or has changed must not hold up the clashes of other tables.
         const { kind } = classifyFailure(cause);
         if (kind === 'connection' || kind === 'fatal') throw cause;
         this.#options.logger.debug(
@@ -119,7 +120,7 @@ class Round {
     if (this.#hasReplayed) await this.#replayChildren();
   }
 
-  /** Returns whether a row is still in the way. If none is, applies the changes that have waited. */
+  /** Returns whether another row still blocks the key. If none does, applies the changes that have waited. */
   async #lasts({ collection, key }: NotedClash): Promise<boolean> {
     const { client } = this.#session;
     const read = async (sql: string): Promise<ParkedChange[]> =>
@@ -138,7 +139,8 @@ class Round {
     await this.#applyParked(parked);
     let isLocked = false;
     for (const { id } of letters) isLocked = (await this.#replay(id)) === 'locked' || isLocked;
-    // A letter that fails for another reason is an ordinary dead letter now.
+    // Forget the clash, unless dead letters remain to be tried. A dead letter that has failed for another reason than a
+    // lock is an ordinary dead letter now.
     if (!isLocked && letters.length < changesPerKey)
       await client.query(`delete from pgquorum.clash x where ${ofKey}`, [collection, key]);
     return false;
@@ -155,7 +157,10 @@ class Round {
     return rows.some(({ fields }) => compareVersions(versionFrom(fields, version), version) >= 0);
   }
 
-  /** The loop `parked` would apply them too, but it may pause for a minute. It takes over if this fails. */
+  /**
+   * Applies parked changes at once. The loop `parked` would apply them too, but it may pause for a minute. If this call
+   * fails, that loop takes over.
+   */
   async #applyParked(parked: readonly ParkedChange[]): Promise<void> {
     const [session, { node, nodes, logger }] = [this.#session, this.#options];
     const applier = new ParkedApplier({ target: node, nodes: nodes.all, logger });
@@ -178,7 +183,10 @@ class Round {
     }
   }
 
-  /** Where foreign keys act on replicated rows, the children of a row that was kept out are dead letters too. */
+  /**
+   * Replays the dead letters that violated a foreign key. If foreign keys are checked for replicated rows, the children
+   * of a blocked row have become dead letters too.
+   */
   async #replayChildren(): Promise<void> {
     while (this.#hasReplayed && !this.#signal.aborted) {
       this.#hasReplayed = false;
@@ -190,7 +198,10 @@ class Round {
     }
   }
 
-  /** Every node that has noted the clash tries this. The first one that gets the lease finds both rows. */
+  /**
+   * Resolves the clash by the rule of its collection. Every node that has recorded the clash tries this, but only the
+   * first to get the lease still finds both rows.
+   */
   async #resolve(clash: Noted): Promise<void> {
     const { clashes, logger, onResolved } = this.#options;
     const { collection, key, rule } = clash;

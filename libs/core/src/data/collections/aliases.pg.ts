@@ -1,7 +1,7 @@
 /**
- * The aliases as a gateway knows them. They come with its probes of the nodes, so resolving a name costs no round trip,
- * and works without a majority. A gateway learns of another gateway's change when it next probes a node that has the
- * change.
+ * The aliases as a gateway knows them. They arrive with the gateway's probes of the nodes, so resolving a name costs no
+ * round trip, and works without a majority. A gateway learns of another gateway's change when it next probes a node
+ * that has the change.
  */
 import { readTopology, TopologyStore } from '../../cluster/control/door.pg.ts';
 import { onFirst, type Nodes } from '../../cluster/nodes/door.pg.ts';
@@ -49,7 +49,7 @@ export class Aliases {
     this.#nodes = nodes;
   }
 
-  /** Never goes back to an older topology, whichever node has answered last. */
+  /** Keeps and returns the newest topology seen so far. A node that answers with an older one is ignored. */
   #learn(topology: NodeTopology = this.#nodes.topology): NodeTopology {
     if (topology.index > this.#newest.index) this.#newest = topology;
     return this.#newest;
@@ -71,8 +71,8 @@ export class Aliases {
   }
 
   /**
-   * Asks the nodes if a name is unknown, so that a new alias works on every gateway at once. Not for a caller without a
-   * right on the name: the time of the answer would tell whether a collection has it.
+   * Asks the nodes if a name is unknown, so that a new alias works on every gateway at once. Does not ask if the caller
+   * has no right on the name, because the response time would reveal whether such a collection exists.
    */
   async discover(names: readonly string[], rights: Rights): Promise<void> {
     const { aliases } = this.#learn();
@@ -80,14 +80,14 @@ export class Aliases {
       await this.#nodes.probeBriefly();
   }
 
-  /** Only the aliases of collections on which the caller has a right. */
+  /** Lists the aliases of those collections on which the caller has a right. */
   async list(rights: Rights, deadline: Deadline): Promise<AliasView[]> {
     const topology = newestOf([this.#decided, await onFirst(this.#nodes.anyOrder(), deadline, readTopology)]);
     this.#learn(topology);
     return viewsOf(topology, rights);
   }
 
-  /** Makes all changes in one decision. Returns those of the aliases that exist afterwards. */
+  /** Makes all changes in one decision. Returns the changed aliases, except removed ones. */
   async change(wanted: readonly WantedAlias[], { principal, rights }: Asker): Promise<AliasView[]> {
     const names = wanted.map(({ alias }) => alias);
     if (new Set(names).size < names.length) throw invalid('changes: contains an alias twice');
@@ -104,8 +104,8 @@ export class Aliases {
 const needed = 'collections:admin';
 
 /**
- * The caller must administer the name, the collection that it stands for, and the one that it will stand for. The
- * change expects the collection whose rights were checked, so a concurrent change cannot get around them.
+ * The caller needs admin rights on the alias, on its current collection, and on its new collection. The change applies
+ * only if the alias still stands for the checked collection, so a concurrent change cannot bypass the check.
  */
 function allowedChange(topology: Topology, wanted: WantedAlias, rights: Rights): AliasChange {
   const { alias, collection } = wanted;

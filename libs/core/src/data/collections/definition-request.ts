@@ -40,7 +40,9 @@ import {
 } from '../../collections/embedder.ts';
 
 const shardsMax = 4096;
-/** Each shard has a lease. With more of them, a change of writers keeps the replicators busy for many seconds. */
+/**
+ * Each shard has a lease. With more shards than this, a change of writers keeps the replicators busy for many seconds.
+ */
 const leasedShardsMax = 1024;
 const integer = (min: number, max: number) => z.number().int().min(min).max(max);
 
@@ -97,7 +99,7 @@ const rangeFieldsRequest = z
   )
   .max(rangeFieldsMax);
 
-/** The order of the fields means nothing, so it must not make two definitions differ. */
+/** Sorts the range fields, so that two definitions do not differ only in their order. */
 const rangesOf = (fields: readonly string[] = []): Pick<CollectionDefinition, 'rangeFields'> =>
   fields.length === 0 ? {} : { rangeFields: [...new Set(fields)].toSorted() };
 
@@ -145,7 +147,7 @@ export const definitionRequest = z.strictObject({
 export interface DefinitionDefaults {
   readonly shards: number;
   readonly strategy: Strategy;
-  /** Used if the request names none. Undefined: all nodes. */
+  /** Used if the request names no replication factor. Undefined: all nodes. */
   readonly replicationFactor?: number | undefined;
 }
 
@@ -212,7 +214,7 @@ function rangeOf({ partitioning, shards }: z.infer<typeof definitionRequest>): R
   return { type: 'range', splitPoints: points };
 }
 
-/** A collection keeps the factor that it names, even while the cluster has no more nodes than that. */
+/** A collection keeps the replication factor that it names, even while the cluster has no more nodes than that. */
 function heldBy(
   value: z.infer<typeof definitionRequest>,
   defaults: DefinitionDefaults,
@@ -244,7 +246,8 @@ const crdtsNeedAll =
 /**
  * A collection that ranks its models must refuse writes on nodes that do not hold the shard. A node deletes the
  * versions of a shard that it has given up, and with them the rank of its own earlier writes. A later write on that
- * node would have seen the earlier one and could still have a lower rank. No order of versions allows that.
+ * node would have seen the earlier write, but could have a lower rank. The order of versions requires that a write wins
+ * against all writes that it has seen.
  */
 function heldAfter(
   change: ChangeRequest,
@@ -334,8 +337,8 @@ export function parseChange(
   checkMergeable(after);
   checkType(after);
   checkEmbeddable(after);
-  // A switch to or from an async index drops the old quantization. That was often only a default, and would keep the
-  // nodes from choosing their own.
+  // A switch to or from an async index drops the old quantization. The old value was often only a default, and would
+  // keep the nodes from choosing their own quantization.
   const isKept = (after.index.type === 'async') === (before.index.type === 'async');
   return withQuantization(after, change.quantization ?? (isKept ? before.quantization : undefined));
 }
@@ -373,7 +376,8 @@ export function switchedTo(next: NextEmbedder, before: CollectionDefinition): Co
     ...kept,
     dimension,
     embedder,
-    // Programs that make their own vectors learn of the switch, because the old name is refused.
+    // List only the new model. Programs that compute their own vectors then notice the switch, because the old model
+    // name is refused.
     conflicts: { ...conflicts, ...(conflicts.models && { models: [embedder.model] }) },
     ...(attached === undefined ? { embeddingColumn: into } : { attached: { ...attached, embedding: into } }),
   };
@@ -382,7 +386,9 @@ export function switchedTo(next: NextEmbedder, before: CollectionDefinition): Co
   return withQuantization(after, before.quantization);
 }
 
-/** pgquorum builds no index on an attached table, but can keep one beside it. */
+/**
+ * pgquorum builds no index on an attached table. It can only keep the index `async`, which is stored outside the table.
+ */
 function checkAttachedIndexes(change: ChangeRequest, { index, dimension }: CollectionDefinition): void {
   const { type } = change.index ?? index;
   const isAllowed = {
@@ -451,7 +457,7 @@ function checkType({ vectorType, dimension, metric, conflicts }: CollectionDefin
     throw invalid('conflicts.cosineTolerance: bit vectors have no cosine distance');
 }
 
-/** If none is asked for, an index gets the most precise quantization that can hold the dimension. */
+/** If no quantization is asked for, an index gets the most precise one that supports the dimension. */
 function withQuantization(
   definition: CollectionDefinition,
   asked: Quantization | undefined,

@@ -76,7 +76,7 @@ export class CollectionDirectory {
     const read = async (until: Deadline) => this.#keep(name, [await this.#readInTime(name, until)]);
     if (kept === undefined) return read(deadline);
     if (monotonicMs() < kept.untilMs) return kept.row;
-    // Requests share this read. They can share a transaction only if they have the same catalog row.
+    // Requests share this read, and so get the same catalog row. Group commit combines only requests with the same row.
     if (kept.renewal === undefined) {
       kept.renewal = read(deadlineIn(rereadWithinMs));
       kept.renewal.catch(() => (kept.renewal = undefined)); // each caller gets the error
@@ -91,7 +91,7 @@ export class CollectionDirectory {
     return found;
   }
 
-  /** All requests depend on this read. If a node does not answer soon, a second node is asked too. */
+  /** Reads the collection. All requests depend on this read, so a second node is asked too if the first is slow. */
   async #readInTime(name: string, deadline: Deadline): Promise<CollectionRow | null> {
     const nodes = this.#nodes.anyOrder(name);
     const readFrom = (order: readonly Node[]) => (until: Deadline) =>
@@ -126,11 +126,11 @@ export class CollectionDirectory {
 
   async #reread({ name, map, table }: CollectionRow): Promise<CollectionRow> {
     const deadline = deadlineIn(rereadWithinMs);
-    // The change spreads from node to node. After a short pause more of them know it.
+    // The change of the topology spreads from node to node. After a short pause, more nodes know it.
     await sleep(jittered(staleMapPauseMs));
     if (map === undefined) await this.#nodes.probeNow(deadline);
     const found = await this.refresh(name, deadline);
-    // The request's vectors come from the previous model.
+    // If the collection has switched its model, fail the request: its vectors come from the previous model.
     if (embeddingColumn(found.table) !== embeddingColumn(table))
       throw new PgquorumError('stale_shard_map', `collection ${name} has just switched to another model`);
     const names = new Set(found.map?.flatMap(({ replicas, next }) => [...replicas, ...(next ?? [])]));
@@ -139,7 +139,7 @@ export class CollectionDirectory {
     return found;
   }
 
-  /** Asks all nodes that can be reached. */
+  /** Reads the collection from all nodes that can be reached, and updates the cache. */
   async refresh(name: string, deadline: Deadline): Promise<CollectionRow> {
     checkCollectionName(name);
     // All nodes answered a moment ago. If all of them fail at once, they are probably overloaded, so try again for a
@@ -162,8 +162,8 @@ export class CollectionDirectory {
   }
 
   /**
-   * Caches the collection with the newest entry of each shard, and the newest writers: one node may have older ones
-   * than what another node said before.
+   * Caches the collection with the newest entry of each shard, and the newest writers: a node may answer with older
+   * entries than those that are cached already.
    */
   #keep(name: string, rows: readonly (CollectionRow | null)[]): CollectionRow {
     const found = rows.find((row) => row !== null);

@@ -1,6 +1,7 @@
 /**
- * The sizes of all collections, for lists that are read often. It takes two statements on a node, however many
- * collections there are. Small collections are counted. The rows of large ones come from the statistics of Postgres.
+ * Measures all collections, for lists that are read often. This takes two statements on a node, however many
+ * collections there are. Small collections are counted. The row counts of large collections come from the statistics of
+ * Postgres.
  */
 import type pg from 'pg';
 import { onFirst, type Nodes } from '../../cluster/nodes/door.pg.ts';
@@ -22,7 +23,7 @@ export interface Size {
   readonly estimated: boolean;
 }
 
-/** A version table of this size has about 10,000 rows. */
+/** A collection is counted exactly if its version table is at most this large, which is about 10,000 rows. */
 const countedBytesMax = 1024 * 1024;
 
 /** A table that is locked, for example by `alter table`, is left out. Asking for its size would wait for the lock. */

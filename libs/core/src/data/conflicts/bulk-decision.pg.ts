@@ -202,7 +202,9 @@ class BulkDecisionRun {
     return rows[0]!.count;
   }
 
-  /** If a key has several losers, takes the greatest. */
+  /**
+   * Reads the next keys with conflicts. If a key has several losing writes, takes the one with the greatest version.
+   */
   async #page(node: OpenNode, after: string | null): Promise<{ id: string; key: string }[]> {
     const { where, values } = this.#conditions(node);
     const beyond = after === null ? '' : ` and c.key > $${values.push(after)}`;

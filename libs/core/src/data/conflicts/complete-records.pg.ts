@@ -1,11 +1,10 @@
 /**
- * Adds the columns that a table got later to the conflict records that exist already.
+ * After columns were added to a table, adds them to the existing conflict records of that table.
  *
- * Each node makes its own copy of a record: some from the row as it was when the loser was written or applied there,
- * others from the row as another node sent it. If a column is added to the table meanwhile, only some of the copies
- * have it.
+ * Each node makes its own copy of a record: some nodes from their own row, others from the row that another node sent.
+ * If a column is added to the table meanwhile, only some of the copies have it.
  *
- * Invariant: a record has every column of its table for which all nodes gave older rows the same value.
+ * Invariant: if all nodes gave existing rows the same value in an added column, then every record has that column.
  * pgquorum.completed_row has the exact rule. A trigger completes new records, and locks the table against changes until
  * its transaction ends. So this job misses no record: it reads the columns first, and then completes all records.
  */

@@ -23,8 +23,8 @@ import { readAttempts } from './resolver-attempts.pg.ts';
 import { conflictView, type ConflictView, type CurrentVersion, type StoredConflict } from './view.ts';
 
 /**
- * With the filter `noise`, at most this many records are read for a page. So a page may be short. Its cursor continues
- * there.
+ * With the filter `noise`, at most this many records are read for a page. So a page may be short. Its cursor points to
+ * where the reading stopped.
  */
 const noiseScanMax = 5000;
 
@@ -35,7 +35,7 @@ export interface ConflictCount {
   readonly count: number;
 }
 
-/** The time has microseconds, so that the next page begins exactly where this one ends. */
+/** `foundAt` has microseconds, so that the next page begins exactly where the previous page ends. */
 const selectSql = `select ${conflictJsonSql('c')} as record,
   to_char(c.found_at at time zone 'UTC', 'YYYY-MM-DD"T"HH24:MI:SS.US"Z"') as "foundAt" from pgquorum.conflict c`;
 
@@ -47,8 +47,8 @@ export class ConflictStore {
   }
 
   /**
-   * Newest first. Each node has its own time for when it found a conflict. So after a failover, a page may repeat a
-   * record.
+   * Lists the records, newest first. Each node has its own time for when it found a conflict. So after a failover, a
+   * page may repeat a record.
    */
   async list(
     query: ConflictQuery,
@@ -64,7 +64,7 @@ export class ConflictStore {
     };
   }
 
-  /** The record has the current row too, from the same snapshot as its version. */
+  /** Returns one record, with the current row and version of its key. Row and version come from the same snapshot. */
   async get(id: string, deadline: Deadline): Promise<ConflictView> {
     const values = [checkConflictId(id)];
     let failed: unknown = null;
@@ -110,7 +110,7 @@ export class ConflictStore {
     );
   }
 
-  /** The same order for every page, so that usually the same node answers. */
+  /** The nodes, in the same order for every page, so that usually the same node answers. */
   #stableOrder() {
     return this.#nodes.inOrder(
       this.#nodes.all.map((node) => node.name),
@@ -184,7 +184,7 @@ async function readRows(
   return (await client.query<StoredConflict>(text, values)).rows;
 }
 
-/** Adds the current version of each key, and whether the conflict is noise. */
+/** Adds the current version of each key, and whether the conflict is noise (see `noiseSql`). */
 async function compared(
   client: pg.ClientBase,
   rows: readonly StoredConflict[],
@@ -268,7 +268,7 @@ export interface ListScope {
   readonly me: string;
   /** Names of the nodes that are asked, including this one. */
   readonly asked: readonly string[];
-  /** This node lists the records of collections without a shard map. */
+  /** True if this node lists the records of collections without a shard map. */
   readonly first: boolean;
 }
 
@@ -339,8 +339,8 @@ const isBefore = (a: ListPosition, b: ListPosition): boolean =>
   a.foundAt === b.foundAt ? a.id < b.id : a.foundAt > b.foundAt;
 
 /**
- * A page that is not the last one says nothing about records after its end. So the merged page ends where the first of
- * the pages ends.
+ * A page that is not the last one says nothing about records after its end. So the merged page ends at the earliest end
+ * among the nodes' pages.
  */
 function mergePages<Row>(
   pages: readonly Page<Row>[],
@@ -362,7 +362,8 @@ function mergePages<Row>(
 
 /*
  * Builds the SQL that tells whether a conflict is noise: the losing row equals the current one, or their vectors are
- * within the collection's tolerance of each other. If its other changes were merged, only the lost columns count.
+ * within the collection's tolerance of each other. If the other changes of the losing write were merged, only the
+ * columns that have lost are compared.
  */
 
 export interface NoiseOptions {
@@ -392,7 +393,8 @@ function noiseSql({ table, columns, cosineTolerance, counters }: NoiseOptions): 
   });
   // If neither row has a vector, every comparison is null. Such rows do not count as near.
   const near = close.length === 0 ? 'false' : `coalesce(least(${close.join(', ')}), false)`;
-  // An insert of 1 may be the first increment of a counter. It is lost even if the winner has inserted 1 too.
+  // Two inserts are never noise if the loser has a counter that is not zero. Its value may be the first increment,
+  // which is lost even if the winner has inserted the same value.
   const counted = counters.map((name) => `c.loser_row ->> ${quoteText(name)} ~ '[1-9]'`);
   return `case when c.loser_deleted or ${absent} then c.loser_deleted
     and ${absent}
@@ -404,8 +406,8 @@ function noiseSql({ table, columns, cosineTolerance, counters }: NoiseOptions): 
 }
 
 /**
- * True if the vectors are near, null if neither row has one. Vectors of different dimensions are not near; they exist
- * when the column was changed.
+ * True if the vectors are near, null if neither row has one. Vectors of different dimensions are not near; they occur
+ * after the type of the column was changed.
  */
 function vectorsSql({ name, type }: { name: string; type: string }, tolerance: number): string {
   const lost = `(c.loser_row ->> ${quoteText(name)})::public.${quoteName(type)}`;

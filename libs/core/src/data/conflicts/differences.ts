@@ -11,7 +11,7 @@ export interface FieldPair {
   readonly winner: string | undefined;
 }
 
-/** A number that JavaScript would round is parsed into an object without a prototype. */
+/** Whether the value is a JSON object. Excludes long numbers, which are parsed into objects without a prototype. */
 const hasFields = (value: unknown): value is object =>
   typeof value === 'object' && value !== null && Object.getPrototypeOf(value) === Object.prototype;
 

@@ -5,7 +5,7 @@
  * Locks are taken in the same order as by users' writes: row, then version. A row that does not exist cannot be locked.
  * So an insert here may wait for a user's insert, while that user waits for the version which is locked here. Therefore
  * the transaction must set a `lock_timeout` shorter than `deadlock_timeout`, so that a deadlock aborts it and not the
- * user's transaction. For the same reason the row may exist by the time it is inserted here. Then it is not
+ * user's transaction. Since a missing row is not locked, a user may also insert it first. Then that row is not
  * overwritten, and the transaction starts again.
  */
 import type pg from 'pg';
@@ -87,7 +87,8 @@ export class LockedKey {
       (await client.query<{ row: RowTexts }>(lockRowSql(table, columns), [texts])).rows[0]?.row ?? null;
     let row = await lockRow();
     const version = (await client.query<LockedVersion>(lockVersionSql(table), [texts])).rows[0] ?? null;
-    // The transaction that held the version's lock inserted the row after the first statement's snapshot.
+    // A live version without a row: another transaction inserted the row after the first statement's snapshot. Lock the
+    // row again.
     if (row === null && version?.deleted === false) row = await lockRow();
     return new LockedKey({ client, table, columns, texts, row, version });
   }
@@ -114,8 +115,8 @@ export class LockedKey {
   }
 
   /**
-   * Updates the named columns of the existing row. Without any, the row is written unchanged, which still makes a new
-   * version.
+   * Updates the named columns of the existing row. If no column is named, the row is written unchanged, which still
+   * makes a new version.
    */
   async patch(columns: RowTexts): Promise<void> {
     const text = updateRowSql(this.table, this.#named(columns), this.columns);
@@ -140,8 +141,8 @@ export class LockedKey {
   }
 
   /**
-   * A row from before a move to another model has a column of vectors that was dropped since. The embedder fills the
-   * remaining columns of vectors.
+   * Whether the column holds vectors of another model, and so must not be written back. A row from before a change of
+   * the model may have a vector column that was dropped since. The embedder fills the remaining vector columns.
    */
   #isOfOtherModel(name: string): boolean {
     const present = embeddingColumn(this.table);
@@ -165,7 +166,10 @@ export class LockedKey {
  * embedding does not come from.
  */
 
-/** Applies to the rest of the transaction. Throws `model_outdated` if the key has a later model now. */
+/**
+ * Names the model of the losing row for the rest of the transaction. Throws `model_outdated` if the key has a later
+ * model now.
+ */
 export async function nameLoserModel(
   client: pg.ClientBase,
   { definition }: CollectionRow,

@@ -18,7 +18,7 @@ export const kinds = [
 export interface ConflictFilter {
   readonly collection: string | null;
   readonly key: string | null;
-  /** The beginning of the keys of one tenant. */
+  /** Selects the keys of one tenant, which all begin with this prefix. */
   readonly keyPrefix: string | null;
   readonly state: (typeof states)[number] | null;
   readonly kind: (typeof kinds)[number] | null;
@@ -62,7 +62,7 @@ export interface BulkDecision {
   readonly filter: ConflictFilter;
 }
 
-/** The arguments of the job. It cannot filter by noise. */
+/** The arguments of the job that executes a BulkDecision. The job cannot filter by noise. */
 export type BulkDecisionArguments = Pick<BulkDecision, 'action'> &
   Partial<Omit<ConflictFilter, 'noise'>> & {
     /** This tenant may read the job. */

@@ -1,7 +1,7 @@
 /**
  * Runs a transaction about one conflict record on the primary of its shard, or on the next replica that can. Its writes
- * are local writes with a consistency level, like all others. It yields to users' writes: if it waits too long for a
- * lock, it is rolled back and repeated.
+ * are local writes with a consistency level, like all others. Users' writes have priority: if the transaction waits too
+ * long for a lock, it is rolled back and repeated.
  */
 import type pg from 'pg';
 import type { Node } from '../../cluster/nodes/door.pg.ts';
@@ -43,7 +43,7 @@ const pauseMs = 30;
 /** The result of restoring or resolving: the version that the key has now. */
 export interface Decided {
   readonly version: VersionColumns;
-  /** False if the key had this version before. */
+  /** False if nothing was written, because the key already had this version. */
   readonly fresh: boolean;
 }
 
@@ -91,8 +91,8 @@ export class RecordTransactions {
   }
 
   /**
-   * Runs `work` and brings its write to the requested level. `work` gets the record unlocked, because rows and versions
-   * must be locked before records.
+   * Runs `work` and replicates its write to the requested level. `work` gets the record unlocked, because rows and
+   * versions must be locked before records.
    */
   async run<T extends Decided>(
     call: RecordCall,
@@ -153,8 +153,8 @@ export class RecordTransactions {
 
 /** Commits on the primary of the record's shard, or on the next replica that has the record. */
 const deciding = (id: string, work: Work<Decided>): WriteKind<KeyItem> => ({
-  // Two nodes must not decide one conflict in different ways. So all gateways have the same order, also if commits
-  // hang.
+  // Two nodes must not decide one conflict in different ways. So all gateways try the nodes in the same order, even if
+  // a node's commits hang.
   order: ({ nodes, placement }, collection, { shard }) =>
     nodes.inOrder(placement.replicasOf(collection, shard)),
   waitsForLock: () => true,
@@ -217,7 +217,8 @@ export function retryOnLock<T>(
   attempt: Attempt,
   work: Work<T>,
 ): Promise<{ done: T } | null> {
-  // Without the signal. Otherwise a job that is stopped would blame the record for the last lock conflict.
+  // Leave the abort signal out of the deadline. With it, a job that is stopped would report the last lock conflict as a
+  // failure of this record.
   const deadline = { atMs: attempt.deadline.atMs };
   return retry(() => once(client, attempt, work), {
     on: isLockConflict,

@@ -2,8 +2,8 @@
  * Resolves all open conflicts of a key. Writes the result as a local write and closes the records. The new version has
  * seen all the others, so it wins on every node.
  *
- * The caller decides what the result is: a user's call or a resolver. The caller also provides the transaction, which
- * must be READ COMMITTED and without `pgquorum.apply`.
+ * The caller, which serves a user's request or a resolver, decides what the result is. The caller also provides the
+ * transaction, which must be READ COMMITTED and without `pgquorum.apply`.
  */
 import type pg from 'pg';
 import { keyText } from '../../model/changes/change.ts';
@@ -12,7 +12,7 @@ import { PgquorumError } from '../../platform/errors/error.ts';
 import type { Dot } from '../../model/clocks/dot.ts';
 import { LockedKey, type LockedVersion, type RowTexts } from './locked-key.pg.ts';
 
-/** The wanted state of the key. */
+/** The desired state of the key. */
 export type ResolvedRow =
   /** The current row or tombstone stays. */
   | { readonly kind: 'keep' }
@@ -65,7 +65,7 @@ export async function resolveLocked(
 ): Promise<Extract<ResolveKeyOutcome, { kind: 'resolved' }>> {
   const { client, table } = locked;
   const key = keyText(options.key);
-  // Read before the write: with most strategies, the triggers mark open records as superseded by it.
+  // Read the open records before the write: with most strategies, the triggers of the write mark them as superseded.
   const closing = await client.query<{ id: string }>(
     `select c.id from pgquorum.conflict c where c.collection = $1 and c.key = $2
       and (c.state = 'open' or c.id = any($3::uuid[])) order by c.id for update`,

@@ -20,7 +20,7 @@ import { resolveLocked, type ResolvedRow } from './resolution.pg.ts';
 import type pg from 'pg';
 
 export interface ResolveCall extends RecordCall {
-  /** Metadata and embedding are as they were sent. They are checked here, as those of any write. */
+  /** Metadata and embedding are as the caller sent them. This file checks them like those of any write. */
   readonly resolution: {
     readonly metadata?: unknown;
     readonly embedding?: unknown;
@@ -90,7 +90,7 @@ async function resolveOn(
   const row = resolvedRow(collection, record, wanted);
   const locked = await LockedKey.lock(client, collection.table, record.key_texts);
   checkIfMatch(ifMatch, locked.version);
-  // The losing embedding is only used if the key is deleted.
+  // The losing embedding is only used if the key is deleted. Only then must its model be named.
   if (locked.row === null && !wanted.deleted && wanted.embedding === undefined && !record.loser_deleted)
     await nameLoserModel(client, collection, locked, record);
   const { version, records } = await resolveLocked(locked, {
@@ -104,7 +104,10 @@ async function resolveOn(
   return { record, version, fresh: true, resolved: records };
 }
 
-/** If the key is deleted, the losing row comes back, if there is one, with the values that the call names. */
+/**
+ * The state that the key gets. If the key is deleted now, the losing row is restored, if there is one, with the values
+ * that the call names.
+ */
 function resolvedRow(collection: CollectionRow, record: ConflictJson, wanted: Wanted): ResolvedRow {
   if (wanted.deleted) return { kind: 'deleted' };
   const { table, definition } = collection;

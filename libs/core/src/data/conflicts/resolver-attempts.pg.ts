@@ -50,7 +50,7 @@ const errorCharactersMax = 500;
 export interface ResolverAttempt {
   readonly at: string;
   readonly resolver: string;
-  /** Version of the resolver's text. Null if there was no text. */
+  /** A hash of the resolver's source text. Null if the resolver could not be read. */
   readonly version: string | null;
   readonly error: string;
   readonly tries: number;
@@ -64,7 +64,7 @@ export interface FailedAttempt {
   readonly error: string;
 }
 
-/** The count of tries starts again when the text of the resolver changes. */
+/** Stores a failure in the records. The count of tries starts again when the source text of the resolver changes. */
 export async function saveAttempt(
   client: pg.ClientBase,
   { records, resolver, version, error }: FailedAttempt,

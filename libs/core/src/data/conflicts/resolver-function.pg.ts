@@ -43,8 +43,8 @@ export async function readFunction(
         `${shown} belongs to role ${found.owner}, which may not act as pgquorum's role: alter function ` +
         `${shown} owner to that role`,
     };
-  // This makes the server check the privilege without calling the function. With constant arguments it would call the
-  // function while planning.
+  // This query makes the server check the EXECUTE privilege without calling the function. With constant arguments the
+  // server would call the function while planning.
   const trial = `select ${quoteName(schema)}.${quoteName(name)}(a, a, a)
     from (select null::jsonb offset 0) s(a) limit 0`;
   if (!(await mayRun(client, trial))) return { missing: `pgquorum's role may not execute ${shown}` };

@@ -3,7 +3,7 @@
  *
  * Each module runs in its own thread, without the environment of this process, and with limits on time and memory. A
  * thread that exceeds them is ended, and a new one is started for the next call. The operator provides the modules and
- * trusts them. The thread contains mistakes; it is no sandbox against hostile code.
+ * trusts them. The thread limits the damage of bugs, but is not a sandbox against hostile code.
  */
 import { readFile } from 'node:fs/promises';
 import { extname, join, resolve as resolvePath } from 'node:path';
@@ -85,7 +85,7 @@ export class ResolverModules implements AsyncDisposable {
     this.#threads.set(file, thread);
     await known?.end();
     await thread.loaded();
-    // The thread reads the file itself. This checks that it has read the expected version.
+    // The thread reads the file itself, so check that the file still has the expected version.
     if (resolverVersion(await readFile(path, 'utf8')) !== version) {
       await thread.end();
       throw new ResolverFailure('the module was changed while it was being loaded');

@@ -1,7 +1,7 @@
 /**
  * Resolves one key with a custom resolver. Reads the competing versions, calls the resolver without holding any lock,
  * and writes the result only if the same versions still compete. So the resolver may take long, and another process may
- * do the same at the same time: the second one finds nothing left to resolve, and no write of a user is ignored.
+ * do the same at the same time: the second process finds nothing left to resolve, and no write of a user is ignored.
  */
 import type pg from 'pg';
 import { keyText } from '../../model/changes/change.ts';
@@ -156,7 +156,8 @@ async function write(options: RunOptions, before: Competing, result: ResolvedRow
   const locked = await LockedKey.lock(client, table, key);
   const now = await readCompeting(options, locked);
   if (now === null || !isSameCompetition(before, now)) return null;
-  // A result from rows of different models may have any of their embeddings. The triggers then refuse a new one.
+  // Keep the model only if all competing rows have the same one. Otherwise the result may have the embedding of any of
+  // them, and the triggers refuse a new embedding.
   if (now.losers.every(({ version }) => Math.max(version.rank, 1) === Math.max(now.winner.rank, 1)))
     await client.query(`select set_config('pgquorum.keeps_model', 'on', true)`);
   const { records } = await resolveLocked(locked, {
@@ -193,8 +194,8 @@ async function unlessLocked<T>(client: pg.ClientBase, work: () => Promise<T>): P
 }
 
 /**
- * Returns null if neither the resolver nor its result is at fault. The error then ends the loop, which is started
- * again.
+ * Describes a failure of the resolver. Returns null if neither the resolver nor its result is at fault. Such an error
+ * ends the loop of the resolvers, which is then restarted.
  */
 function failureText(cause: unknown): string | null {
   if (cause instanceof ResolverFailure) return cause.message;

@@ -44,8 +44,8 @@ export interface Given {
   readonly columns: readonly TableColumn[];
   readonly table: Pick<CollectionTable, 'key'>;
   /**
-   * The two rows that the resolver was given, ours first. If it returns a value unchanged, the original text is used,
-   * so that no digit is lost.
+   * The two rows that the resolver was given, ours first. If the resolver returns a value unchanged, the original text
+   * is used, so that no digit is lost.
    */
   readonly sides: readonly (RowTexts | null)[];
   readonly exactness: Exactness;
@@ -171,8 +171,8 @@ const isObject = (value: unknown): value is Record<string, unknown> =>
   typeof value === 'object' && value !== null && !Array.isArray(value) && isPlain(value);
 
 /**
- * Maps, dates and similar objects have no fields of their own, and would pass as empty objects. Values from another
- * thread or realm are accepted.
+ * Rejects maps, dates and similar objects, which have no fields of their own and would pass as empty objects. Values
+ * from another thread or realm are accepted.
  */
 function isPlain(value: object): boolean {
   return Object.prototype.toString.call(value) === '[object Object]';

@@ -32,8 +32,8 @@ async function load(): Promise<Resolve> {
 
 async function ask(resolve: Resolve, { ours, theirs, context }: WorkerRequest): Promise<void> {
   try {
-    // If the result cannot be copied to another thread, for instance a function, this throws, and is reported like any
-    // error.
+    // `answer` throws if the result cannot be copied to another thread, for instance a function. That is reported like
+    // any other error.
     answer({ kind: 'result', result: await resolve(ours, theirs, context) });
   } catch (error) {
     answer({ kind: 'failed', error: `threw: ${textOf(error)}` });

@@ -11,7 +11,7 @@ export type JsonValue =
   null | boolean | number | string | readonly JsonValue[] | { readonly [name: string]: JsonValue };
 
 export interface SideVersion {
-  /** The number of the node that wrote it. */
+  /** The number of the node that wrote this version. */
   readonly origin: number;
   /** 64-bit numbers are passed as texts. */
   readonly counter: string;
@@ -66,7 +66,7 @@ const versionDigits = 12;
 export const resolverVersion = (text: string): string =>
   createHash('sha256').update(text).digest('hex').slice(0, versionDigits);
 
-/** The text that records have as `decided_by`. */
+/** The value of `decided_by` in the conflict records that this resolver has resolved. */
 export const decidedByResolver = (resolver: Pick<Resolver, 'name' | 'version'>): string =>
   `custom:${resolver.name}@${resolver.version}`;
 

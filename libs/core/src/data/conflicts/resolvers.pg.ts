@@ -1,7 +1,7 @@
 /**
- * Runs custom resolvers on one node, for the open conflicts of the shards whose primary it is. A lock makes sure that
- * usually only one process does this. If two do, each writing transaction still keeps them from resolving a key twice
- * (resolver-run.pg.ts).
+ * Runs custom resolvers on one node, for the open conflicts in the shards for which that node is the primary. A lock
+ * makes sure that usually only one process does this. Even if two processes do, the transaction that writes the result
+ * keeps them from resolving a key twice (resolver-run.pg.ts).
  */
 import type pg from 'pg';
 import { listCollections, type CollectionRow } from '../../collections/catalog.pg.ts';
@@ -136,7 +136,7 @@ async function openResolver(
   }
 }
 
-/** Keys with open conflicts that are due, in the shards whose primary this node is. */
+/** Keys with open conflicts that are due, in the shards for which this node is the primary. */
 async function dueKeys(
   { client, collection, isPrimary }: InCollection,
   resolver: string,

@@ -31,7 +31,7 @@ export interface DeadLetterPage {
   readonly unreachable?: string[];
 }
 
-/** With its payload, in the JSON form of `pgquorum.v1.Change`. */
+/** A dead letter with its payload, in the JSON form of `pgquorum.v1.Change`. */
 export interface InspectedDeadLetter extends DeadLetterView {
   readonly payload: Record<string, unknown>;
 }
@@ -94,7 +94,7 @@ export class DeadLetterStore {
     };
   }
 
-  /** Discards the change. This key then differs from that on other nodes until it is written again. */
+  /** Discards the change. The key may then differ between this node and the others until it is written again. */
   async discard(id: string, by: string, deadline: Deadline): Promise<void> {
     const { node, number } = this.place(id);
     const gone = await onRequiredNode(node, () =>

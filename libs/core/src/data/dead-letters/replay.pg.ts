@@ -2,8 +2,8 @@
  * Applies a dead letter on its node, with the same merge as the change log. So the change takes its correct place among
  * later writes.
  *
- * The change is applied and the letter removed in one transaction. So either both happen or neither, and of two
- * replays, or a replay and a discard, only one succeeds. If the change fails again, the letter stays, with the new
+ * The change is applied and the dead letter removed in one transaction. So either both happen or neither, and of two
+ * replays, or a replay and a discard, only one succeeds. If the change fails again, the dead letter stays, with the new
  * reason.
  */
 import {
@@ -67,8 +67,8 @@ export class DeadLetterReplay {
   }
 
   /**
-   * Rows that exchange unique values can only be applied together. So a letter that waits for another row is tried with
-   * all letters of the collection in one transaction.
+   * Rows that exchange unique values can only be applied together. So a dead letter that waits for another row is tried
+   * with all dead letters of the collection in one transaction.
    */
   async #apply(session: ApplySession, letter: DeadLetter): Promise<ApplyCounts> {
     const alone = await this.#attempt(session, letter, [letter]);
@@ -83,8 +83,9 @@ export class DeadLetterReplay {
   }
 
   /**
-   * Returns the reason if the dead letters cannot be applied. If a letter has left out values that the node does not
-   * have, or is older than the present columns, the whole state of its key from another node takes its place.
+   * Returns the reason if the dead letters cannot be applied. A dead letter may omit values that the node does not
+   * have, or may be older than the current columns. Then the whole state of its key is fetched from another node, and
+   * applied instead.
    */
   async #attempt(
     session: ApplySession,
@@ -123,7 +124,8 @@ export class DeadLetterReplay {
   }
 
   /**
-   * Stores the reason in the dead letter. The error has no details, since the caller may not be allowed to see rows.
+   * Stores the reason in the dead letter, and throws. The error has no details, since the caller may not be allowed to
+   * see rows.
    */
   async #refuse(session: ApplySession, { id, number }: DeadLetter, failure: Obstacle): Promise<never> {
     await session.client.query(triedSql, [number, failure.code, failure.sqlstate, failure.message]);
@@ -160,8 +162,8 @@ function outcomeOf({ written, conflicts }: ApplyCounts): ReplayResult['outcome']
 }
 
 /**
- * Applies all letters or none. If foreign keys change further rows, these changes get versions as writes of this node,
- * because no other node will send them.
+ * Applies all dead letters or none. If foreign keys change further rows, these changes get versions as writes of this
+ * node, because no other node will send them.
  */
 const applyDeadLetters = (
   session: ApplySession,

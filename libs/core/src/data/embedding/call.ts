@@ -24,7 +24,7 @@ const answerSchema = z.object({
   usage: z.object({ total_tokens: z.number().optional() }).nullish(),
 });
 
-/** Never rejects. No outcome shows the address or the key. */
+/** Never rejects. No outcome contains the URL or the API key. */
 export async function callEndpoint(
   { url, key }: EmbedderEndpoint,
   { model, dimensions }: Pick<Embedder, 'model' | 'dimensions'>,
@@ -90,7 +90,7 @@ function floatsOf(embedding: unknown): Float32Array {
 }
 
 function failureOf({ status, headers }: Response, text: string): CallOutcome {
-  // The message may quote the key.
+  // Do not pass the endpoint's message on: it may quote the API key.
   if (status === 401 || status === 403) return { kind: 'misfit', why: `refuses the key (${status})` };
   const body = parsed(text) as { error?: { message?: unknown }; message?: unknown } | null;
   const message = [body?.error?.message, body?.error, body?.message].find((one) => typeof one === 'string');
@@ -105,7 +105,7 @@ function failureOf({ status, headers }: Response, text: string): CallOutcome {
   return { kind: status === 500 ? 'broken' : [400, 413, 422].includes(status) ? 'refused' : 'misfit', why };
 }
 
-/** The header has seconds or a time. */
+/** The header Retry-After has either a number of seconds or a date. */
 function retryAfterMsOf(header: string | null): number {
   const ms = /^[\d.]+$/.test(header ?? '') ? 1000 * Number(header) : Date.parse(header ?? '') - wallClockMs();
   return ms > 0 ? ms : 0;

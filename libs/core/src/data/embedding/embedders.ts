@@ -1,4 +1,7 @@
-/** The endpoints of a process. It gives texts their prefix, checks the vectors that come back, and counts the calls. */
+/**
+ * The embedding endpoints of a process. This class adds the model's prefix to texts, checks the vectors that come back,
+ * and counts the calls.
+ */
 import type { EmbeddedColumn } from '../../collections/definition.ts';
 import { unknownEndpoint, type Embedder, type KnownEndpoint } from '../../collections/embedder.ts';
 import type { EmbedderEndpoint } from '../../platform/config/settings.ts';
@@ -14,7 +17,7 @@ export interface Texts extends Omit<CallOptions, 'embedder'> {
 }
 
 export class Embedders {
-  /** Without addresses and keys. */
+  /** The names and models of the endpoints, without their URLs and API keys. */
   readonly known: readonly KnownEndpoint[];
   readonly #endpoints: ReadonlyMap<string, Endpoint>;
   readonly #settings: readonly EmbedderEndpoint[];
@@ -26,7 +29,7 @@ export class Embedders {
     this.#settings = settings;
   }
 
-  /** The size of a call, and how many may run at once. */
+  /** The most texts in one call, and how many calls may run at once. */
   limitsOf({ endpoint }: Embedder): Pick<EmbedderEndpoint, 'batchSize' | 'concurrency'> {
     return this.#settings.find(({ name }) => name === endpoint) ?? { batchSize: 1, concurrency: 1 };
   }

@@ -3,8 +3,8 @@
  * call may start, and are then sent together, whichever requests they come from. The earliest deadline goes first, so a
  * search does not wait behind an import.
  *
- * After 429 all calls pause, for as long as the endpoint asks. A call that is refused is divided until the text that
- * causes it is alone, so one text never fails the others.
+ * After HTTP 429 all calls pause, for as long as the endpoint asks. The texts of a refused call are split into smaller
+ * calls until the text at fault is alone, so one text never fails the others.
  */
 import type { Embedder } from '../../collections/embedder.ts';
 import { backoffMs } from '../../platform/backoff.ts';
@@ -27,7 +27,7 @@ export type OnCall = (outcome: CallOutcome, texts: number, tookMs: number) => vo
 
 interface Waiting extends CallOptions {
   readonly text: string;
-  /** Finishes the text. Later calls do nothing. */
+  /** Delivers the result of the text. Calling it again does nothing. */
   readonly finish: (result: Embedding) => void;
   isFinished: boolean;
   failures: number;
@@ -37,11 +37,11 @@ interface Waiting extends CallOptions {
   onFinished?: () => void;
 }
 
-/** OpenAI takes 300,000 tokens in a call, and some scripts need a token for each character. */
+/** OpenAI accepts 300,000 tokens in a call, and some writing systems need a token for each character. */
 const callCharactersMax = 200_000;
 const pauses = { firstMs: 200, maxMs: 2000 };
 const retryAfterMsMax = 60_000;
-/** A text fails after this many calls without an answer. If the endpoint is busy, it waits until its deadline. */
+/** A text fails after this many calls without an answer. If the endpoint is busy, the text waits until its deadline. */
 const failuresMax = 3;
 
 const codes = {

@@ -1,9 +1,9 @@
 /**
- * The work of the one replicator that holds the lease: it embeds the rows that wait, for the whole cluster.
+ * The work of the one replicator that holds the embedder lease: it embeds the queued rows for the whole cluster.
  *
- * It serves each shard on one node, its own if that holds the shard. The other replicas get the embedding by
+ * The holder reads and writes each shard on one node, preferably its own. The other replicas get the embedding by
  * replication, which also removes the row from their queues. Nothing depends on there being only one holder. A second
- * one would only pay for texts again.
+ * holder would only send the same texts to the endpoint again.
  */
 import type pg from 'pg';
 import { listCollections, type CollectionRow } from '../../collections/catalog.pg.ts';
@@ -45,7 +45,10 @@ export interface HolderOptions {
 const pollMs = 200;
 /** After this time without work, the holder gives up the lease and its connections. */
 const idleMs = 60_000;
-/** If a share fails for this time, the holder gives up the lease. Another region may reach the endpoint. */
+/**
+ * If the work on a `Share` keeps failing for this long, the holder gives up the lease. A replicator in another region
+ * may be able to reach the endpoint.
+ */
 const failingMsMax = 20_000;
 /** The pause after a failure of the endpoint or of a node. */
 const retryPauseMs = 3000;
@@ -53,7 +56,10 @@ const retryPauseMs = 3000;
 const againMs = 500;
 const embeddedWithinMs = 300_000;
 const roundRowsMax = 2000;
-/** Embeddings are kept for rows that could not be written at once, or whose write has lost. */
+/**
+ * The size of the cache of embeddings. It serves rows that could not be written at once, or whose write has lost a
+ * conflict.
+ */
 const keptBytesMax = 32 * 1024 * 1024;
 
 /** The shards of a collection that one node serves, and the other nodes that can write them. */
@@ -81,7 +87,7 @@ export class Holder implements AsyncDisposable {
   /** The running work of each share. A slow endpoint thus holds up no other collection. These promises never reject. */
   readonly #working = new Map<string, Promise<void>>();
   readonly #failsSinceMs = new Map<string, number>();
-  /** By model and text, the oldest first. */
+  /** The cache of embeddings, by model and text, the oldest first. */
   readonly #kept = new Map<string, Buffer>();
   #keptBytes = 0;
   readonly #ended = new AbortController();
@@ -162,7 +168,7 @@ export class Holder implements AsyncDisposable {
     await this.#sessions.close(node);
   }
 
-  /** One round. The next one gets the collection as it is then. */
+  /** Runs one round for a share. The next round gets the collection as it is by then. */
   async #work(share: Share, signal: AbortSignal): Promise<void> {
     const { collection, node } = share;
     try {
@@ -190,14 +196,17 @@ export class Holder implements AsyncDisposable {
     }
   }
 
-  /** Returns why no row got its embedding, null if all is well, and undefined if the round has shown nothing. */
+  /**
+   * Embeds and writes the rows that are due. Returns the problem if the endpoint has failed, null if it has worked, and
+   * undefined if the round gave no evidence either way.
+   */
   async #round(client: pg.Client, share: Share, signal: AbortSignal): Promise<string | null | undefined> {
     const { table } = share.collection;
     const { columns } = table.embedded!;
     const { batchSize, concurrency } = this.#options.embedders.limitsOf(columns.at(-1)!.embedder);
     const limit = Math.min(roundRowsMax, 8 * batchSize * concurrency);
     const rows = await readDue(client, table, { shards: share.shards, limit });
-    // Each batch is written when it is back. So a crash loses only the calls that are running.
+    // Each batch is written as soon as its embeddings arrive. So a crash loses only the calls that are running.
     const parts = columns.flatMap((column) => {
       const lacking = rows.filter(({ lacks }) => lacks.includes(column.name));
       return [...Map.groupBy(lacking, (_, at) => Math.floor(at / batchSize)).values()].map((batch) =>
@@ -207,7 +216,8 @@ export class Holder implements AsyncDisposable {
     const outcomes = (await awaitAll(parts)).flat();
     if (signal.aborted) return undefined;
     const works = outcomes.some(({ isWritten }) => isWritten === true);
-    // An internal error of the endpoint counts against the text only if the endpoint works for others.
+    // An internal error of the endpoint is blamed on the text only if other texts have succeeded, or if this row has
+    // failed before.
     const isOfText = ({ error, row }: Outcome): boolean =>
       error !== undefined &&
       (error.code === 'text_refused' || (mayBeOfText(error) && (works || row.hasFailed)));
@@ -222,8 +232,8 @@ export class Holder implements AsyncDisposable {
   }
 
   /**
-   * The table may refuse every update of a row, for example because of a `not valid` check constraint. That must not
-   * hold up the other rows.
+   * The table may refuse every update of a row, for example because of a `not valid` check constraint. Such a row must
+   * not hold up the others, so a refused batch is retried row by row.
    */
   async #fillOrDivide(
     share: Share,
@@ -237,7 +247,7 @@ export class Holder implements AsyncDisposable {
       if (!hasCondition(cause, 'any_integrity_constraint_violation', 'any_plpgsql_error')) throw cause;
       const error = new PgquorumError('text_refused', `the row cannot be updated: ${problemText(cause)}`);
       if (rows.length === 1) return [{ row: rows[0]!, error }];
-      // The embeddings are kept, so the texts are not sent again.
+      // The embeddings are cached, so the texts are not sent again.
       return (await awaitAll(rows.map((row) => this.#fillOrDivide(share, column, [row], signal)))).flat();
     }
   }
@@ -266,7 +276,10 @@ export class Holder implements AsyncDisposable {
     });
   }
 
-  /** A node that cannot write leaves the rows to the next one. */
+  /**
+   * Writes on another replica than the share's own node. If that fails, all rows count as blocked, and go to the next
+   * replica.
+   */
   async #elsewhere(node: string, write: () => ReturnType<typeof writeEmbeddings>, rows: readonly Embedded[]) {
     const none = { written: [], blocked: rows.map(({ key }) => key) };
     if (monotonicMs() < (this.#pausedUntilMs.get(node) ?? 0)) return none;

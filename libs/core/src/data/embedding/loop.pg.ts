@@ -1,7 +1,7 @@
 /**
  * The loop `embedder` of a replicator. It keeps the queue of its node complete, and free of stale entries. If rows wait
- * there and nobody has the lease, it takes the lease and embeds for the whole cluster (holder.pg.ts). While no row
- * waits, it has no connection of its own.
+ * in the queue and nobody has the embedder lease, the loop takes the lease and embeds for the whole cluster
+ * (holder.pg.ts). While no row waits, the loop has no connection of its own.
  */
 import type pg from 'pg';
 import { ownLeases } from '../../cluster/leases/door.pg.ts';
@@ -41,14 +41,17 @@ const needsHolderSql = `(cardinality(${dueSql}) > 0
   and exists (select from pgquorum.node n
     where n.joining_since is null and ${mayDeriveSql}))`;
 
-/** Entries are checked when one has waited for some time, or has failed. */
+/**
+ * SQL: the collections whose queue should be checked for stale entries, because an entry has waited for some time, or
+ * has failed.
+ */
 const doubtedSql = `array(select c.name from pgquorum.collection c where c.definition ?| '{embedder,nextEmbedder}'
   and (exists (select from pgquorum.embedding_queue q where q.collection = c.name and q.error is not null)
     or (select min(q.since) from pgquorum.embedding_queue q where q.collection = c.name and q.error is null)
       < statement_timestamp() - interval '5 seconds'))`;
 
 const checkEveryMs = 10_000;
-/** One collection scans or checks for this time, and then the next one has its turn. */
+/** One collection is scanned or checked for at most this time. Then the loop goes on to the next collection. */
 const turn = { everyMs: 0, withinMs: 500 };
 
 export function runEmbedder(options: EmbedderOptions, schedule: Schedule): Promise<void> {
@@ -75,7 +78,7 @@ function hold(options: EmbedderOptions, checks: WorkChecks, schedule: Schedule):
     if (options.embedders.known.length === 0 || !(await checks.isAny(needsHolderSql))) return;
     await using leases = ownLeases(options);
     const outcome = await leases.tryAcquire(embedderLease, { signal }).catch((cause: unknown) => {
-      // Health reports a cluster without a majority.
+      // Without a majority there is no lease. That is not an error here, because the health check reports it.
       if (signal.aborted || hasCode(cause, 'replicas_unavailable')) return null;
       throw cause;
     });
@@ -151,7 +154,7 @@ async function forEach(
   });
 }
 
-/** The server may be full or read-only. Health reports that. */
+/** Ignores the error of a statement. The server may be full or read-only, which the health check reports. */
 function unlessRefused(cause: unknown): void {
   if (!isStatementError(cause)) throw cause;
 }

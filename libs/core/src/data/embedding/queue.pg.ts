@@ -17,7 +17,7 @@ import { vectorFields } from '../../collections/embedder.ts';
 const lockWithinMs = 200;
 const scanRows = 5000;
 const checkedRows = 1000;
-/** A longer text is not read. No model takes it. */
+/** A longer text is not read, because no model accepts it. */
 export const textBytesMax = 1024 * 1024;
 const afterRefusals = { firstMs: 60_000, maxMs: 6 * 3_600_000, growth: 4 };
 
@@ -26,7 +26,10 @@ const digestSql = (text: string): string => `encode(sha256(convert_to(${text}, '
 
 export const queueConnection = { application: 'pgquorum embedder', answerWithinMs: 60_000, byKey: true };
 
-/** All updates of this session are derived writes. Like replication, it skips users' triggers if the role may. */
+/**
+ * Marks all updates of the session as derived writes (model/versioning/derived.ts). Like replication, the session skips
+ * users' triggers if its role may do so.
+ */
 export async function prepareSession(client: pg.Client): Promise<void> {
   await client.query(`set lock_timeout = ${lockWithinMs}; set pgquorum.derives = on; set pgquorum.scope = node;
     set pgquorum.keeps_model = on`);
@@ -43,15 +46,15 @@ export const dueSql = `array(select c.name from pgquorum.collection c
   where c.definition ?| '{embedder,nextEmbedder}' and not c.definition ? 'readOnly'
     and (select min(q.due_at) from pgquorum.embedding_queue q where q.collection = c.name) <= statement_timestamp())`;
 
-/** False if the owner has changed a column of the embedder. */
+/** False if the table's owner has dropped or changed a column that the embedder uses. */
 export async function hasColumns(client: pg.Client, table: CollectionTable): Promise<boolean> {
   return (await client.query(`select where ${hasColumnsSql(table)}`)).rowCount === 1;
 }
 
 /**
- * Scans the next keys, and queues the rows that need an embedding. A change of the embedder deletes the row of the
- * scan. If it commits while this runs, the source that is stored here is that of the old definition, and the scan
- * begins again.
+ * Scans the next keys, and queues the rows that need an embedding. A change of the embedder deletes the scan's row in
+ * pgquorum.embedding_scan. If such a change commits during this call, the stored `source` is that of the old
+ * definition, so the scan begins again.
  */
 export function scanBatch(client: pg.Client, table: CollectionTable): Promise<void> {
   const keys = keyColumnsSql(table, 't.');
@@ -84,9 +87,9 @@ export function scanBatch(client: pg.Client, table: CollectionTable): Promise<vo
 }
 
 /**
- * Deletes entries whose row needs no embedding, for example after a truncate. A writer changes the entry of a row that
- * begins to wait, so the statement after the lock sees each such row. Returns the key after which to go on, or null at
- * the end.
+ * Deletes entries whose row needs no embedding, for example after a truncate. A write that makes a row need an
+ * embedding also changes the row's entry. So the entries are locked first, and the delete then sees each such write.
+ * Returns the key after which to go on, or null at the end.
  */
 export function checkEntries(
   client: pg.Client,
@@ -116,10 +119,10 @@ export function checkEntries(
 
 export interface WaitingRow {
   readonly key: string;
-  /** Null if it is too long. */
+  /** Null if the text is too long. */
   readonly text: string | null;
   readonly digest: string;
-  /** The columns that are null. Empty if the entry is stale. */
+  /** The vector columns that are still null. Empty if the queue entry is stale. */
   readonly lacks: readonly string[];
   readonly hasFailed: boolean;
 }
@@ -164,10 +167,10 @@ const hasEmbedderSql = `exists (select from pgquorum.collection c, lateral (sele
     and ${vectorFields.map(isSameSql).join(' and ')})`;
 
 /**
- * Writes the embeddings of those rows that still have their text, if the column still has their model. It leaves out a
- * row that somebody is writing. It writes nothing on a node that may have been restored, because the dots of its
- * versions may still change.
- * `blocked` are the keys with an open conflict that this node has lost (model/versioning/derived.ts).
+ * Writes the embeddings of the rows whose text is unchanged, if the column still uses the same model. Skips rows that
+ * another transaction is writing. Writes nothing on a node that may have been restored, because the dots of its
+ * versions may still change. `blocked` are the keys with an open conflict in which this node's write has lost
+ * (model/versioning/derived.ts).
  */
 export async function writeEmbeddings(
   client: pg.Client,
@@ -207,7 +210,10 @@ export async function writeEmbeddings(
   return rows[0]!;
 }
 
-/** With an error, the entry has failed, and waits longer each time. Otherwise it is due again after `forMs`. */
+/**
+ * Postpones queue entries. An entry with an error waits longer after each failure. Other entries are due again after
+ * `forMs`.
+ */
 export async function postpone(
   client: pg.Client,
   table: CollectionTable,
@@ -215,7 +221,7 @@ export async function postpone(
   forMs: number,
 ): Promise<void> {
   if (entries.length === 0) return;
-  // A row that has another text by now has not failed.
+  // An error is not recorded if the text of the row has changed meanwhile.
   await client.query(
     `update pgquorum.embedding_queue e set failures = e.failures + (f.error is not null)::integer,
        error = coalesce(f.error, e.error), due_at = clock_timestamp() + interval '1 millisecond'
@@ -235,7 +241,7 @@ export async function postpone(
   );
 }
 
-/** Health shows the problem. Null removes it. */
+/** Stores a problem for the health check to show. Null removes the problem. */
 export async function setProblem(
   client: pg.Client,
   collection: string,

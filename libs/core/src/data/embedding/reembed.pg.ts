@@ -1,10 +1,11 @@
 /**
- * The job `reembed`. The table gets a second column of vectors, which the holder of the lease fills like the first one.
- * When it is full and has its index, one change of the definition switches both the column and the model. So a gateway
- * that has not heard of the switch yet still has a column and a model that fit each other, and nothing has to stop.
+ * The job `reembed`. The table gets a second column of vectors, which the holder of the embedder lease fills like the
+ * first one. When the new column is full and has its index, one change of the definition switches both the column and
+ * the model. So a gateway that has not heard of the switch yet still has a column and a model that fit each other, and
+ * nothing has to stop.
  *
- * The definition says how far the move is. So a second job with the same model goes on with it. A job for another model
- * may have the same name for its column, and must not take that move for its own.
+ * The definition of the collection records the progress of the move. So a second job for the same model continues the
+ * move. A job for another model may use the same column name, and must not mistake that move for its own.
  */
 import type pg from 'pg';
 import { newestTopology } from '../../cluster/control/door.pg.ts';
@@ -38,9 +39,9 @@ import type { ReembedJob } from './reembed.ts';
 import { idSql } from '../../collections/row-address.ts';
 import { givesSameVectors, type NextEmbedder } from '../../collections/embedder.ts';
 
-/** At the switch, no row has waited longer for its embedding. */
+/** The job switches only when no row has been waiting longer than this for its embedding. */
 const freshMs = 3000;
-/** Gateways read a definition again after a second. */
+/** After this time all gateways know of the switch: they read a definition again after a second. */
 const gatewaysKnowMs = 3000;
 /** After this time the job lets others run, and comes back later. */
 const patience = { everyMs: 500, withinMs: 60_000 };
@@ -136,7 +137,8 @@ class Move {
     const isNew = total !== this.#checkpoint.total;
     this.#checkpoint = { ...this.#checkpoint, total };
     await this.#job.report(this.#progress(waiting), isNew ? this.#checkpoint : undefined);
-    // Only the node that has tried a text knows that it has failed.
+    // Only the node that has tried a text knows that it has failed. On the other nodes its row still counts as waiting.
+    // So a node may have as many old entries as there are failures in total.
     if (states.every((one) => one!.isScanned && one!.old + one!.failed <= failed)) return null;
     return states.find((one) => one!.problem !== null)?.problem ?? `${waiting} rows wait for their embedding`;
   }
@@ -146,7 +148,10 @@ class Move {
     return { done: total - waiting, total, unit: 'rows' } as const;
   }
 
-  /** Searches find these rows now, and would not find them afterwards. */
+  /**
+   * Pauses the job if rows have an old embedding but will get no new one. Searches would not find these rows after the
+   * switch.
+   */
   async #refuseMissing(): Promise<void> {
     const { from, next, allowMissing } = this.#job.arguments;
     if (allowMissing) return;
@@ -161,7 +166,10 @@ class Move {
     );
   }
 
-  /** The owner of an attached table drops the old column when no program uses it any more. */
+  /**
+   * Rebuilds the index if needed, and drops the old column. Does nothing for an attached table: its owner drops the old
+   * column when no program uses it any more.
+   */
   async #finish(): Promise<void> {
     const { collection, from } = this.#job.arguments;
     const { definition } = await this.#live();
@@ -180,7 +188,7 @@ class Move {
     const { nextEmbedder: begun } = definition;
     if (embeddingColumn(definition) === into || (begun !== undefined && !this.#isOwn(begun))) return;
     if (begun !== undefined) await this.#change(({ nextEmbedder: _, ...before }) => before);
-    // Otherwise the next move would find this model's vectors in the column.
+    // Drop the new column, or the next move would find this model's vectors in it.
     if (this.#checkpoint.isAdded || definition.attached === undefined)
       await this.#alter('undo', `drop column if exists ${quoteName(into)}`);
   }
@@ -190,7 +198,7 @@ class Move {
     return { nodes: this.#place.nodes.map(({ address }) => address), name, by };
   }
 
-  /** Another job may have finished or cancelled the move. */
+  /** Changes the definition, unless another job has finished or cancelled the move meanwhile. */
   #change(change: (before: CollectionDefinition) => CollectionDefinition): Promise<void> {
     const checked = (before: CollectionDefinition): CollectionDefinition => {
       if (this.#isSwitched(before)) return before;

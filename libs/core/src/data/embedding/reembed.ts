@@ -16,7 +16,7 @@ import { switchedTo } from '../collections/definition-request.ts';
 export interface ReembedJob {
   readonly arguments: {
     readonly collection: string;
-    /** The job must not touch a later collection with the same name. */
+    /** The epoch of the collection, so that the job does not touch a later collection with the same name. */
     readonly epoch: number;
     /** The column that searches use before the switch. */
     readonly from: string;

@@ -15,7 +15,7 @@ export interface Embedding {
   readonly onResult?: Texts['onResult'];
 }
 
-/** Returns a function that gives the result of each text in turn. */
+/** Embeds the texts. Returns a function that gives the result of the next text on each call. */
 async function embed(
   { embedders, collection, ...call }: Embedding,
   kind: Texts['kind'],
@@ -26,7 +26,7 @@ async function embed(
   return (): Buffer | PgquorumError => results.next().value!;
 }
 
-/** The item of a text that gets no embedding becomes an error. */
+/** Adds embeddings to the items that have a text. If a text cannot be embedded, its item becomes an error. */
 export async function embedItems<T extends WriteItem | PatchItem>(
   embedding: Embedding,
   parsed: readonly ParsedItem<T>[],

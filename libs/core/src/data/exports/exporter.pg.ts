@@ -2,8 +2,8 @@
  * Exports the rows of a collection that pass a filter: one shard after the other, ordered by key within each.
  *
  * Each page is read separately from the first live replica of its shard. So nothing is held open, and if a node fails
- * the next one continues. Rows that a node still has of shards it gave up are never shown. The id of a row tells its
- * place in the export, so the last id is enough to resume.
+ * the next one continues. Rows that a node still has of shards it gave up are never shown. The id of a row determines
+ * its place in the export, so the last id is enough to resume.
  *
  * A row that exists from the beginning to the end is exported exactly once. A write during the export is included if
  * the replica has it when its page is read.

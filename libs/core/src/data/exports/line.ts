@@ -21,7 +21,7 @@ export interface ExportWanted {
 
 export interface ExportOptions extends ExportWanted {
   readonly version: boolean;
-  /** Not checked yet: that needs the collection. */
+  /** The filter is not checked yet, because that needs the collection. */
   readonly filter: unknown;
   readonly after: string | null;
   readonly token: Token | null;
@@ -52,7 +52,7 @@ function parseFilterText(text: unknown): unknown {
   try {
     if (typeof text === 'string') return parseLossless(text);
   } catch {
-    // The code below refuses it.
+    // Invalid JSON is refused below.
   }
   throw invalid('filter: must be a filter as JSON');
 }
@@ -91,6 +91,6 @@ function embeddingJson(embedding: PageRow['embedding']): string {
 /** Little-endian floats, from pgvector's binary format. Swaps the bytes in place. */
 export const floatBytes = (sent: Buffer): Buffer => sent.subarray(4).swap32();
 
-/** `rows`: the number of rows before this line. */
+/** The last line of an export. `rows` is the number of rows before this line. */
 export const lastLine = (rows: number, error: object | null): string =>
   `${JSON.stringify({ export: { complete: error === null, rows, ...(error === null ? {} : { error }) } })}\n`;

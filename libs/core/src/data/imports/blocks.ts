@@ -16,7 +16,7 @@ const newline = 0x0a;
 export type BodyPart = Buffer | readonly Buffer[];
 
 export interface Block {
-  /** The number of lines before it. */
+  /** The number of lines before this block. */
   readonly before: number;
   /** Null for a line that was longer than `lineBytesMax`. Its content was not kept. */
   readonly lines: readonly (Buffer | null)[];
@@ -87,7 +87,7 @@ export class BlockCutter {
   }
 }
 
-/** Depends only on the lines. */
+/** A hash of the block's lines. It does not depend on the position of the block. */
 export function blockDigest({ lines }: Block): string {
   const hash = createHash('sha256');
   for (const line of lines)

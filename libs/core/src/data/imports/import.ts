@@ -1,10 +1,10 @@
 /**
  * Runs an import, from reading its body to reporting its progress. A few blocks are written at the same time, and the
- * body is read only as fast as they are. Blocks that have started are finished before the last report. So the blocks in
- * progress limit the memory, however large the body is.
+ * body is read only as fast as they are written. Blocks that have started are finished before the last report. So the
+ * blocks in progress limit the memory, however large the body is.
  *
- * If an id occurs twice, the later line must win. So a block waits for running blocks that share an id with it. They
- * are committed in the order of the body.
+ * If an id occurs twice, the later line must win. So a block waits for running blocks that share an id with it. Such
+ * blocks are committed in the order of the body.
  */
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { monotonicMs, pause } from '../../platform/runtime.ts';

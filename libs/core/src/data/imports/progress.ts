@@ -34,7 +34,7 @@ export interface ImportProgress {
 
 /** The result of writing a block. */
 export interface BlockOutcome {
-  /** The number of lines before it. */
+  /** The number of lines before this block. */
   readonly before: number;
   readonly lines: number;
   readonly written: number;
@@ -55,7 +55,7 @@ export class ImportTally {
   #failed = 0;
   #reported = 0;
   #errors: FailedLine[] = [];
-  /** Undefined before the first block. */
+  /** The token for all writes so far. Undefined before the first block. */
   #names: Token | null | undefined;
   /** Blocks that finished before an earlier one did, by the number of lines before them. */
   readonly #early = new Map<number, BlockOutcome>();
@@ -78,7 +78,7 @@ export class ImportTally {
     }
   }
 
-  /** Each failed line is reported once. */
+  /** Returns the progress so far. Each failed line appears in only one report. */
   report(elapsedMs: number, end: { readonly done: boolean; readonly error?: unknown }): ImportProgress {
     const errors = this.#errors;
     this.#errors = [];

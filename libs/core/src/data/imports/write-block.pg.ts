@@ -31,8 +31,8 @@ export interface BlockOptions {
   /** Lines before this one are already done. They are parsed, but not written. */
   readonly from: number;
   /**
-   * Each round is a request of its own. It has the same id whenever the import is repeated with the same idempotency
-   * key.
+   * The context for one round of the block. An id that occurs again in a block goes into the next round. Each round is
+   * a request of its own, with the same id whenever the import is repeated with the same idempotency key.
    */
   readonly contextOf: (round: number) => Promise<WriteContext>;
   readonly embedders: Embedders;
@@ -46,7 +46,9 @@ interface Numbered {
   readonly item: ParsedItem<WriteItem> & { readonly ok: true };
 }
 
-/** A model that runs on a CPU may need this long for all blocks that wait for it. */
+/**
+ * The time limit for embedding a block. A model that runs on a CPU may need this long for all blocks that wait for it.
+ */
 const embeddedWithinMs = 1_800_000;
 
 export async function readyBlock(options: BlockOptions): Promise<ReadyBlock> {
@@ -137,7 +139,7 @@ interface ItemsOptions {
   readonly onNamed: (token: Token | null) => void;
 }
 
-/** Returns the lines that would fail again if they were repeated. */
+/** Writes the items, and retries after temporary errors. Returns the lines that have failed permanently. */
 async function writeItems(options: ItemsOptions, items: readonly Numbered[]): Promise<FailedLine[]> {
   const { writer, tenant, contextNow, onNamed } = options;
   const context = await contextNow();
@@ -164,7 +166,8 @@ async function writeItems(options: ItemsOptions, items: readonly Numbered[]): Pr
         refused.push(...group.map(({ line, id, error }) => plainResult(tenant, { line, id, error })));
       else together.push(group);
     const [first] = failed.filter(({ error }) => isForAll(error));
-    // The import is bound to this collection, so waiting for an alias to switch would not help. The client can retry.
+    // Do not retry on a read-only collection. The import is bound to this collection, so waiting for an alias to switch
+    // would not help. The client can retry.
     if (first === undefined || first.error.code === 'collection_read_only') return first?.error;
     throw first.error;
   };

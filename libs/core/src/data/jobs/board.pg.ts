@@ -31,7 +31,8 @@ export interface JobList {
 }
 
 /**
- * When a node is removed, its tables are dropped a moment before this process learns of it. Such a node has no jobs.
+ * Returns a handler that treats a missing table as "no jobs". When a node is removed, its tables are dropped a moment
+ * before this process learns of the removal.
  */
 const ifRemoved =
   <T>(none: T) =>
@@ -49,7 +50,7 @@ export class JobBoard {
     this.#failureTimeoutMs = options.failureTimeoutMs;
   }
 
-  /** Starts the job on a node that can be reached, but not on `without`. */
+  /** Starts the job on a node that can be reached, and is not named in `without`. */
   async start(request: JobRequest, ...without: string[]): Promise<JobView> {
     const homes = (await this.homes()).filter((node) => !without.includes(node.name));
     return onFirst(homes, deadlineIn(startWithinMs), async (client, node) =>
@@ -59,7 +60,7 @@ export class JobBoard {
 
   /**
    * Like `start`, but a request that is repeated while its job runs gets that job. Concurrent requests may still start
-   * two, so that must do no harm.
+   * two jobs, so a duplicate job must be harmless.
    */
   async startOnce(request: JobRequest): Promise<JobView> {
     const stored: unknown = JSON.parse(JSON.stringify(request.arguments));

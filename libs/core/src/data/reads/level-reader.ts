@@ -11,7 +11,7 @@
  *   conflicts, so a difference never fails a read.
  *
  * Two shortcuts would be wrong. If the reader answered before enough replicas hold the row, a later read could miss it.
- * If it compared only the winning versions, an open conflict could stay on one node.
+ * If the reader compared only the winning versions, an open conflict could stay on one node.
  */
 import { pauseForLock, type RoutedNode } from '../../cluster/nodes/door.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
@@ -55,7 +55,7 @@ type Failed = Map<RoutedNode, unknown>;
 
 /** What the replicas have of some keys. */
 interface Answers extends DurableRows {
-  /** The node that has returned the rows. */
+  /** The node that returned the whole rows. The other nodes return only versions. */
   readonly home: RoutedNode;
   /** What the other nodes have seen. */
   readonly others: ReadonlyMap<RoutedNode, Digests>;
@@ -131,7 +131,7 @@ export class LevelReader {
         if (differing.length === 0) return false;
         const lost = await this.#repair({ ...group, items: differing }, answers, options, found);
         if (lost === null) return false;
-        // The other nodes may satisfy the level without it.
+        // Try again without the node that failed. The other nodes may be enough for the level.
         failed.set(lost, lost.locks.errorFor({ collection: collection.name, access: 'write' }));
         items = differing;
       }
@@ -163,8 +163,8 @@ export class LevelReader {
   }
 
   /**
-   * Asks replicas until the level is reached. The first one in order returns rows; all others that are up return what
-   * they have seen.
+   * Asks replicas until the level is reached. The first one in order returns rows; all others that are up return only
+   * versions.
    */
   async #ask(
     group: Group,
@@ -174,8 +174,8 @@ export class LevelReader {
   ): Promise<Answers> {
     const names = everyReplica(group.sets);
     for (;;) {
-      // Nodes that a shard is moving to come last, since they have little of it yet. So do nodes that cannot merge what
-      // the others have, because their table is locked.
+      // Nodes that a shard is moving to come last, since they may not have its rows yet. So do nodes whose table is
+      // locked, because they cannot merge the states of other nodes.
       const [complete] = group.sets;
       const rank = (node: RoutedNode): number =>
         Number(!complete!.includes(node.name)) + 2 * Number(node.locks.stopsWrites(group.collection.name));
@@ -235,14 +235,18 @@ export class LevelReader {
         .then(() => void held.add(node.name), onFailure(node)),
     );
     const [early] = await Promise.all([first, untilEnough(asked, enough)]);
-    // The change log travels as fast as the answers of far nodes. So by now `home` usually has what it lacked.
+    // If `home` lacked a write, read it again. The change log is as fast as the answers of far nodes, so `home` usually
+    // has the write by now.
     const isBehind = (digests: Digests): boolean =>
       ids.some((id) => hasMore(digests.get(id), early?.rows.get(id)));
     const read = early !== undefined && [...others.values()].some(isBehind) ? await readHome() : early;
     return read === undefined || !enough() ? null : { ...read, home, others };
   }
 
-  /** Returns the node that failed, so that the caller tries again without it. Returns null when it is done. */
+  /**
+   * Read repair: merges the states of the other nodes on `home`, and sends the result back to them. Returns the node
+   * that failed, so that the caller tries again without it, or null on success.
+   */
   async #repair(
     group: Group,
     answers: Answers,

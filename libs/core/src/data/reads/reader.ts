@@ -1,7 +1,7 @@
 /**
- * Reads by id. At ONE, the first live node of the shard that knows the key answers. That is the node on which this
- * gateway writes, unless it has failed since. If a replica in the gateway's zone does not know the key, other zones are
- * not asked. For other levels see level-reader.ts.
+ * Reads by id. At ONE, the first live node of the shard that knows the key answers. The first node is the one on which
+ * this gateway writes, unless it has failed since. If a replica in the gateway's zone does not know the key, other
+ * zones are not asked. For other levels see level-reader.ts.
  */
 import { firstAnswer, type Attempt, type OnSecondRead, type RoutedNode } from '../../cluster/nodes/door.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
@@ -24,12 +24,12 @@ import { notThere, resultOf, type ReadResult, type StoredVector } from './stored
 
 const tokenPollMs = 20;
 /**
- * If a node has not answered a read after this time, it is probed. If it does not answer the probe within the same
- * time, it seems to hang, and another node is read. A node that is only slow is awaited, because others may not have
- * the latest writes yet.
+ * If a node has not answered a read after this time, the node is probed. If it does not answer the probe within the
+ * same time, it counts as stalled, and another node is read. A node that is only slow is awaited, because others may
+ * not have the latest writes yet.
  */
 const stalledMs = 250;
-/** The same limit for a node that is known to be stalled. */
+/** Replaces `stalledMs` for a node that has already been silent for that long. */
 const knownStalledMs = 25;
 
 export interface ReadCallOptions {
@@ -71,7 +71,10 @@ export class Reader {
     return parsed.map((one) => (one.ok ? found.get(one.item.id)! : { id: one.id, error: one.error }));
   }
 
-  /** For deletes (writes/writer.ts). At ONE, no node is asked. */
+  /**
+   * Finds a node that has each key, for deletes whose coordinator lacks the key (writes/writer.ts). At ONE, no node is
+   * asked.
+   */
   async locate(
     { collection, deadline, level }: LevelContext,
     missed: readonly ParsedItem<KeyItem>[],
@@ -133,7 +136,7 @@ export class Reader {
     await this.#router.run(items, {
       collection,
       deadline: options.deadline,
-      // Nodes that refused the map come last: it may name a node that has not copied the shard yet.
+      // Nodes that refused the shard map come last: the map may name a node that has not copied the shard yet.
       order: (item, { collection: current, refused }) =>
         this.#router
           .replicasOf(current, item.shard)
@@ -145,7 +148,8 @@ export class Reader {
         try {
           read = await this.#readInTime(node, current, asked, options);
         } catch (cause) {
-          // The node also refuses the newest map, and other nodes have already answered for all of these items.
+          // The node refuses even the newest shard map. Skip it if other nodes have already answered for all of these
+          // items.
           if (isKind(cause, 'stale-map') && refused.has(node) && asked.every((item) => answered.has(item)))
             return asked;
           throw cause;
@@ -173,7 +177,10 @@ export class Reader {
     return found;
   }
 
-  /** Whether this gateway has been writing on the node. If not, its own writes may still be in another zone. */
+  /**
+   * Whether other zones can be skipped if this node does not know a key. That requires that this gateway has been
+   * writing on the node. Otherwise the gateway's own writes may still be in another zone.
+   */
   #speaksForZone(node: RoutedNode, collection: CollectionRow): boolean {
     const { nodes } = this.#router;
     return (
@@ -217,8 +224,8 @@ export class Reader {
           if (await node.isProbed(Math.max(0, stalledMs - node.silentMs))) throw notYetVisible();
           askedTwice = true;
           const read = await readOn(other, deadline);
-          // A row that is missing or deleted here may still be on its way. Only the first node can say that it does not
-          // exist.
+          // A row that is missing or deleted on the second node may still be on its way there. Only the first node can
+          // say that the row does not exist.
           if (items.some(({ id }) => read.rows?.get(id)?.present !== true)) throw notYetVisible();
           return read;
         };

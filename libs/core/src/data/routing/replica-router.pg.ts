@@ -1,4 +1,4 @@
-/** The router of a real process. Its callers may also send their own SQL to the nodes that it chooses. */
+/** The router over Postgres nodes. Its callers may also send their own SQL to the nodes that it chooses. */
 import type { Node, Nodes } from '../../cluster/nodes/door.pg.ts';
 import type { ShardPlacement } from '../../cluster/topology/door.ts';
 import type { ReplicaStates } from '../../replica/postgres/replica-states.pg.ts';

@@ -32,12 +32,12 @@ export interface RouteState<N extends RoutedNode = RoutedNode> {
   readonly collection: CollectionRow;
   /** Nodes that failed, or that had none of the items. */
   readonly tried: ReadonlySet<N>;
-  /** Nodes that refused the map. They are asked again with a newer one. */
+  /** Nodes that refused the shard map. They are asked again with a newer map. */
   readonly refused: ReadonlySet<N>;
   readonly refusals: number;
   /** The last failure of a node. */
   readonly cause: unknown;
-  /** Names the lock of the first node whose table was locked. */
+  /** The `table_busy` error of the first node whose table was locked. */
   readonly lock?: PgquorumError | undefined;
   /** A node has answered that it lacks the items. That answer is valid even if another node is locked. */
   readonly isAnswered?: true;
@@ -47,7 +47,7 @@ export interface Route<T extends Routed, N extends RoutedNode = RoutedNode> {
   readonly collection: CollectionRow;
   readonly deadline: Deadline;
   readonly writes?: true;
-  /** The items must not go to another node because of a lock. */
+  /** If the table is locked on a node, the items wait there instead of going to another node. */
   readonly waitsForLock?: boolean;
   /** The nodes that may serve an item, the best one first. */
   order(item: T, state: RouteState<N>): readonly N[];
@@ -58,7 +58,10 @@ export interface Route<T extends Routed, N extends RoutedNode = RoutedNode> {
    * to ask. In that case `cause` is null if none of the nodes failed.
    */
   failed(items: readonly T[], cause: unknown, node: N | null): Promise<void> | void;
-  /** After a node refused the map, asks it for each shard separately: it did not say which shards it lacks. */
+  /**
+   * If set, a node that has refused the shard map is then asked for each shard separately, because its refusal does not
+   * say which shards it lacks.
+   */
   readonly partsRefused?: boolean;
 }
 
@@ -76,8 +79,9 @@ export interface RouterParts<N extends RoutedNode> {
 }
 
 /**
- * Where upserts, deletes and reads at ONE go, so that a gateway reads where it has written. The primary of a leased
- * shard is its writer. If no replica is in the zone of the gateway, the primary counts as the nearest.
+ * The replica that gets upserts, deletes and reads at ONE. Using the same one lets a gateway read its own writes. The
+ * primary of a leased shard is its writer. If no replica is in the zone of the gateway, the primary counts as the
+ * nearest.
  */
 export const usualReplica = ({ definition }: CollectionRow): 'primary' | 'nearest' =>
   definition.writes === 'leased' ? 'primary' : (definition.coordinator ?? 'nearest');
@@ -174,7 +178,7 @@ export class Router<N extends RoutedNode = RoutedNode> {
     if (left.length > 0) await this.#route(left, route, { ...next, isAnswered: true });
   }
 
-  /** Tries all nodes again, until the deadline. */
+  /** Pauses for a table lock, and then tries all nodes again. Fails at the deadline. */
   async #awaitLock<T extends Routed>(
     items: readonly T[],
     route: Route<T, N>,
@@ -184,7 +188,7 @@ export class Router<N extends RoutedNode = RoutedNode> {
     await this.#route(items, route, { ...state, tried: new Set(), lock: undefined });
   }
 
-  /** Tries again with the newest writers, until the deadline. */
+  /** Reads the writers of the shards again, and retries. Fails at the deadline. */
   async #awaitWriter<T extends Routed>(
     items: readonly T[],
     route: Route<T, N>,
@@ -260,7 +264,7 @@ export function enough(asked: readonly Promise<unknown>[], isEnough: () => boole
 }
 
 /**
- * Whether a query to several nodes should go on without this one. A node that joins may have no tables yet, and one
+ * Whether a query to several nodes should go on without this node. A node that joins may have no tables yet, and one
  * that leaves may lose them at any moment.
  */
 export const cannotAnswer = (node: RoutedNode, cause: unknown): boolean =>

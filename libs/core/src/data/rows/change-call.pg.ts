@@ -2,10 +2,10 @@
  * A request that deletes or patches by filter. If one batch is enough and is found soon, the request writes it.
  * Otherwise it writes nothing, and starts a job.
  *
- * The keys or the job are the plan of the request. With an idempotency key the plan is its record, which reaches the
- * level before a row is written or the job starts (records.ts). So a repeat gets the first answer, and does
- * not touch rows that have begun to match since. Each request counts as a retry, because a repeat that finds no plan
- * would change other rows.
+ * The "plan" of a request is the list of keys to change, or the job to start. With an idempotency key, the plan is
+ * stored as the request's record (../writes/records.ts), and reaches the consistency level before a row is written or
+ * the job starts. So a repeat gets the first answer, and does not touch rows that have begun to match since. Each
+ * request counts as a retry, because a repeat that finds no plan would change other rows.
  */
 import { insertRecords, readRecords } from '../../changelog/door.pg.ts';
 import { onFirst } from '../../cluster/nodes/door.pg.ts';
@@ -38,7 +38,10 @@ interface JobPlan {
 
 type Plan = { readonly ids: readonly string[] } | JobPlan;
 
-/** Only one plan can reach a majority. So if few nodes answer and this picks the wrong plan, the request just fails. */
+/**
+ * Picks the plan that most of the answering nodes have. If few nodes answer, this may be the wrong plan. The request
+ * then just fails, because only one plan can reach a majority.
+ */
 function commonestPlan(records: readonly RequestRecord[]): RequestRecord | undefined {
   const plans = records.filter(({ kind, content }) => kind === 'plan' && content !== null);
   const copies = [...Map.groupBy(plans, ({ content }) => content).values()];
@@ -75,7 +78,10 @@ export class ChangeCalls {
     };
   }
 
-  /** Returns the record of the plan that counts. Throws if the idempotency key was used with another body. */
+  /**
+   * Finds or stores the plan on which all tries agree, and returns its record. Throws if the idempotency key was used
+   * with another body.
+   */
   async #agreeOnPlan(context: WriteContext, change: RowChange): Promise<RequestRecord> {
     const { router, jobs } = this.#parts;
     const { collection, deadline, level, onTimeout } = context;
@@ -103,7 +109,10 @@ export class ChangeCalls {
     return stored.record;
   }
 
-  /** Returns null if an earlier try has started the job. A second record says so, because old jobs are deleted. */
+  /**
+   * Starts the job. Returns null if an earlier try has started it. The record `started` remembers that, because old
+   * jobs are deleted.
+   */
   async #startOnce(
     context: WriteContext,
     change: RowChange,

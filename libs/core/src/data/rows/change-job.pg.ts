@@ -2,8 +2,8 @@
  * A delete or patch by filter that is too large for one request. The job writes like a gateway does, with connections
  * of its own.
  *
- * The keys of a batch are stored in the checkpoint before they are written, and the id of the job with the first key is
- * its idempotency key. So after a crash the same batch is repeated, and no row is changed or counted twice.
+ * The keys of a batch are stored in the checkpoint before they are written, and the batch's idempotency key is the id
+ * of the job plus the first key. So after a crash the same batch is repeated, and no row is changed or counted twice.
  */
 import { PostgresLeaseNetwork } from '../../cluster/leases/door.pg.ts';
 import { RenewedLeases } from '../../cluster/leases/door.ts';
@@ -32,16 +32,18 @@ import { RowScanner } from './scanner.pg.ts';
 interface RowsJob {
   readonly arguments: Pick<WriteContext, 'onTimeout'> & {
     readonly collection: string;
-    /** The job must not touch a later collection with the same name. */
+    /** The epoch of the collection, so that the job does not touch a later collection with the same name. */
     readonly epoch: number;
     readonly consistency: WriteContext['level'];
-    /** This tenant may read the job. The filter has it too. */
+    /** This tenant may read the job. The filter names the same tenant. */
     readonly tenant?: string | undefined;
   };
-  /** The change is JSON text, so that long numbers stay as they are. It has values of rows. */
+  /**
+   * The change is secret because it contains values of rows. It is JSON text, so that long numbers keep their digits.
+   */
   readonly secret: Pick<WriteContext, 'fence'> & { readonly change: string; readonly caller: string };
   readonly unit: 'rows';
-  /** The batch is found, and may or may not be written. `count` does not include it. */
+  /** The current batch: its keys are found, but may not be written yet. `count` does not include this batch. */
   readonly checkpoint: Batch & { readonly count: number; readonly total: number };
   readonly result: { readonly count: number };
 }
@@ -64,7 +66,10 @@ export const changeJobRequest = (
     { change: JSON.stringify(change), fence, caller: caller?.tenant ?? caller?.principal ?? '' },
   );
 
-/** Users of a row wait for one batch at most. Batches of patches stay small, because their rows may have to be sent. */
+/**
+ * Limits the size of a batch, since users of a row wait for at most one batch. Batches of patches stay small, because
+ * their rows may have to be sent to the replicas.
+ */
 const batchLimits = ({ metadata }: RowChange) => ({
   first: batchRows,
   max: metadata === null ? 10_000 : batchRows,

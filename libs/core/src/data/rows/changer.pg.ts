@@ -3,8 +3,8 @@
  *
  * 1. The keys are found on as many replicas as the level needs. So one of them has each write that was acknowledged at
  *    QUORUM, however far the others lag.
- * 2. The usual writer takes the keys (writer.ts). Their coordinator first gets what a majority has of them.
- *    Then it locks the rows, tests the filter again, and changes those that still pass.
+ * 2. The usual writer takes the keys (writer.ts). Their coordinator first fetches the writes that a majority has of
+ *    these keys. Then it locks the rows, tests the filter again, and changes those that still pass.
  *
  * A batch that is repeated under the same idempotency key writes nothing again, and has the same count.
  */
@@ -80,7 +80,7 @@ export class RowChanger {
     return { ids: rows.map(({ id }) => id), next };
   }
 
-  /** Throws the first error. Rows on other nodes may have been changed then. */
+  /** Changes the rows with these ids. Throws the first error, even if rows on other nodes have been changed. */
   async write(context: WriteContext, change: RowChange, ids: readonly string[]): Promise<ChangedRows> {
     const { collection, deadline, level } = context;
     const items = ids.map((id) => ({ id, shard: shardOf(id, collection.table) }));
@@ -91,7 +91,8 @@ export class RowChanger {
     );
     throwFirstError(results);
     // A row that does not pass on its coordinator may still pass on the others, for example if an earlier try has
-    // deleted it there and then failed. A read at the level brings them the state of the coordinator.
+    // deleted it there and then failed. Reading such rows at the level makes read repair copy the coordinator's state
+    // to the other replicas.
     const left = items.filter((_, at) => 'error' in results[at]!);
     const read =
       level === 'one' || left.length === 0
@@ -164,7 +165,8 @@ function changeSql(collection: CollectionRow, { filter, metadata }: RowChange, b
   if (metadata === null)
     return `delete from ${rows} t where ${chosen} returning ${id}, false as "isTooLarge"`;
   const column = quoteName(metadataColumn(table)!);
-  // As for a single patch, metadata that is too large already may stay so. The subquery sees the row as it was.
+  // As for a single patch, metadata that is too large already may stay too large, as long as it does not grow. The
+  // subquery sees the row as it was.
   return `update ${rows} t set ${column} = pgquorum.merge_patch(t.${column}, ${bind(metadata)}::jsonb) where ${chosen}
     returning ${id}, case when octet_length(t.${column}::text) > ${metadataBytesMax} then
       octet_length(t.${column}::text) > (select coalesce(octet_length(o.${column}::text), 0) from ${rows} o

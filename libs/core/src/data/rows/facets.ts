@@ -17,7 +17,7 @@ export async function countFacets(
 ): Promise<Facet[]> {
   for (const field of fields) groupsSql(scan.collection, field, () => '$1', 'fields');
   const facets: Facet[] = [];
-  // One after the other, so that a request takes one connection of a node.
+  // Count one field after the other, so that a request uses only one connection to a node.
   for (const field of fields) {
     const parts = await scanner.countValues(scan, field, limit + 1);
     const sums = new Map<string, number>();

@@ -1,4 +1,4 @@
-/** A page of a list of rows, as a caller gets it: filled from as many scans as that takes, with a cursor. */
+/** Builds one page of a list of rows, with a cursor for the next page. Filling a page may take several scans. */
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import { checkId } from '../../collections/row-address.ts';
 import { isOfTenant, plainId } from '../../collections/tenants.ts';
@@ -35,7 +35,7 @@ export interface ListRequest extends Omit<Scan, 'shards' | 'level'> {
   readonly tenant: string | null;
 }
 
-/** Answers with a shorter page when half of the time is over. So a list gets through a table of any size. */
+/** Returns a shorter page when half of the timeout has passed. So a caller can list a table of any size. */
 export async function listRows(
   scanner: RowScanner,
   request: ListRequest,
@@ -55,7 +55,7 @@ export async function listRows(
     // One more row shows whether there is another page.
     const page = await scanner.page({ ...request, columns, after, limit: limit + 1 - rows.length });
     rows.push(...page.rows);
-    // A cursor reveals its key, so the key is checked like the id of a row.
+    // A cursor reveals its key, so check that the key belongs to the tenant. `plainId` throws if it does not.
     if (page.next !== null) plainId(request.tenant, page.next);
     for (const row of page.rows)
       bytes += (row.embedding?.length ?? 0) + (row.metadata?.length ?? 0) + (row.columns?.length ?? 0);
@@ -98,7 +98,7 @@ function parseCursor(cursor: string, { collection, tenant }: ListRequest): strin
     checkId(collection.table, id);
     if (makeCursor(collection, id) === cursor && isOfTenant(tenant, id)) return id;
   } catch {
-    // It is no key of this collection. The code below refuses it.
+    // The cursor holds no valid key of this collection. It is refused below.
   }
   throw invalid('cursor: must be a cursor from an earlier answer of this list');
 }

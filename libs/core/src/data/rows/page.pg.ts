@@ -1,6 +1,6 @@
 /**
  * Reads the next rows that pass a filter on one node, in key order, or counts them. A page is limited by its number of
- * rows, by their size, and by the number of keys that it passes over. So it ends soon even if few rows match.
+ * rows, by their size, and by the number of keys that it scans. So it ends soon even if few rows match.
  */
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import { embeddingColumn, metadataColumn, tableNameOf, typeSql } from '../../collections/definition.ts';
@@ -23,7 +23,7 @@ import { chosenColumnsSql, chosenMetadataSql } from '../search/fields.ts';
 const pageBytes = 2 * 1024 * 1024;
 /** Longer values are free text, not categories. They are not counted. */
 const valueLengthMax = 1000;
-/** The number of keys that one page passes over at most. */
+/** The size of a window: the most keys that one page scans. */
 export const windowKeys = 20_000;
 
 export interface Selection {
@@ -39,7 +39,7 @@ export interface Columns {
   readonly embedding: 'numbers' | 'base64' | null;
   readonly metadata: boolean;
   readonly crdt: boolean;
-  /** See search/fields.ts. */
+  /** The fields to return. See search/fields.ts. */
   readonly fields?: readonly string[] | null;
 }
 
@@ -48,7 +48,10 @@ export interface PageWanted extends Selection {
   /** The page begins after this key, which need not exist. Null: at the beginning. */
   readonly after: string | null;
   readonly limit: number;
-  /** Walks the versions of a single shard instead of the table. That misses rows without a version. */
+  /**
+   * Scans the version table of a single shard instead of the collection's table. Such a scan misses rows without a
+   * version.
+   */
   readonly byVersions?: true;
 }
 
@@ -80,8 +83,8 @@ interface FoundRow extends PageRow {
 const rowsOf = ({ table }: CollectionRow): string => quoteTable(tableNameOf(table));
 
 /**
- * Returns the node's indexes if they should be used to find the rows, and otherwise null. They return rows unordered,
- * so each page reads all matches. With more matches than a window has keys, it is better to scan in key order.
+ * Returns the node's indexes if they should be used to find the rows, and otherwise null. Indexes return rows
+ * unordered, so each page reads all matches. With more than `windowKeys` matches, it is better to scan in key order.
  */
 export async function indexesFor(
   client: Querying,
@@ -91,7 +94,7 @@ export async function indexesFor(
 ): Promise<FilterIndexes | null> {
   const { columns = {}, definition } = collection;
   const possible = { metadata: true, ranges: definition.rangeFields ?? [], columns: Object.keys(columns) };
-  // A tenant may have too many rows for one page to pass over.
+  // The tenant's condition alone is no reason to use indexes: a tenant may have too many rows to read for each page.
   const { rest } = splitTenant(filter);
   if (!isServedByIndex(collection, rest, possible)) return null;
   const [table] = (await client.query<Pick<Sample, 'indexes' | 'share'>>(tableStatement(collection))).rows;
@@ -100,7 +103,7 @@ export async function indexesFor(
   if (purpose === 'count' || share === 1) return indexes;
   const { text, values } = sampleStatement(collection, { filter }, { shards: null, share, indexes });
   const { found, passing } = (await client.query<Sample>(text, [...values])).rows[0]!;
-  // A few matches in the sample may be a coincidence.
+  // Up to three matches in the sample may be a coincidence, so they do not count as many.
   return (found ?? passing) > Math.max(3, windowKeys * share) ? null : indexes;
 }
 
@@ -113,7 +116,10 @@ function selectedSql(collection: CollectionRow, { filter, shards, indexes }: Sel
     : `${passes} and ${shardSql(table, 't.')} = any(${bind(shards)}::int[])`;
 }
 
-/** The keys of a page, as `key0` and so on. The last key of a full window is among them even if it does not pass. */
+/**
+ * SQL: the keys of a page, as `key0` and so on. The last key of a full window is included even if its row does not pass
+ * the filter.
+ */
 function keysSql(collection: CollectionRow, wanted: PageWanted, bind: Bind): string {
   const { table } = collection;
   const { filter, shards, after, limit, byVersions } = wanted;
@@ -123,7 +129,7 @@ function keysSql(collection: CollectionRow, wanted: PageWanted, bind: Bind): str
   const conditions = [
     after === null ? 'true' : `(${keys}) > (${keyPartsSql(table, `${bind(after)}::text`)})`,
   ];
-  // The window must not pass over keys of other tenants: its last key becomes a cursor.
+  // The window must not include keys of other tenants, because its last key becomes a cursor.
   const { tenant } = splitTenant(filter);
   if (tenant !== null)
     conditions.push(ofTenantSql({ ...collection, table: walked }, tenant, { alias, bind }));

@@ -2,9 +2,9 @@
  * Finds rows by a filter across the nodes, a page at a time, and counts them. Lists, exports, and deletes and patches
  * by filter all read through here.
  *
- * Each node is asked only for the shards that it is to answer for, and confirms afterwards that it still holds them.
- * If a node fails or a shard has moved, the next replica is asked. A shard that no replica answers for is an error.
- * Nothing is held open between two pages: the last key is enough to continue, on any gateway.
+ * Each node is asked only for the shards that the router assigns to it, and confirms afterwards that it still holds
+ * them. If a node fails or a shard has moved, the next replica is asked. A shard that no replica answers for is an
+ * error. Nothing is held open between two pages: the last key is enough to continue, on any gateway.
  */
 import type pg from 'pg';
 import { onFirst, type Node } from '../../cluster/nodes/door.pg.ts';
@@ -53,8 +53,8 @@ export interface Scan extends Pick<Selection, 'filter'> {
   /** Only replicas that have the writes of this token are read. */
   readonly token?: Token | null;
   /**
-   * Beyond ONE, a page has each row that passes on any of as many replicas as the level needs. It may have the values
-   * of an outdated replica.
+   * Beyond ONE, as many replicas are read as the level needs, and a page has each row that passes the filter on any of
+   * them. The values of a row may come from an outdated replica.
    */
   readonly level?: Consistency;
 }
@@ -78,7 +78,7 @@ export class RowScanner {
     return answers.reduce((sum, { found }) => sum + found, 0);
   }
 
-  /** The counts of each node that answers, for the shards that it answers for. */
+  /** Returns the counts of each node that was asked. Each node counts only the shards that were assigned to it. */
   async countValues(scan: Omit<Scan, 'level'>, field: string, limit: number): Promise<ValueCount[][]> {
     const all = scan.shards?.length ?? scan.collection.table.shards;
     const answers = await this.#ask(scan, (client, collection, selection) =>
@@ -95,14 +95,17 @@ export class RowScanner {
   async page(scan: Scan & Omit<PageWanted, keyof Selection>): Promise<Page> {
     const { limit, collection, shards: all = shardsFrom(collection.table, 0) } = scan;
     const answers = await this.#ask(scan, (client, current, selection) => {
-      // With a margin, the shares of all nodes usually fill the page at once.
+      // Ask each node for a little more than its share of the rows, so that one round usually fills the page.
       const share = Math.min(limit, Math.ceil((1.2 * limit * selection.shards.length) / all.length) + 10);
       return readPage(client, current, { ...scan, ...selection, limit: share });
     });
     return answers.length === 1 ? answers[0]!.found : this.#merge(scan, answers);
   }
 
-  /** The merged page ends where the first page of a node ends: that node may have more rows right behind it. */
+  /**
+   * Merges the pages of several nodes. The result stops at the earliest end among these pages, because that node may
+   * have more rows right after it.
+   */
   async #merge(scan: Scan & Pick<PageWanted, 'limit'>, answers: readonly Answer<Page>[]): Promise<Page> {
     const { collection, deadline, limit } = scan;
     const byId = new Map(answers.flatMap(({ found }) => found.rows.map((row) => [row.id, row] as const)));
@@ -119,7 +122,10 @@ export class RowScanner {
       : { rows, next: sorted[end] ?? null };
   }
 
-  /** At ONE, each shard is part of exactly one answer. Waits until a replica has the writes of the token. */
+  /**
+   * Runs `read` on enough replicas of each shard. At ONE, each shard is part of exactly one answer. Waits until a
+   * replica has the writes of the token.
+   */
   async #ask<T>(scan: Scan, read: Read<T>): Promise<Answer<T>[]> {
     const { collection, deadline, level = 'one', shards = shardsFrom(collection.table, 0) } = scan;
     const { nodes } = this.#router;
@@ -140,7 +146,8 @@ export class RowScanner {
             return items;
           }
           answers.push({ node, found });
-          // The nodes that a shard moves to do not have all of it yet. A majority of its present replicas is enough.
+          // Only the current replicas of a shard count for the level. The nodes that it is moving to do not have all of
+          // its rows yet.
           return items.filter(
             ({ shard }) =>
               !isMet(
@@ -211,7 +218,10 @@ const tooFew = (level: Consistency): PgquorumError =>
     `a shard has fewer available replicas than consistency=${level} needs to find its rows`,
   );
 
-/** The default collations of the databases may differ. Pages would then skip rows without notice. */
+/**
+ * Throws if the nodes sort keys differently, for example because their default collations differ. Pages would then
+ * silently skip rows.
+ */
 function checkOneOrder(
   { name }: CollectionRow,
   sorted: readonly string[],

@@ -40,7 +40,7 @@ export async function parseSearches(
     checkEmbeddingFields(search['embedding'], `searches.${at}.embedding`);
   });
   const parsed = await mapInSlices(searches, (search) => attempt(() => parseSearch(search, definition)));
-  // The answer may be as large as that of one search, but not larger.
+  // All searches together may return only as many matches as a single search.
   const wanted = parsed.reduce((sum, one) => sum + (one instanceof PgquorumError ? 0 : rowsOf(one)), 0);
   if (wanted > kMax)
     throw new PgquorumError(

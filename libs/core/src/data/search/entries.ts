@@ -1,7 +1,8 @@
 /**
- * Searches through the asynchronous index (collections/vector-index.ts). Its entries name candidates, nearest code
- * first. An entry counts only if its row still has that code and passes the filter. The rows' own vectors rank them.
- * pgquorum.search_near does the same for SQL. Pure.
+ * Searches through the asynchronous index (collections/vector-index.ts). Each entry has the key of a row and a code,
+ * which is its quantized vector. The index returns candidates, nearest code first. An entry counts only if its row
+ * still has that code and passes the filter. The rows' own vectors then rank the candidates. pgquorum.search_near does
+ * the same for SQL. Pure.
  */
 import {
   embeddingColumn,
@@ -21,11 +22,11 @@ import { quoteName, quoteTable } from '../../postgres/identifier.ts';
 import type { Bind } from './filter.ts';
 import type { SearchRequest } from './request.ts';
 
-/** The generation that serves the searches of a node. */
+/** The generation of the asynchronous index that serves the searches of a node. */
 export interface Entries {
   readonly generation: number;
   readonly quantization: Quantization;
-  /** How many binary codes a search for ten rows needs. */
+  /** With binary quantization: how many candidates a search for ten rows needs. */
   readonly candidates: number;
 }
 
@@ -33,7 +34,8 @@ export interface Entries {
 export const readPerCandidate = 8;
 
 /**
- * `share` is the part of the rows that pass the filter. Among fewer rows, fewer have a code that only seems near. See
+ * Returns how many candidates a search needs. `share` is the fraction of the rows that pass the filter. If fewer rows
+ * pass, fewer candidates are needed, because fewer rows have a code that only seems near. See
  * bench/vector-index.bench.ts.
  */
 export function entryCandidates(
@@ -55,7 +57,7 @@ export interface EntryScan {
   readonly conditions: readonly string[];
   /** Returns the SQL for the distance of a vector to the target. */
   readonly distanceOf: (vector: string) => string;
-  /** Reads at most `read` entries, and takes the first `wanted` that count. */
+  /** The query reads at most `read` entries, and takes the first `wanted` that are current and pass the filter. */
   readonly read: number;
   readonly wanted: number;
   /**

@@ -5,7 +5,7 @@ import { invalid, notSupported } from '../../platform/requests/fields.ts';
 import { quoteName } from '../../postgres/identifier.ts';
 import type { Bind } from './filter.ts';
 
-/** One call of a function builds the columns, and takes at most 100 arguments. */
+/** The columns are built by one call of `jsonb_build_object`, which takes at most 100 arguments: two for each field. */
 export const fieldsMax = 50;
 const fieldForm = /^(\$columns\.[^\0]+|[^.$\0][^.\0]*(\.[^.\0]+){0,7})$/;
 const columnPrefix = '$columns.';
@@ -39,7 +39,7 @@ function objectSql(object: string, paths: readonly (readonly string[])[], bind: 
     where f.value is not null)`;
 }
 
-/** SQL: the columns among the fields, of the row `t`, as a JSON object. Null if they name none. */
+/** SQL: a JSON object with the columns of the row `t` that `fields` names. Null if `fields` names no column. */
 export function chosenColumnsSql(
   { columns }: Pick<CollectionRow, 'columns'>,
   fields: readonly string[] | null,
@@ -56,7 +56,10 @@ export function chosenColumnsSql(
   return pairs.length === 0 ? null : `jsonb_build_object(${pairs.join(', ')})`;
 }
 
-/** Without `fields`, a match includes its passage, even if the passage is in a column of an attached table. */
+/**
+ * The field for the column that holds the embedded text, if an attached table has one. A search without `fields`
+ * returns this column too.
+ */
 export function passageColumnOf({
   columns,
   definition,

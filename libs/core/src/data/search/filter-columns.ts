@@ -52,7 +52,7 @@ const floats = (type: string, round: (value: number) => number): ColumnType =>
   });
 
 const numeric = typed('numeric', 'a number', numberText);
-/** An index on integers does not serve a comparison with `numeric`. */
+/** Values are sent as `bigint` if they fit, because an index on integers does not serve a comparison with `numeric`. */
 const integer: ColumnType = { ...numeric, sentAs: (texts) => (texts.every(isBigint) ? 'bigint' : 'numeric') };
 const text = strings('text', 'a string', () => true);
 
@@ -71,7 +71,7 @@ const localTime = strings(
   (value) => zoneOf(value) === '',
 );
 
-/** By the names that `format_type` gives. */
+/** The types that are compared directly, by the names that `format_type` gives. */
 const columnTypes = new Map<string, ColumnType>([
   ['smallint', integer],
   ['integer', integer],
@@ -90,7 +90,7 @@ const columnTypes = new Map<string, ColumnType>([
   ['timestamp without time zone', localTime],
   [
     'timestamp with time zone',
-    // Without a zone it is UTC, whatever the setting of the node.
+    // A time without a zone means UTC, whatever the time zone of the node.
     typed('timestamptz', 'a time, such as "2026-01-31T12:00:00Z"', (value) => {
       const zone = zoneOf(value);
       return zone === null ? null : `${value as string}${zone === '' ? ' UTC' : ''}`;
@@ -149,7 +149,8 @@ export function idFilterSql(
   }
   if (kind !== 'order') throw invalid(`${path}: every row has one id; use $eq, $ne, $in, $nin or a range`);
   const { order, value } = comparison;
-  // The first column of an attached table is the tenant, and no part of a plain id.
+  // In an attached table with tenants, the first key column is the tenant, which is not part of the id that callers
+  // send.
   const isCut = tenant !== null && table.attached !== undefined;
   const key = table.key.slice(isCut ? 1 : 0);
   if (key.length === 1 && columnTypes.get(key[0]!.type) === integer) {

@@ -1,6 +1,6 @@
 /**
  * Estimates how many rows of a node pass a filter, from a random sample of the table's pages. Applications use the same
- * filters again and again, so a result is kept for some seconds. An outdated one can make a search slower, but not
+ * filters again and again, so a result is kept for some seconds. An outdated result can make a search slower, but not
  * incomplete.
  */
 import type pg from 'pg';
@@ -16,15 +16,18 @@ import { shapeOf } from './filter.ts';
 import { rowsFound, type Sample } from './plan.ts';
 import { tenantStatement, type TenantFacts } from './tenant-sql.ts';
 
-/** This is short, so that searches soon avoid an index that misses rows. The selectivity itself changes slowly. */
+/**
+ * How long results are cached. Facts about the table expire soon, so that searches quickly avoid an index that misses
+ * rows. The selectivity of a filter changes slowly.
+ */
 const keptMs = { table: 1000, sample: 10_000 };
 const keptMax = 1000;
-/** In characters. Longer filters are not remembered, because they are hardly ever repeated. */
+/** The longest filter whose sample is cached, in characters. Longer filters are hardly ever repeated. */
 const filterMax = 2000;
 
 type Counts = Pick<Sample, 'rows' | 'passing' | 'found' | 'share'>;
 type Table = Omit<Sample, 'rows' | 'passing' | 'found'> & {
-  /** Also true if the index misses rows. */
+  /** Whether the table has a vector index, even one that misses rows. */
   readonly hasVectorIndex: boolean;
 };
 
@@ -64,7 +67,9 @@ export type TimedSample = Sample & { readonly ms: number };
 export class FilterSamples {
   readonly #tables = new Remembered<Table>(keptMs.table);
   readonly #samples = new Remembered<Counts>(keptMs.sample);
-  /** For each shape of filters, the recent sample in which indexes found the most rows. */
+  /**
+   * For each shape of a filter (the filter without its values), the recent sample in which indexes found the most rows.
+   */
   readonly #shapes = new Remembered<Counts>(keptMs.sample);
   readonly #largeTenants = new Remembered<TenantFacts>(keptMs.sample);
 

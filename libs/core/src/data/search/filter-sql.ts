@@ -1,9 +1,9 @@
 /**
  * Makes the SQL condition of a filter, on the table's alias `t`, with bound values. Searches, lists, exports, writes by
- * filter and checks all get it here, so a filter means the same to them. Pure.
+ * filter and checks all get their condition here, so a filter means the same to them. Pure.
  *
- * The condition may be null where it is not true. Lookups in indexes are only added to it: they find at least the rows
- * that pass, and never decide.
+ * For a row that does not pass, the condition may be null instead of false. Index lookups are only added to the
+ * condition. They find at least the rows that pass, and never decide alone whether a row passes.
  *
  * JSON is compared by SQL/JSON paths in lax mode, which treats arrays as MongoDB does: a step into a field goes through
  * an array of objects, and a comparison holds if it holds for one element. Only values of the same type match, and
@@ -33,7 +33,7 @@ import { splitTenant, tenantFilter } from './tenant-filter.ts';
 
 /** Up to this many values are compared one after the other. A longer list is hashed. */
 const shortListMax = 16;
-/** The index is searched once for each value of a long list, but for at most this many in one filter. */
+/** The index is searched once for each value of a long list, but for at most this many values in one filter. */
 const lookedUpMax = 1000;
 
 export type Filtered = Pick<CollectionRow, 'table' | 'definition' | 'columns'>;
@@ -43,16 +43,16 @@ export type Filtered = Pick<CollectionRow, 'table' | 'definition' | 'columns'>;
  */
 export interface FilterIndexes {
   readonly metadata: boolean;
-  /** Those of the definition's `rangeFields`. */
+  /** The fields among the definition's `rangeFields` that have an index. */
   readonly ranges: readonly string[];
-  /** The first columns of B-trees. */
+  /** The columns that are the first column of a B-tree index. */
   readonly columns: readonly string[];
 }
 
 interface Target {
   readonly collection: Filtered;
   readonly bind: Bind;
-  /** With a tenant, `$id` means plain ids. */
+  /** With a tenant, `$id` means the ids as the tenant sends them, without the tenant's name. */
   readonly tenant: string | null;
 }
 
@@ -139,7 +139,7 @@ const isIndexable = (value: unknown): boolean => value !== null && isScalar(valu
 
 /**
  * The condition without the parts that no index serves, so it holds for at least the same rows. Null if nothing is
- * left. What is served as a whole is returned as the same object.
+ * left. If indexes serve the whole condition, returns the same object.
  */
 function servedPart(whole: Condition, collection: Filtered, indexes: FilterIndexes): Condition | null {
   let lookedUp = 0;
@@ -173,7 +173,10 @@ function servedPart(whole: Condition, collection: Filtered, indexes: FilterIndex
   return prune(whole);
 }
 
-/** Whether a lookup is a subquery. Postgres cannot combine that with other scans of indexes. */
+/**
+ * Whether the index lookup for this condition needs a subquery. Postgres cannot combine a subquery with other index
+ * scans.
+ */
 function hasSubquery(served: Condition, collection: Filtered): boolean {
   if (served.kind === 'and' || served.kind === 'or')
     return served.parts.some((part) => hasSubquery(part, collection));
@@ -182,7 +185,7 @@ function hasSubquery(served: Condition, collection: Filtered): boolean {
   return isMetadata(served, collection) && served.values.length > shortListMax;
 }
 
-/** The same as `conditionSql`, for a result of `servedPart`, with the lookups. */
+/** Like `conditionSql`, but adds the index lookups. `served` must be a result of `servedPart`. */
 function lookupSql(served: Condition, target: Target): string {
   const { collection, bind } = target;
   const rows = quoteTable(tableNameOf(collection.table));
@@ -192,7 +195,7 @@ function lookupSql(served: Condition, target: Target): string {
       const branches = part.parts.map((one) => lookupSql(one, target));
       if (!hasSubquery(part, collection)) return `(${branches.join(' or ')})`;
       const found = branches.map((one) => `select t.ctid from ${rows} t where ${one}`).join(' union all ');
-      // Partitions have the same ctids, so the rows are checked again.
+      // Rows of different partitions can have the same ctid, so the condition is checked again.
       return `(${conditionSql(part, target)}) is true and ${among(found)}`;
     }
     if (part.kind !== 'in' || !isMetadata(part, collection) || !hasSubquery(part, collection))
@@ -232,7 +235,7 @@ function conditionSql(condition: Condition, target: Target): string {
     : columnSql(column, condition, bind);
 }
 
-/** Rows that have named no model count as rows of the first (models.ts). */
+/** Rows that were written without a model count as rows of the first model (models.ts). */
 function modelSql(model: unknown, { table, definition }: Filtered): string {
   const { rank } = namedModel(model ?? null, definition.conflicts.models)!;
   return `(greatest(1, (select f.rank from ${versionTable(table)} f
@@ -269,8 +272,8 @@ interface Values {
 }
 
 /**
- * SQL/JSON paths cannot say "this position or this field". So at each position, the values up to there are collected
- * in an array, in which the path goes on.
+ * A number in a field's path means an array position or a field of that name, which one SQL/JSON path cannot express.
+ * So at each number, the values of both meanings are collected in an array, and the path continues in that array.
  */
 function valuesOf(root: string, names: readonly string[], bind: Bind): Values {
   let [document, at] = [root, '$'];
@@ -302,7 +305,7 @@ function jsonSql(root: string, comparison: Comparison, bind: Bind): string {
       const isElement = `exists (select from jsonb_path_query(${document}, ${path(at)}) f(v),
         jsonb_array_elements(case jsonb_typeof(f.v) when 'array' then f.v end) e(v)
         where e.v = ${bind(JSON.stringify(value))}::jsonb)`;
-      // The subquery is an expression here, so that it does not become a join.
+      // `is true` makes the subquery an expression, so that the planner does not turn it into a join.
       const found = isIndexable(value) ? `${document} @@ ${path(equalsPath(at, [value]))} and ` : '';
       return `(${found}(${isElement}) is true)`;
     }
@@ -335,13 +338,14 @@ function isOneOfSql(
       : 'null::jsonb';
     parts.push(`case when jsonb_typeof(${field}) <> 'array' then (${field}) = ${list} else ${slowly} end`);
   } else if (others.length > 0) parts.push(`${document} @@ ${path(equalsPath(at, others))}`);
-  // A parameter of the document that is not used would have no type.
+  // Mention `document` even in a condition that is always false. An unused parameter in it would have no type.
   return parts.length > 0 ? `(${parts.join(' or ')})` : `(false and ${document} is null)`;
 }
 
 /**
- * Null equals a field that is missing: the path meets an object without the next name, or a scalar. As in MongoDB,
- * one such object in an array is enough, and scalars in an array do not count.
+ * The SQL/JSON path that tests whether a field is missing, which a filter treats as equal to null. A field is missing
+ * if the path meets an object without the next name, or a scalar. As in MongoDB, one such object in an array is enough,
+ * and scalars in an array do not count.
  */
 function missingPath(at: string, [name, ...rest]: readonly string[]): string {
   const next = `@${stepsOf([name!])}`;

@@ -1,8 +1,8 @@
 /**
- * Parses a filter to a tree of conditions, and refuses what is not one. Pure. filter-sql.ts makes SQL of the tree.
+ * Parses a filter to a tree of conditions, and refuses invalid filters. Pure. filter-sql.ts makes SQL of the tree.
  *
- * The operators are MongoDB's, and so is their meaning (docs/guides/search.md). All that are negative become `not` of a
- * positive one here. So `$ne` matches an array only if none of its elements is equal.
+ * The operators are MongoDB's, and so is their meaning (docs/guides/search.md). The parser turns each negative operator
+ * into `not` of a positive one. So `$ne` matches an array only if none of its elements is equal.
  */
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { invalid, isObject } from '../../platform/requests/fields.ts';
@@ -12,9 +12,9 @@ import { checkNotForeign } from './foreign-filter.ts';
 
 const levelsMax = 16;
 const conditionsMax = 256;
-/** The index gets a copy of the field's name for each value of `$in`, so a long name would fill the memory. */
+/** The index lookup repeats the field's name for each value of `$in`, so a long name would fill the memory. */
 const fieldLengthMax = 1024;
-/** Each position in a path is a subquery. */
+/** Limits the array positions in a field's path, because each one needs a subquery. */
 const positionsMax = 4;
 
 export type Filter = Readonly<Record<string, unknown>>;
@@ -27,7 +27,7 @@ export type Order = '>' | '>=' | '<' | '<=';
 export type Comparison = {
   /** The parts of the field's name. The first may be `$id` or `$columns`. */
   readonly names: readonly string[];
-  /** Where it stands in the request, for errors. */
+  /** Where the comparison stands in the request, for errors. */
   readonly path: string;
 } & (
   | { readonly kind: 'in'; readonly values: readonly unknown[] }
@@ -37,15 +37,15 @@ export type Comparison = {
 );
 
 export type Condition =
-  /** No part of an `and` is an `and`. Without parts, it is true. */
+  /** Never has another `and` as a direct part. An `and` without parts is true. */
   | { readonly kind: 'and'; readonly parts: readonly Condition[] }
   | { readonly kind: 'or'; readonly parts: readonly Condition[] }
   | { readonly kind: 'not'; readonly part: Condition }
-  /** Only tenant-filter.ts adds it, at the top of a filter. */
+  /** Limits the rows to a tenant. Only tenant-filter.ts adds this condition, at the top of a filter. */
   | { readonly kind: 'tenant'; readonly tenant: string }
   /** `$model`: the embedding model of the row. */
   | { readonly kind: 'model'; readonly model: unknown }
-  /** The row is in a group of this field that is none of `values`. */
+  /** For `groupBy`: the row has a value in `field` that is not among `values`. */
   | { readonly kind: 'other-group'; readonly field: string; readonly values: readonly unknown[] }
   | Comparison;
 
@@ -127,7 +127,10 @@ const parseGroup = ({ kind, field, values }: GroupCondition, place: Place): Cond
     ? parseField(field, { $in: values }, { ...place, used: { conditions: 0 } })
     : { kind, field, values };
 
-/** An empty filter counts too. Postgres plans a huge statement for a long time, and cannot be cancelled meanwhile. */
+/**
+ * Throws if the filter has too many conditions. An empty filter counts as one. Postgres plans a huge statement for a
+ * long time, and cannot be cancelled meanwhile.
+ */
 function countCondition({ used }: Place): void {
   if (++used.conditions > conditionsMax) throw invalid(`filter: has more than ${conditionsMax} conditions`);
 }
@@ -139,7 +142,7 @@ const isOperators = (value: unknown): value is Filter =>
 
 export const isScalar = (value: unknown): boolean => !isFields(value) && !Array.isArray(value);
 
-/** Such a part of a path means an element of an array, and also a field of this name. */
+/** Whether a part of a path is a number. Such a part means an element of an array, and also a field of this name. */
 export const isPosition = (name: string): boolean => /^(0|[1-9]\d{0,8})$/.test(name);
 
 function parseField(field: string, value: unknown, place: Place): Condition {
@@ -208,7 +211,7 @@ function checkValue(value: unknown, path: string): void {
   }
 }
 
-/** Whether a valid filter is empty, however that is written: `{"$and": [{}]}`, `{"a": {"$nin": []}}`. */
+/** Whether a valid filter lets every row pass, such as `{"$and": [{}]}` or `{"a": {"$nin": []}}`. */
 export const passesAll = (filter: Filter): boolean => constantOf(parseFilter(filter)) === true;
 
 /** The result that a condition has for every row. Null if it depends on the row. */

@@ -1,6 +1,7 @@
 /**
- * Recognizes filters that are written for Qdrant, Weaviate or Elasticsearch, and refuses them with the filter that was
- * meant. Read as ours, they would compare a field with an object, and silently match nothing. Pure.
+ * Recognizes filters that are written for Qdrant, Weaviate or Elasticsearch, and refuses them with an error that
+ * suggests the equivalent filter. Read as pgquorum filters, they would compare a field with an object, and silently
+ * match nothing. Pure.
  *
  * A field or a value that really has such a form is written with `$eq`, which is never mistaken for a foreign filter.
  */
@@ -9,7 +10,7 @@ import { isRawNumber } from '../../platform/requests/lossless-json.ts';
 import { checkJson } from '../writes/item.ts';
 
 type Fields = Readonly<Record<string, unknown>>;
-/** Null: we have no such filter, or do not know the form. */
+/** The equivalent filter in our syntax. Null if there is none, or if the foreign form is unknown. */
 type Meant = Fields | null;
 
 const bounds = ['gt', 'gte', 'lt', 'lte'];

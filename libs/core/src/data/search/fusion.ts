@@ -7,14 +7,15 @@ import { kMax, type SearchRequest } from './request.ts';
 import { byDistance, type Match, type SearchOutcome, type SearchResult } from './result.ts';
 
 /**
- * A greater offset reduces the lead of the first ranks. With the usual 60, any row that is in both lists beats a row
- * that is first in only one, and one common word is enough to be in the text list. In 20 test searches, the nearest
- * vector then stayed among the best three matches only 11 times. With 2 it always did, and the matches were as good.
+ * The constant that is added to each rank. A greater offset reduces the lead of the first ranks. With the usual 60, any
+ * row that is in both lists beats a row that is first in only one, and one common word is enough to be in the text
+ * list. In 20 test searches, the nearest vector then stayed among the best three matches only 11 times. With 2 it
+ * always did, and the matches were as good.
  */
 const rankOffset = 2;
 /**
- * A row gains from its place in the other list, however far down that is. So both searches return more rows than
- * requested.
+ * Each of the two searches returns at least this many rows, even if fewer are requested. A row's score gains from its
+ * rank in the other list, however low that rank is.
  */
 const leastRanked = 100;
 
@@ -32,7 +33,7 @@ const weightsOf = ({ textWeight }: SearchRequest) =>
     { by: 'text' as const, weight: textWeight },
   ].filter(({ weight }) => weight > 0);
 
-/** Merges the outcomes of these searches into that of the request. */
+/** Merges the outcomes of the searches from `sidesOf` into the outcome of the request. */
 export function fuse(request: SearchRequest, sides: readonly SearchOutcome[]): SearchOutcome {
   if (request.by !== 'both') return sides[0]!;
   const found: SearchResult[] = [];
@@ -44,7 +45,7 @@ export function fuse(request: SearchRequest, sides: readonly SearchOutcome[]): S
   return { ...together(found), matches: fuseMatches(lists).slice(0, request.k) };
 }
 
-/** What an answer says about the searches that it was made from. */
+/** Combines what several results report beside their matches: the shards, the nodes and the explanations. */
 export const together = (found: readonly SearchResult[]): SearchResult => ({
   ...found.reduce((least, one) => (one.shardsSearched < least.shardsSearched ? one : least)),
   nodes: [...new Set(found.flatMap(({ nodes }) => nodes))],

@@ -6,7 +6,7 @@
  * own index, so each is checked.
  *
  * A check takes a few random rows, searches near them for as many rows as a search may ask for, and counts the results.
- * It runs after a vacuum, and uses at most a hundredth of the time.
+ * It runs after a vacuum, and pauses so that checks take at most 1% of the time.
  */
 import type pg from 'pg';
 import type { NodeAddress } from '../../platform/config/settings.ts';
@@ -20,7 +20,7 @@ import { scanMemoryMultiplier, scanTuplesMax } from './statement.ts';
 
 /** The number of rows near which a check searches. */
 const searches = 8;
-/** These rows are taken from this many random pages. */
+/** The rows to search near are taken from this many random pages. */
 const sampledPages = 60;
 const pauseTimes = 100;
 const timeoutMs = 60_000;
@@ -42,7 +42,7 @@ export interface VectorIndex {
   /** The condition of a partial index, else null. */
   readonly predicate: string | null;
   readonly pages: number;
-  /** Null if this definition was never checked. */
+  /** The result of the last check. Null if the index was never checked with this definition. */
   readonly state: IndexState | null;
   /** The table was vacuumed since the last check, and the pause after that check is over. */
   readonly isDue: boolean;
@@ -85,7 +85,7 @@ export const anyIndexDueSql = `(exists (select from pgquorum.index_check k where
       > coalesce((select min(k.checked_at) from pgquorum.index_check k where k.collection = c.name), '-infinity')))`;
 
 export async function vectorIndexes(client: pg.Client): Promise<VectorIndex[]> {
-  // A result does not hold for another index that has taken the name.
+  // Delete the results of indexes that were dropped, or replaced by another index with the same name.
   await client.query(
     'delete from pgquorum.index_check k where pg_get_indexdef(to_regclass(k.index)) is distinct from k.definition',
   );
@@ -141,7 +141,7 @@ async function countReached(
   const isIndexed = `t.vector is not null and t.vector ${operator} t.vector <> 'NaN'`;
   const those = predicate === null ? '' : `where ${predicate}`;
   const share = Math.min(100, (100 * sampledPages) / Math.max(1, pages));
-  // Without sorting, only the vector index can return the rows in order, so the server has to use it.
+  // With `enable_sort` off, only the vector index can return the rows in order, so the server has to use it.
   const settings = {
     enable_sort: 'off',
     jit: 'off',
@@ -173,8 +173,8 @@ async function countReached(
 }
 
 /**
- * Gives way to others: if anybody waits for a lock that the rebuild holds, it is cancelled. Returns false then, and
- * also if somebody else is changing the indexes of the table.
+ * Rebuilds the index. The rebuild is cancelled if anybody waits for a lock that it holds. Returns false in that case,
+ * and also if somebody else is changing the indexes of the table.
  */
 export async function rebuildIndex(
   node: NodeAddress,

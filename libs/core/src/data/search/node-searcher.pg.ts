@@ -100,8 +100,8 @@ export class NodeSearcher {
       first: (until) => this.#askOne(node, collection, part, { shards, deadline: until }),
       second: () => this.#askOthers(node, collection, part, shards),
     });
-    // If another node answered first, count that time for this node. If all nodes become slow, the threshold then
-    // rises.
+    // Record the time for this node even if another node answered first. So if all nodes become slow, the threshold for
+    // asking a second node rises.
     this.#hedging.answered(kind, (monotonicMs() - startedAt) / part.length);
     if (from === 'second') node.noticeLate();
     if (askedTwice) this.#onSecondRead?.({ late: node.name, outcome: from === 'second' ? 'won' : 'lost' });
@@ -109,8 +109,8 @@ export class NodeSearcher {
   }
 
   /**
-   * Asks other nodes for the same rows. Returns null if they do not have all shards, or if there were too many second
-   * reads.
+   * Asks other nodes for the same rows. Returns null if they do not have all shards, or if too many recent searches
+   * have asked a second node.
    */
   #askOthers(
     late: Node,
@@ -185,7 +185,7 @@ export class NodeSearcher {
   }
 }
 
-/** Searches of the same kind take about the same time. */
+/** Classifies searches, so that those of one class take about the same time. */
 const kindOf = (node: Node, collection: CollectionRow, part: readonly Search[]): string =>
   [
     node.name,
@@ -196,8 +196,8 @@ const kindOf = (node: Node, collection: CollectionRow, part: readonly Search[]):
   ].join(' ');
 
 /**
- * Nodes that are late or locked, or that have not caught up after being down, are only asked for shards that no other
- * node has.
+ * Assigns the shards to nodes. Nodes that are late or locked, or that have not caught up after being down, are only
+ * asked for shards that no other node has.
  */
 export const coverInTime = (
   { name: collection, map = [] }: CollectionRow,
@@ -264,7 +264,8 @@ async function findNearest(client: pg.PoolClient, searches: Searches, finding: F
   const { node, indexes } = finding;
   const index = indexes.of(node, searches.collection);
   const found = await findWith(client, searches, { ...finding, index }).catch((cause: unknown) => {
-    // The generation may be dropped. Or the node was replaced, and has other vectors under that number.
+    // The generation of the asynchronous index may have been dropped. Or the node was replaced, and its generation of
+    // that number has other vectors.
     const mayBeGone = typeof index !== 'string' && isStatementError(cause) && !isTemporary(cause);
     if (!mayBeGone || finding.hasMissed) throw cause;
     return { other: 'none', hasMissed: true } as const;
@@ -326,7 +327,8 @@ async function findWith(
     if (short.length === 0 || ofNode !== expected) return;
     for (const [place, rows] of (await run(short)).entries()) found[short[place]!.at] = rows;
   };
-  // Many entries may be outdated or repeated, until the next generation is ready.
+  // If the asynchronous index gave too few rows, first retry with more candidates. Many of its entries may be outdated
+  // or duplicates, until its next generation is ready.
   await againIfShort(({ way }) =>
     way.kind === 'nearest' && typeof indexOf(way, index) !== 'string' ? { ...way, times: 4 } : null,
   );
@@ -337,17 +339,20 @@ async function findWith(
 interface Planning extends Finding, Pick<Wanted, 'shards'> {
   readonly client: pg.PoolClient;
   readonly collection: CollectionRow;
-  /** The node's index on all rows. */
+  /** The node's vector index on the whole table, as opposed to the index of a tenant. */
   readonly index: NodeIndex;
-  /** Do not assume that an unknown tenant is small, or that few rows pass a new filter. */
+  /**
+   * If set, the planning measures instead of assuming that an unknown tenant is small, or that few rows pass a new
+   * filter.
+   */
   readonly measures?: true;
 }
 
 type Results = readonly [planned: readonly Planned[], found: Row[][]];
 
 /**
- * A search whose plan assumes a small tenant or few matching rows finds nothing if there are many. It is then planned
- * again.
+ * A search whose plan assumes a small tenant or few matching rows finds nothing if that assumption is wrong. Such a
+ * search is planned again, and repeated.
  */
 async function againIfLarge(
   [planned, found]: Results,
@@ -367,7 +372,7 @@ async function againIfLarge(
   ];
 }
 
-/** Null: the tenant is planned like any filter. */
+/** Plans the search of a tenant. Returns null if the tenant is to be planned like any other filter. */
 async function planTenant(search: Search, tenant: string, planning: Planning): Promise<Planned | null> {
   const { client, samples, deadline, measures } = planning;
   const { request } = search;
@@ -385,7 +390,7 @@ async function planTenant(search: Search, tenant: string, planning: Planning): P
   const sampleOf = (filter: unknown) =>
     samples.of(client, { ...planning, request: { ...request, filter } }, timeoutOf(deadline));
   const [sample, whole] = await awaitAll([sampleOf(request.filter), sampleOf({ $tenant: tenant })]);
-  // This index has only the rows of the tenant.
+  // The tenant's index has only the tenant's rows, so the plan is based on their number.
   const way = planFilteredSearch(
     candidatesOf(request, quantization),
     { ...sample, rows: Math.max(whole.passing, sample.passing) },
@@ -463,8 +468,8 @@ async function runSearches(
 }
 
 /**
- * After a row of another shard was found, the node is expected to have more of them for this long. It may keep them
- * while a replica is down.
+ * After a search has found a row of a shard that the node was not asked for, more such rows are expected for this long.
+ * A node may keep them while a replica is down.
  */
 const keptMs = 10_000;
 
@@ -476,8 +481,8 @@ interface ShardQuery {
 }
 
 /**
- * Keeps rows out of search results that belong to shards which the node was not asked for. Such rows belong to a shard
- * that has moved away and is not cleaned up yet, or SQL wrote them on this node.
+ * Removes rows from search results if the node was not asked for their shard. Such rows belong to a shard that has
+ * moved away and is not cleaned up yet, or SQL wrote them on this node.
  *
  * The server could skip them by looking up the shard of each row that it meets, but that is half of its work in a
  * search for 200 rows. The shard follows from the key, and such rows are rarely among the results. So the results are

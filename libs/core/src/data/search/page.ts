@@ -17,7 +17,10 @@ export type Page = Generator<SearchRequest, SearchResult, SearchResult>;
 
 /** Asking for this many rows takes hardly longer than asking for fewer. */
 const rowsLeast = 64;
-/** A row with an array comes once in each of its groups. So one row could fill the memory of the gateway. */
+/**
+ * Limits how much an answer repeats. A row with an array is returned once in each of its groups, so one row could fill
+ * the memory of the gateway.
+ */
 const repeatedMegabytesMax = 16;
 
 export function* pageOf(request: SearchRequest): Page {
@@ -37,7 +40,8 @@ function* groupsOf(request: SearchRequest, { field, size }: GroupBy): Page {
     const found = yield { ...request, k, filter };
     results.push(found);
     const fresh = found.matches.filter(({ id }) => !seen.has(id));
-    // A score by text holds within one search only. The rows of a later search rank below those of an earlier one.
+    // Scores by text are comparable only within one search. So they are capped: the rows of a later search rank below
+    // those of an earlier search.
     for (const match of fresh) seen.set(match.id, { ...match, score: Math.min(match.score, ceiling) });
     if (request.by !== 'distance') ceiling = Math.min(ceiling, fresh.at(-1)?.score ?? ceiling);
 

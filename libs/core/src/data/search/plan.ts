@@ -3,8 +3,8 @@
  *
  * A vector index returns rows in the order of their distance, and the filter is checked for each. That is fast if many
  * rows near the vector pass, and finds little if only few do. So a sample of the table estimates how many rows pass.
- * The index is read only as far as needed if these rows are spread evenly. If that gives fewer than `k` rows, all rows
- * that pass are searched.
+ * The plan assumes that these rows are spread evenly, and reads the index only as far as it then needs to. If that
+ * gives fewer than `k` rows, all rows that pass are searched.
  */
 import type { FilterIndexes } from './filter-sql.ts';
 
@@ -36,7 +36,9 @@ export interface Explanation {
 }
 
 export type SearchPlan =
-  /** No filter: returns the nearest rows, with any index that there is. With `isTenantIndexed`, that of the tenant. */
+  /**
+   * No filter: returns the nearest rows, with any index that there is. With `isTenantIndexed`, uses the tenant's index.
+   */
   | {
       readonly kind: 'nearest';
       readonly isTenantIndexed?: true;
@@ -53,7 +55,7 @@ export type SearchPlan =
       /** The quantization of the tenant's index. */
       readonly quantization?: Quantization;
     }
-  /** Compares all rows that pass. With `indexes`, these find them, so the other rows are not read. */
+  /** Compares all rows that pass. If `indexes` is set, the indexes find these rows, so the other rows are not read. */
   | {
       readonly kind: 'all';
       readonly indexes?: FilterIndexes;
@@ -77,7 +79,7 @@ const takenPerMatch = 1.2;
  */
 const readPerExpected = 2;
 const readMore = 20;
-/** An index scan has no memory for many more rows. */
+/** The most rows to read through a vector index. An index scan would run out of memory with many more. */
 const readMax = 100_000;
 /** Reading one row through a vector index costs as much as filtering this many rows in a scan of the table. */
 const filteredPerRead = 10;
@@ -99,7 +101,7 @@ export function planFilteredSearch(
   return read < Math.min(readMax, compared / share) ? { kind: 'index', read, wanted } : all;
 }
 
-/** The rows of the whole table that indexes find for the filter. */
+/** Estimates how many rows of the whole table the indexes find for the filter. */
 export const rowsFound = ({ found, passing, share }: Pick<Sample, 'found' | 'passing' | 'share'>): number =>
   (found ?? passing) / share;
 

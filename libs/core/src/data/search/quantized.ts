@@ -4,7 +4,8 @@
  * An index serves only statements that sort by its own expression. The definition does not say which index a node has:
  * the job `index` replaces them one after the other, those of attached tables belong to their owner, and each node has
  * its own generations of the asynchronous index. So each search first checks the node's catalog, in the same round
- * trip. If its statement was made for another index, it reads nothing, and node-searcher.pg.ts sends the right one.
+ * trip. If the search's statement was made for another index, it reads nothing, and node-searcher.pg.ts then sends the
+ * right statement.
  */
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import {
@@ -28,17 +29,20 @@ const candidatesDefault = {
   binary: { perMatch: 5, more: 150 },
 } as const;
 
-/** The vector index that a search reads: the quantization of pgvector's index on the table, or a generation. */
+/**
+ * The vector index that a search reads: the quantization of pgvector's index on the table, or a generation of the
+ * asynchronous index.
+ */
 export type NodeIndex = Quantization | Entries;
 
-/** The index that a search reads. `ofNode` is the node's index on all rows. */
+/** The index that a search reads. `ofNode` is the node's index on the whole table. */
 export const indexOf = (way: SearchPlan, ofNode: NodeIndex): NodeIndex =>
   readsVectorIndex(way) ? (way.quantization ?? ofNode) : 'none';
 
 export const quantizationOf = (index: NodeIndex): Quantization =>
   typeof index === 'string' ? index : index.quantization;
 
-/** How many rows the index must find. `share` is the part of the rows that pass the filter. */
+/** How many rows the index must find. `share` is the fraction of the rows that pass the filter. */
 export function candidatesOf(request: SearchRequest, index: NodeIndex, share = 1): number {
   if (typeof index !== 'string') return entryCandidates(request, index, share);
   const { k, candidates } = request;
@@ -49,7 +53,7 @@ export function candidatesOf(request: SearchRequest, index: NodeIndex, share = 1
 
 /**
  * SQL: the `k` nearest rows of the query `found`. If too few candidates pass a filter, the best of them may be far from
- * the best rows. Then it returns none, so that all rows are compared.
+ * the best rows. Then the query returns no rows, so that all rows are compared.
  */
 export function bestCandidatesSql(
   found: string,
@@ -74,9 +78,10 @@ export function parseIndex(text: string): NodeIndex {
 }
 
 /**
- * SQL: describes the node's index. A generation that has no graph yet is used only if there is no other index. A search
- * that expects a generation does not check the indexes of the table, because even an unused subquery takes time. At a
- * switch to another model, the node and the gateway may differ in the column for a moment.
+ * SQL: describes the node's index. A generation of the asynchronous index that has no graph yet is used only if there
+ * is no other index. A search that expects a generation does not check the indexes of the table, because even an unused
+ * subquery takes time. The generation must be for the expected vector column: at a switch to another model, the node
+ * and the gateway may use different columns for a moment.
  */
 export function indexOfNodeSql(
   table: CollectionTable,
@@ -94,7 +99,7 @@ export function indexOfNodeSql(
  * SQL: the quantization of the index that serves the collection's metric on this node, or null without an index. Of
  * several indexes it takes the one that a job is about to swap in, then that of the definition, then the most precise.
  *
- * It takes no lock on the table, as `pg_get_indexdef` would, because it runs before the statement has a timeout.
+ * The query avoids `pg_get_indexdef`, which would lock the table, because it runs before the statement has a timeout.
  */
 function quantizationOfTableSql(table: CollectionTable, definition: CollectionDefinition): string {
   const known = quantizationsOf[definition.vectorType];
@@ -118,8 +123,8 @@ function quantizationOfTableSql(table: CollectionTable, definition: CollectionDe
 }
 
 /**
- * SQL: false if the node has another index. Postgres checks this before it reads a row. A generation needs no such
- * check: it has no entries in a snapshot in which it is retired.
+ * SQL: false if the node has another index. Postgres checks this before it reads a row. A generation of the
+ * asynchronous index needs no such check: once it is retired, a search sees none of its entries.
  */
 export const isIndexOfNodeSql = (index: NodeIndex): string =>
   typeof index === 'string'
@@ -131,18 +136,21 @@ type Named = Pick<CollectionRow, 'name' | 'definition' | 'epoch'>;
 const expectedOf = ({ index, quantization }: CollectionDefinition): Quantization =>
   index.type === 'async' ? 'none' : (quantization ?? 'none');
 
-/** A generation for other vectors would not even take the search's parameters. */
+/**
+ * Identifies the vectors to which a remembered index belongs. An index for other vectors would not even accept the
+ * search's parameters.
+ */
 const ownerOf = ({ epoch, definition }: Named): string =>
   `${epoch} ${definition.vectorType} ${definition.dimension} ${embeddingColumn(definition)}`;
 
 /** The index that each node had at the last search. */
 export class NodeIndexes {
-  /** Only those that differ from the definition. */
+  /** Has only the indexes that differ from the definition of their collection. */
   readonly #others = new Map<string, { readonly owner: string; readonly index: NodeIndex }>();
 
   of(node: string, collection: Named): NodeIndex {
     const other = this.#others.get(`${node} ${collection.name}`);
-    // The name may belong to a new collection by now.
+    // Ignore an index that was remembered for other vectors, such as those of an earlier collection with this name.
     return other?.owner === ownerOf(collection) ? other.index : expectedOf(collection.definition);
   }
 

@@ -32,26 +32,29 @@ export const efSearchMax = 1000;
 export type Include = 'embedding' | 'metadata' | 'version' | 'crdt';
 
 export interface GroupBy {
-  /** Named as in a filter. */
+  /** The field to group by, named as in a filter. */
   readonly field: string;
   /** The most rows of one group. */
   readonly size: number;
 }
 
 export interface SearchRequest {
-  /** The vector to search near, in pgvector's binary format, or the id of a stored one. None: only text. */
+  /**
+   * The vector to search near, in pgvector's binary format, or the id of a stored vector. `none` in a search by text
+   * alone.
+   */
   readonly near:
     | { readonly kind: 'embedding'; readonly embedding: Buffer }
     | { readonly kind: 'id'; readonly id: string }
     | { readonly kind: 'none' };
-  /** The embedding of this text must become `near` before the search runs. */
+  /** A text to embed. Its embedding must be put into `near` before the search runs. */
   readonly meaning: string | null;
   /** With `groupBy`, `k` and `offset` count groups. Only page.ts knows of offsets and groups. */
   readonly k: number;
   readonly offset: number;
   readonly groupBy: GroupBy | null;
   readonly filter: unknown;
-  /** The model of the vector to search near. The filter has it too, if there are rows of other models. */
+  /** The model of the vector to search near. If the collection has several models, `filter` is limited to this one. */
   readonly model: string | null;
   /** Search all rows, even if there is an index. Rows with the same distance are then ordered by id. */
   readonly exact: boolean;
@@ -129,7 +132,7 @@ export function parseSearch(body: unknown, definition: CollectionDefinition): Se
       max: efSearchMax,
     }),
     probes: parseIndexOption(body['probes'], definition, { field: 'probes', of: 'ivfflat', max: listsMax }),
-    // Also valid without quantization, so that the index can be changed while applications search.
+    // `candidates` is accepted even without quantization, so that the index can be changed while applications search.
     candidates:
       body['candidates'] === undefined
         ? null
@@ -205,7 +208,10 @@ function parseWords(
   return { text, meaning, textMatch: oneOf('textMatch', textMatch, ['any', 'all']), textWeight, by };
 }
 
-/** Vectors of two models cannot be compared. A stored vector needs no model while the collection has only one. */
+/**
+ * Returns the model that the search names. It must name one, because vectors of two models cannot be compared. A search
+ * near a stored vector needs no model while the collection has only one.
+ */
 function parseModel(body: Body, { conflicts }: CollectionDefinition): string | null {
   const { models = [] } = conflicts;
   const model = namedModel(body['model'], conflicts.models);
@@ -287,8 +293,8 @@ function parseInclude(value: unknown, { conflicts }: CollectionDefinition): read
 }
 
 /**
- * A greater score means nearer. It is the similarity, where the distance is one minus the similarity, or the inner
- * product, or 1 / (1 + distance).
+ * Converts a distance to a score, where greater means nearer. The score is the similarity for cosine and Jaccard, the
+ * inner product for that metric, and 1 / (1 + distance) for the others.
  */
 export function scoreOf(metric: Metric, distance: number): number {
   switch (metric) {

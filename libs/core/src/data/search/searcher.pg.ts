@@ -2,8 +2,9 @@
  * Finds the nearest rows of a collection.
  *
  * If every node holds every shard, one node is asked. Otherwise the smallest set of live replicas is asked that has all
- * shards. Each of them returns only rows of the shards that it is asked for. So rows that a node should no longer have
- * never show (a shard that moved away, a write by SQL on a node without the shard), and no row comes twice.
+ * shards. Each of them returns only rows of the shards that it is asked for. So no row is returned twice, and rows that
+ * a node should not have are never returned. Such rows belong to a shard that moved away, or were written by SQL on a
+ * node without the shard.
  *
  * Searches of one request are grouped where possible: a node answers a group on one connection, without a pause between
  * them.
@@ -80,7 +81,8 @@ export class Searcher {
       const page = pageOf(one);
       return [{ at, page, search: page.next().value as SearchRequest }];
     });
-    // The further searches of all pages run together, too.
+    // A request with `groupBy` may need further searches (page.ts). In each round, the next searches of all requests
+    // run together.
     while (open.length > 0) {
       const sides = open.map(({ search }) => sidesOf(search));
       const found = await this.#searchSides(collection, sides.flat(), deadline);
@@ -185,8 +187,8 @@ export class Searcher {
     try {
       return await this.#untilSeen(collection, part, deadline);
     } catch (cause) {
-      // Errors of single searches were found earlier. This one concerns the nodes or the deadline, so it applies to
-      // all.
+      // Errors of single searches were found earlier. This error concerns the nodes or the deadline, so it applies to
+      // all searches of the group.
       if (!isPgquorumError(cause)) throw cause;
       return part.map(() => cause);
     }

@@ -36,12 +36,16 @@ import { splitTenant } from './tenant-filter.ts';
 import { smallTenantSettings, smallTenantSql, tenantIndexSql } from './tenant-sql.ts';
 import { chosenColumnsSql, chosenMetadataSql, passageColumnOf } from './fields.ts';
 
-/** pgvector's default of 40 misses one in ten of the nearest rows in large tables. */
+/**
+ * The least `hnsw.ef_search` that is used by default. pgvector's default of 40 misses one in ten of the nearest rows in
+ * large tables.
+ */
 export const efSearchLeast = 128;
 const efSearchPerMatch = 1.5;
 /**
- * The nearest rows that pass a filter are farther away than the nearest rows of all. In 100,000 rows of which a tenth
- * pass, 200 candidates found 0.93 to 0.97 of them, and 400 found 0.99.
+ * The default `hnsw.ef_search` with a filter. It is higher, because rows that pass a filter are farther away than the
+ * nearest rows overall. In 100,000 rows of which a tenth pass, 200 candidates found 0.93 to 0.97 of them, and 400 found
+ * 0.99.
  */
 const efSearchFiltered = 400;
 const probesDefault = 10;
@@ -51,8 +55,8 @@ const probesDefault = 10;
  */
 export const scanTuplesMax = 200_000;
 /**
- * The memory for remembering these rows, as a multiple of `work_mem`, which is 4 MB by default. With pgvector's default
- * of 1, a scan ends after a tenth of the rows.
+ * The memory in which an index scan remembers the visited rows, as a multiple of `work_mem`, which is 4 MB by default.
+ * With pgvector's default of 1, a scan ends after a tenth of the rows.
  */
 export const scanMemoryMultiplier = 12;
 
@@ -71,11 +75,14 @@ export type SearchSetting = { readonly name: string } & (
 );
 
 export interface SearchStatement {
-  /** Valid only for its transaction. */
+  /** The settings are valid only for the transaction of the search. */
   readonly settings: readonly SearchSetting[];
   readonly text: string;
   readonly values: readonly unknown[];
-  /** The collection has only a few different texts of this kind, so the server may keep the statement prepared. */
+  /**
+   * True if the collection has only a few different SQL texts of this kind, so the server may keep the statement
+   * prepared.
+   */
   readonly isCommon: boolean;
   /** Measure how long the statement takes. */
   readonly isTimed: boolean;
@@ -108,7 +115,7 @@ export function searchStatement(
       ...(way.kind === 'index' || 'isTenantIndexed' in way || index !== 'none'
         ? [{ name: 'enable_sort', value: 'off' }]
         : []),
-      // It also underestimates the cost of a filter on JSON, and can only guess how many rows pass.
+      // Postgres also underestimates the cost of a filter on JSON, and can only guess how many rows pass.
       ...(way.kind === 'all' && way.indexes !== undefined ? [{ name: 'enable_seqscan', value: 'off' }] : []),
       ...(way.kind === 'text' ? textSettings : []),
       ...('ifSmallTenant' in way ? smallTenantSettings(search.request.filter) : []),
@@ -125,13 +132,16 @@ export function searchStatement(
 const textSettings: readonly SearchSetting[] = [
   // A scan of the table parses every text, once for each word.
   { name: 'enable_seqscan', value: 'off' },
-  // A bitmap scan with too little memory does the same for the pages that have a common word.
+  // A bitmap scan with too little memory becomes lossy, and parses every text on the pages that have a common word.
   { name: 'work_mem', value: '64MB' },
   // The estimated cost is high, and compiling would take longer than the search.
   { name: 'jit', value: 'off' },
 ];
 
-/** The statement allows only one plan, whatever the values and sizes are. Planning is slow, so the plan is reused. */
+/**
+ * The settings for a search through the asynchronous index. Its statement allows only one plan, whatever the values and
+ * sizes are. Planning is slow, so the plan is reused.
+ */
 const entrySettings = (isCommon: boolean): SearchSetting[] => [
   { name: 'enable_seqscan', value: 'off' },
   { name: 'enable_bitmapscan', value: 'off' },
@@ -141,7 +151,7 @@ const entrySettings = (isCommon: boolean): SearchSetting[] => [
   ...(isCommon ? [{ name: 'plan_cache_mode', value: 'force_generic_plan' }] : []),
 ];
 
-/** In the index of a tenant, all rows pass the condition on the tenant. */
+/** Removes the tenant from the filter if the search uses the tenant's index, since all rows in that index pass. */
 const withinIndex = (request: SearchRequest, way: SearchPlan): SearchRequest =>
   'isTenantIndexed' in way ? { ...request, filter: splitTenant(request.filter).rest } : request;
 
@@ -158,8 +168,8 @@ function indexSettings(
     { name: 'plan_cache_mode', value: 'force_custom_plan' },
     { name: 'enable_seqscan', value: 'on' },
     { name: 'hnsw.ef_search', value: efSearch },
-    // Without it, the index scan ends after ef_search rows, even if many of them are deleted or do not pass the filter.
-    // The outer query sorts the rows. `strict_order` would drop rows that are found out of order.
+    // Without an iterative scan, the index scan ends after ef_search rows, even if many of them are deleted or do not
+    // pass the filter. The outer query sorts the rows. `strict_order` would drop rows that are found out of order.
     { name: 'hnsw.iterative_scan', value: 'relaxed_order' },
     { name: 'ivfflat.iterative_scan', value: 'relaxed_order' },
     {
@@ -177,7 +187,10 @@ function indexSettings(
   return settings;
 }
 
-/** As pgvector recommends: the square root of the number of lists. That number may differ between nodes. */
+/**
+ * SQL: the number of probes that pgvector recommends, which is the square root of the number of lists. The number of
+ * lists may differ between nodes.
+ */
 const probesByLists = (table: CollectionTable): string =>
   `coalesce((select ceil(sqrt(o.option_value::int)) from pg_class i, pg_options_to_table(i.reloptions) o
     where i.oid = to_regclass(${quoteText(quoteTable({ schema: table.schema, name: indexName(table) }))})
@@ -253,7 +266,8 @@ function searchSql(
     nearest = `select ${taken}, ${indexed === distance ? `t.${distanceColumn}` : distance} as distance
       from (${read}) t where ${conditions.join(' and ')} ${limit(way.wanted)}`;
   } else {
-    // The sum keeps the server from using an index for this order. It is also the result, so it is computed once.
+    // `+ 0` keeps the server from using an index for this order. The result column is the same expression, so the
+    // distance is computed only once.
     const shown = way.kind === 'all' ? `(${distance}) + 0` : distance;
     const order = way.kind === 'all' ? `${shown}, ${keyNames.join(', ')}` : indexed;
     nearest = `select ${taken}, ${shown} as distance from ${tableSql(table)} t
@@ -270,7 +284,10 @@ function searchSql(
   };
 }
 
-/** How many entries a search reads. Some may be duplicates, so slightly fewer rows than wanted are enough. */
+/**
+ * How many entries of the asynchronous index a search reads. Some may be duplicates, so slightly fewer rows than wanted
+ * are enough.
+ */
 function extentOf(
   request: SearchRequest,
   way: SearchPlan,

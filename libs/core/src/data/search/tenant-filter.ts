@@ -1,6 +1,7 @@
 /**
- * Limits a filter to the rows of a tenant. The tenant becomes one more condition of the filter, `$tenant`. So it goes
- * wherever the filter goes: to other replicas, into jobs, and into the second test under the lock of a row. Pure.
+ * Limits a filter to the rows of a tenant. The tenant becomes one more condition of the filter, `$tenant`. So the
+ * tenant goes wherever the filter goes: to other replicas, into jobs, and into the second test under the lock of a row.
+ * Pure.
  */
 import type { CollectionDefinition, CollectionTable } from '../../collections/definition.ts';
 import { checkTenant } from '../../collections/tenants.ts';
@@ -8,7 +9,7 @@ import { invalid, isObject, unknownField, valuesIn } from '../../platform/reques
 import { isRawNumber } from '../../platform/requests/lossless-json.ts';
 import type { Filter } from './filter.ts';
 
-/** A request reads its filter several times. */
+/** Limits the size of a filter, because a request reads its filter several times. */
 const filterValuesMax = 100_000;
 const charactersPerValue = 64;
 

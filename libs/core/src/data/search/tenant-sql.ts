@@ -2,8 +2,8 @@
  * The SQL that is special to the search of a tenant. Pure.
  *
  * Most tenants are small. The primary key finds their rows, and comparing all of them is exact and as fast as a vector
- * index. So that is tried first, without a sample of the table. The same statement finds nothing if the tenant is
- * large. A large tenant is planned like any filter, unless it has a vector index of its own.
+ * index. So that is tried first, without a sample of the table. That statement finds nothing if the tenant is large. A
+ * large tenant is planned like any filter, unless it has a vector index of its own.
  */
 import { tableNameOf, type Quantization } from '../../collections/definition.ts';
 import { keyColumnsSql } from '../../collections/key-sql.ts';
@@ -13,10 +13,10 @@ import { rowFilterSql, type Filtered } from './filter-sql.ts';
 import type { Bind } from './filter.ts';
 import { splitTenant } from './tenant-filter.ts';
 
-/** A search through an HNSW index compares about as many rows. */
+/** A tenant with at most this many rows is small. A search through an HNSW index compares about as many rows. */
 export const smallTenantRows = 2000;
 
-/** Reads at most one key more than a small tenant has. */
+/** SQL: whether the tenant is large. Reads at most `smallTenantRows` + 1 keys. */
 const isLargeSql = (collection: Filtered, tenant: string, bind: Bind): string =>
   `(select true from ${quoteTable(tableNameOf(collection.table))} g
     where ${ofTenantSql(collection, tenant, { alias: 'g', bind })}
@@ -31,7 +31,10 @@ export function smallTenantSql(collection: Filtered, filter: unknown, bind: Bind
     and ${ofTenantSql(collection, tenant!, { alias: 't', bind })} and ${passes}`;
 }
 
-/** In a large table, Postgres expects far more rows in the range of a tenant than a small one has. */
+/**
+ * Turns off JIT and parallel workers. In a large table, Postgres expects far more rows for a tenant than a small tenant
+ * has.
+ */
 export const smallTenantSettings = (filter: unknown): { name: string; value: string }[] => [
   { name: 'jit', value: 'off' },
   { name: 'max_parallel_workers_per_gather', value: '0' },
@@ -49,7 +52,10 @@ export interface TenantFacts {
   readonly quantization: Quantization | null;
 }
 
-/** The index is recognized by the text of its condition. A mistake in that makes a search slower, but not wrong. */
+/**
+ * Finds out whether a tenant is large, and has its own vector index. The index is recognized by the text of its
+ * condition. A wrong guess makes a search slower, but not wrong.
+ */
 export function tenantStatement(collection: Filtered, tenant: string): { text: string; values: unknown[] } {
   const values: unknown[] = [];
   const bind: Bind = (value) => `$${values.push(value)}`;

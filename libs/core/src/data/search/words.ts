@@ -24,8 +24,8 @@ const rankedRows = 400;
 /** The usual parameters of BM25: how soon a repeated word stops counting, and how much a long text loses. */
 const [k1, b] = [1.2, 0.75];
 /**
- * A line of dashes, with what `websearch_to_tsquery` skips between them. It would read each dash as a negation, and
- * fail at more than 32.
+ * Matches a line of dashes, including the characters between them that `websearch_to_tsquery` skips. That function
+ * would read each dash as a negation, and fail at more than 32.
  */
 const dashes = /-(?:[\s\p{Cc}!&|()<]*-){2,}/gu;
 
@@ -48,13 +48,13 @@ export function rankedSql(
   const keys = table.key.map((_, at) => `key${at}`).join(', ');
   const ofRow = table.key.map(({ name }, at) => `t.${quoteName(name)} as key${at}`).join(', ');
   const atMost = (rows: number): string => `limit ${bind(exact ? null : rows)}::int`;
-  // A look-up without a word finds the rows that have all words, however common each of them is.
+  // The lookup whose `word` is null finds the rows that have all words, however common each of them is.
   const lookUps =
     textMatch === 'all'
       ? `select null::text as word, websearch_to_tsquery(${asked}) as query`
       : `select word, array_to_tsvector(array[word])::text::tsquery as query from asked
         union all select null, plainto_tsquery(${asked}) where (select count(*) from asked) > 1`;
-  // `offset 0` keeps each look-up a query of its own, also without a limit.
+  // `offset 0` keeps each lookup a separate subquery, even when it has no limit.
   return `with asked as materialized (
       select lexeme as word from unnest(to_tsvector(${asked}))
       order by length(lexeme) desc, lexeme collate "C" limit ${wordsMax}

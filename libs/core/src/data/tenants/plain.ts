@@ -1,4 +1,7 @@
-/** Turns results into what a tenant gets: the same, with plain ids (collections/tenants.ts). Pure. */
+/**
+ * Converts results for a tenant: replaces stored ids, which include the tenant, by plain ids, which do not
+ * (collections/tenants.ts). Pure.
+ */
 import { plainId } from '../../collections/tenants.ts';
 import type { CollectionTable } from '../../collections/definition.ts';
 import {
@@ -21,7 +24,7 @@ type Tenant = string | null;
 export const plainRow = <T extends { readonly id: string }>(tenant: Tenant, row: T): T =>
   tenant === null ? row : { ...row, id: plainId(tenant, row.id) };
 
-/** Makes the id in an error plain. Errors name a row as `vector "<id>"`, or in a receipt. */
+/** Replaces the stored id in an error by the plain id. Errors name a row as `vector "<id>"`, or in a receipt. */
 export function plainError<T>(tenant: Tenant, error: T): T | PgquorumError {
   if (tenant === null || !isPgquorumError(error)) return error;
   const detail = error.detail.replace(
@@ -33,7 +36,7 @@ export function plainError<T>(tenant: Tenant, error: T): T | PgquorumError {
   return new PgquorumError(error.code, detail, { cause: error.cause, extra });
 }
 
-/** For `catch`. */
+/** Returns a handler for `catch` that throws the error again, with a plain id. */
 export const throwPlain =
   (tenant: Tenant) =>
   (cause: unknown): never => {
@@ -92,7 +95,7 @@ export function plainChange(table: CollectionTable, tenant: string, change: Data
   const record = (one: ConflictRecord): ConflictRecord => ({
     ...one,
     key,
-    // All values of this row are texts, so no number loses digits.
+    // All values of this row are texts, so `JSON.parse` rounds no number.
     row: isOwn && one.row !== null ? JSON.stringify({ ...(JSON.parse(one.row) as object), id }) : one.row,
   });
   const row = <T extends RowDelta>(one: T): T =>
@@ -103,7 +106,7 @@ export function plainChange(table: CollectionTable, tenant: string, change: Data
         }
       : one;
   if (change.kind === 'conflict') return { ...change, key, record: record(change.record) };
-  // Only nodes need the original.
+  // Leave out `original`, which only nodes need.
   const { original: _, delta, shown, ...rest } = change;
   return {
     ...rest,

@@ -1,10 +1,12 @@
 /**
- * Chooses the node on which a transaction uses a shard, unless it needs the holder of a transaction lease
- * (lease-holders.ts): the writer of a leased shard, and otherwise the oldest replica that the leader counts as up.
- * That is usually the holder too, so these transactions meet the others at their locks. Nothing guarantees it.
+ * Chooses the node on which a transaction uses a shard: the writer of a leased shard, and otherwise the oldest replica
+ * that the Raft leader counts as up. Transactions that need a transaction lease use its holder instead
+ * (lease-holders.ts). That is usually the same node, so both kinds of transactions see each other's locks, but this is
+ * not guaranteed.
  *
  * The order is the same for all collections and shards. So transactions on collections that every node holds run on one
- * node. A gateway does not pass over a node just because it cannot use it for a moment: other gateways may still do so.
+ * node. A gateway does not skip a node that it cannot use for a moment, because other gateways may still be using that
+ * node.
  */
 import { monotonicMs } from '../../platform/runtime.ts';
 import type { RoutedNode } from '../../cluster/nodes/door.ts';
@@ -19,7 +21,10 @@ export interface ShardOf {
   readonly shard: ShardNumber;
 }
 
-/** Without a majority no leader decides. Then a gateway gives up on a node after this many failure timeouts. */
+/**
+ * A gateway gives up on an unusable node after this many failure timeouts, even if the leader has not marked the node
+ * as down. Without a majority there is no leader to do so.
+ */
 const lostTimes = 3;
 
 export class NodeChooser {
@@ -40,7 +45,7 @@ export class NodeChooser {
     return [...some].toSorted((a, b) => place(a) - place(b));
   }
 
-  /** Throws `transaction_aborted` if that node cannot be used now. */
+  /** Returns the node for a shard. Throws `transaction_aborted` if that node cannot be used now. */
   nodeOf(of: ShardOf): RoutedNode {
     const replicas = this.#replicasOf(of);
     const node =
@@ -89,7 +94,7 @@ export class NodeChooser {
     }
     const lastMs = monotonicMs();
     const known = this.#unusable.get(key);
-    // After a long pause nobody knows whether the node was usable in between.
+    // Start counting again if the last check was long ago: the node may have been usable in between.
     const sinceMs = known !== undefined && lastMs - known.lastMs < this.#lostMs ? known.sinceMs : lastMs;
     this.#unusable.set(key, { sinceMs, lastMs });
     return this.#isUpForLeader(node) && lastMs - sinceMs < this.#lostMs;

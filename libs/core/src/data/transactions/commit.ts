@@ -1,9 +1,9 @@
 /**
- * Commits a transaction. If one node has written, it usually commits by itself. Otherwise each of them prepares its
- * part, the Raft log decides, and then they commit (docs/internals/transactions.md).
+ * Commits a transaction. If only one node has written, that node usually commits by itself. Otherwise each writing node
+ * prepares its part, the Raft log decides, and then they commit (docs/internals/transactions.md).
  *
  * Invariant: a prepared part is rolled back only if the log has aborted the transaction, or if no commit was proposed.
- * Only this code proposes commits. The replicators finish whatever it leaves undone (cluster/transactions).
+ * Only this code proposes commits. The replicators finish whatever this code leaves undone (cluster/transactions).
  */
 import { decideTransaction, encodeState, type Ending } from '../../cluster/transactions/door.ts';
 import {
@@ -37,18 +37,24 @@ export interface CommitPlan {
   readonly id: string;
   readonly uuid: string;
   readonly level: Consistency | undefined;
-  /** Without a signal: a commit goes on if its caller leaves. */
+  /** Has no abort signal: a commit continues even if its caller disconnects. */
   readonly deadline: Deadline;
   readonly fence: Fence | undefined;
   readonly key: KeyAtLevel | null;
-  /** For a transaction that was sent as a whole. */
+  /** The results of the operations, if the transaction was sent in a single request. */
   readonly results?: readonly OperationResult[];
 }
 
-/** A patch sends little, but its state has the whole row. Base64 adds a third. */
+/**
+ * The write set in the Raft log may be this many times `wholeTransactionBytesMax`. A patch is small, but its state has
+ * the whole row, and Base64 adds a third.
+ */
 const writeSetTimes = 2;
 
-/** Ends the transaction in any case. Only `write_outcome_unknown` leaves open whether it has committed. */
+/**
+ * Commits the transaction, and ends it even on failure. Among the errors, only `write_outcome_unknown` means that it
+ * may have committed.
+ */
 export async function commit(
   parts: TransactionParts,
   transaction: Transaction,
@@ -65,7 +71,10 @@ export async function commit(
   }
 }
 
-/** With an idempotency key, one node commits even if no row was written: a repeated delete must not find new rows. */
+/**
+ * The participants that must commit. With an idempotency key, one node commits even if no row was written, so that the
+ * key is recorded. A repeated delete must not delete rows that were added since.
+ */
 export function writersOf({ participants }: Transaction, { key }: Pick<CommitPlan, 'key'>): Participant[] {
   const writers = participants.filter(({ hasWritten }) => hasWritten);
   return writers.length === 0 && key !== null ? participants.slice(0, 1) : writers;
@@ -93,7 +102,7 @@ class Commit {
   }
 
   async run(): Promise<Committed> {
-    // A node that has lost its connection has also lost its locks.
+    // Check that the nodes that have only read are still connected. A lost connection means that their locks are gone.
     await awaitAll(this.#readers.map(({ transaction }) => transaction.ping()));
     const [writer, ...others] = this.#writers;
     if (others.length > 0 || (writer !== undefined && (await this.#mustSurvive(writer))))
@@ -107,8 +116,9 @@ class Commit {
   }
 
   /**
-   * If the holder of a shard's lease fails, the next holder lacks its last commits, and replaces some of their rows.
-   * That would leave half of the transaction. After two phases the next holder gets the rows from the log.
+   * Whether a transaction with one writing node needs two phases anyway. If the holder of a shard's lease fails, the
+   * next holder may lack its last commits, and overwrite some of their rows. That would leave half of the transaction.
+   * With two phases, the next holder gets the rows from the Raft log.
    */
   async #mustSurvive(writer: Participant): Promise<boolean> {
     const { settings, router, unpreparable } = this.#parts;
@@ -124,7 +134,8 @@ class Commit {
 
   async #inOnePhase(writer: Participant): Promise<void> {
     const { node, transaction } = writer;
-    // Trying the commit would count as sending it, and leave the outcome unknown for as long as the node is down.
+    // Do not try to commit on a lost connection. The commit would count as sent, and its outcome would be unknown for
+    // as long as the node is down.
     if (transaction.isLost)
       throw aborted('node', `the connection to node ${node.name} was lost before the commit`);
     const progress: CommitProgress = { commitSent: false, onCommit: () => node.commits.sent() };
@@ -141,15 +152,16 @@ class Commit {
   #markerOf({ writtenUses, epochs }: Participant): Marker {
     const { uuid, key, fence, level } = this.#plan;
     const committed = this.#committed;
-    // Versions of a node that is not confirmed may still get other dots. Other nodes must not wait for the present
-    // dots, or store them.
+    // If other nodes will wait for the dots of these versions or store them, the node's identity must be confirmed. The
+    // versions of an unconfirmed node may still get other dots.
     const isShown =
       this.#writers.length > 1 ||
       writtenUses.some(({ collection }) => levelOf(collection, level, this.#parts.settings) !== 'one');
     const [first] = writtenUses[0]?.written.values() ?? [];
     return {
       uuid,
-      // The caller of a whole transaction can repeat it only with a key. So only the record has the results.
+      // Only the record of the idempotency key stores the results: without a key, a caller cannot repeat a transaction
+      // that was sent in a single request.
       answer: commitContent({ ...committed, results: undefined }),
       record: key && {
         ...key,
@@ -190,11 +202,11 @@ class Commit {
     return { ...this.#committed, visibleOn };
   }
 
-  /** Without a majority, the prepared parts would hold their locks until a majority is back. */
+  /** Refuses two phases if no majority is up. The prepared parts would hold their locks until a majority is back. */
   #requireMajority(): void {
     const { nodes } = this.#parts.router;
     const voters = leaseVoters(nodes.topology);
-    // A gateway does not probe witnesses.
+    // Witnesses count as up, because a gateway does not probe them.
     const up = voters.filter(({ name }) => nodes.byName(name)?.isUp !== false);
     if (voters.length > 0 && up.length * 2 <= voters.length)
       throw aborted(
@@ -252,7 +264,10 @@ class Commit {
     return fence === undefined ? this.#shardLeases() : [fence, ...this.#shardLeases()];
   }
 
-  /** In a fenced transaction, the locks also matter on the nodes where it has only read. */
+  /**
+   * The shard leases that the commit needs. In a fenced transaction, the locks also matter on the nodes where it has
+   * only read.
+   */
   #shardLeases(): ShardLease[] {
     const using = this.#isFenced ? [...this.#writers, ...this.#readers] : this.#writers;
     const all = using.flatMap(({ node: { name: holder }, uses }) =>
@@ -274,13 +289,14 @@ class Commit {
   }
 
   async #abort(reason: string): Promise<Committed> {
-    // If this process was frozen, the log may have committed the transaction and forgotten that since.
+    // Check the nodes before rolling back. If this process was frozen, the Raft log may have committed the transaction
+    // and forgotten it since.
     const earlier = await findCommitted(this.#parts, this.#plan.uuid, this.#plan.deadline);
     if (earlier !== null) return this.#committed;
     this.inDoubt = null;
     await this.#endAll('rollback');
     const { fence } = this.#plan;
-    // A retry could not succeed.
+    // If the caller's own lease is over, a retry could not succeed. So report `fenced`, not `transaction_aborted`.
     if (fence !== undefined && isNotHeldText(reason, fence))
       throw new PgquorumError('fenced', `${reason}; nothing was written`);
     throw aborted('node', `the cluster has aborted the transaction: ${reason}`);

@@ -1,9 +1,9 @@
 /**
- * The transactions of one process: it begins them, limits their number and their time, and runs the requests of each
- * one after the other. All arguments and answers are plain JSON, except signals.
+ * Manages the transactions of one process. Begins them, limits their number and their time, and runs the requests of a
+ * transaction one after the other. All arguments and answers are plain JSON, except signals.
  *
- * An open transaction exists only in the process that began it, which its id names. The outcome of an ended one is in
- * the nodes, so any process can answer a repeated commit (outcome.ts).
+ * An open transaction exists only in the process that began it, and its id names that process. The outcome of an ended
+ * transaction is stored on the nodes, so any process can answer a repeated commit (outcome.ts).
  */
 import { createHash } from 'node:crypto';
 import { markersKeptMs } from '../../cluster/transactions/door.ts';
@@ -50,13 +50,13 @@ import { levelOf, Transaction, type TransactionParts } from './transaction.ts';
 export interface TransactionCall {
   /** Only the caller that has begun a transaction can use it. */
   readonly principal: string;
-  /** For `begin`, the time of the whole transaction. Otherwise that of the request. */
+  /** For `begin`, the timeout of the whole transaction. Otherwise the timeout of the request. */
   readonly timeoutMs?: number | undefined;
   readonly signal?: AbortSignal | undefined;
 }
 
 export interface BeginCall extends TransactionCall {
-  /** The operations have the plain ids of this tenant. The results have stored ids. */
+  /** If set, the operations use this tenant's plain ids. The results have stored ids, which include the tenant. */
   readonly tenant?: string | null | undefined;
   readonly consistency?: Consistency | undefined;
 }
@@ -64,12 +64,12 @@ export interface BeginCall extends TransactionCall {
 export interface CommitCall extends BeginCall {
   readonly onTimeout?: 'fail' | 'degrade' | undefined;
   readonly idempotencyKey?: string | undefined;
-  /** `<resource>;<epoch>` */
+  /** A lease that the caller must hold, as `<resource>;<epoch>`. */
   readonly lease?: string | undefined;
 }
 
 export interface RunCall extends CommitCall {
-  /** The bytes of the request, if there are any. They are cheaper to hash than the operations. */
+  /** The raw body of the request, if available. It is cheaper to hash than the parsed operations. */
   readonly body?: Uint8Array | undefined;
 }
 
@@ -79,7 +79,7 @@ export interface ExecuteCall extends TransactionCall {
 }
 
 export interface RollbackCall extends TransactionCall {
-  /** Does nothing if the transaction is not open, and so asks no node for its outcome. */
+  /** If set, the rollback does nothing for a transaction that is not open, and asks no node for its outcome. */
   readonly onlyOpen?: boolean | undefined;
 }
 
@@ -93,7 +93,7 @@ export interface RunAnswer extends CommitAnswer {
   readonly results: readonly OperationResult[];
 }
 
-/** For metrics. Each attempt of a whole transaction counts. */
+/** How a transaction has ended, for metrics. Each attempt of `run` counts separately. */
 export type TransactionEnd =
   | {
       readonly kind: 'committed';
@@ -122,7 +122,7 @@ interface Open {
   transaction: Transaction | null;
   /** The last request. The next one waits for it. */
   queue: Promise<unknown>;
-  /** Aborts the operation that runs, and those that wait. */
+  /** Aborts the running operation, and the operations that wait behind it. */
   readonly ending: AbortController;
 }
 
@@ -133,7 +133,7 @@ interface Open {
 type Ended =
   | { readonly kind: 'aborted'; readonly detail: string; readonly reason: AbortReason }
   | { readonly kind: 'empty'; readonly committed: Committed }
-  /** An earlier transaction had the same idempotency key. */
+  /** The commit was a repeat: an earlier transaction had the same idempotency key. */
   | { readonly kind: 'repeat'; readonly key: KeyAtLevel };
 
 export const operationsMax = 1000;
@@ -146,7 +146,7 @@ const endedKeptMax = 10_000;
 
 const idPattern = /^([0-9a-f]{8}-[0-9a-f]{4}-7[0-9a-f]{3}-[0-9a-f]{4}-[0-9a-f]{12})\.([0-9a-f]{16})$/;
 
-/** An id is a uuid of version 7, which begins with the time, and the name of the process. */
+/** An id has two parts: a uuid of version 7, which begins with the time, and the name of the owning process. */
 export function parseTransactionId(id: string): { uuid: string; owner: string; beganMs: number } {
   const [, uuid, owner] = idPattern.exec(id) ?? [];
   if (uuid === undefined || owner === undefined)
@@ -165,7 +165,10 @@ export function checkOperations(operations: unknown): void {
 /** A transaction is rolled back if it is still open after this time, unless `begin` sets another timeout. */
 const openMsDefault = 30_000;
 
-/** The last digits of a uuid depend on the caller. So every process can tell whose transaction it is. */
+/**
+ * Replaces the last digits of the uuid by a hash that includes the caller. So every process can check whose transaction
+ * it is.
+ */
 function ownedBy(principal: string, uuid: string): string {
   const head = uuid.slice(0, -8);
   return head + createHash('sha256').update(`${head} ${principal}`).digest('hex').slice(0, 8);
@@ -206,7 +209,7 @@ export class Coordinator {
     return this.#open.has(id);
   }
 
-  /** For operators, the oldest first. */
+  /** Lists the open transactions for operators, the oldest first. */
   listOpen() {
     return [...this.#open.values()].map(({ id, principal, deadline, transaction }) => {
       const { uuid, beganMs } = parseTransactionId(id);
@@ -222,7 +225,7 @@ export class Coordinator {
     });
   }
 
-  /** Asks no node: a transaction takes its connections when it needs them. */
+  /** Begins a transaction without contacting any node. A transaction takes its connections when it needs them. */
   begin({ principal, tenant = null, consistency, timeoutMs = openMsDefault }: BeginCall): Begun {
     this.#admit(principal, tenant);
     if (timeoutMs > transactionMsMax) throw invalid(`timeoutMs: must be at most ${transactionMsMax}`);
@@ -244,7 +247,9 @@ export class Coordinator {
     return { id, expiresAt: new Date(wallClockMs() + timeoutMs).toISOString() };
   }
 
-  /** Any failure rolls the transaction back, so that no commit can write half of it. */
+  /**
+   * Runs one operation. Any failure rolls the whole transaction back, so that a later commit cannot write half of it.
+   */
   execute(id: string, operation: unknown, call: ExecuteCall): Promise<OperationResult> {
     return this.#inTurn(id, call, async (open) => {
       if (open === undefined) throw await this.#whyEnded(id, call);
@@ -273,7 +278,7 @@ export class Coordinator {
     });
   }
 
-  /** May be repeated, also in another process. */
+  /** A commit may be repeated, also in another process. */
   async commit(id: string, call: CommitCall): Promise<CommitAnswer> {
     const options = commitOptions(call);
     const committed = await this.#inTurn(id, call, (open) =>
@@ -284,7 +289,7 @@ export class Coordinator {
     return this.#acknowledge(committed, options);
   }
 
-  /** May be repeated. Throws `transaction_committed` if it comes too late. */
+  /** A rollback may be repeated. Throws `transaction_committed` if the transaction has already committed. */
   async rollback(id: string, call: RollbackCall): Promise<void> {
     const open = this.#find(id, call);
     if (open !== undefined) await this.#abort(open, rolledBack());
@@ -293,13 +298,16 @@ export class Coordinator {
     if (abortReasonOf(reason) === undefined) throw reason;
   }
 
-  /** Runs the operations and commits. It is retried here after a deadlock, or if a node or a shard changes. */
+  /**
+   * Runs the operations and commits. The transaction is retried here after a deadlock, or if a node or a shard changes.
+   */
   async run(operations: readonly unknown[], call: RunCall): Promise<RunAnswer> {
     checkOperations(operations);
     const { tenant = null } = call;
     const options = commitOptions(call);
     const deadline = { ...options.deadline, ...(call.signal && { signal: call.signal }) };
-    // Reads may simply run again. Otherwise a caller who cannot write could fill the nodes with stored answers.
+    // A read-only transaction ignores its idempotency key, since it can simply run again. Storing its answer would let
+    // a caller without the right to write fill the nodes.
     const key =
       operations.every(isRead) || call.idempotencyKey === undefined
         ? null
@@ -327,7 +335,10 @@ export class Coordinator {
     return { ...(await this.#acknowledge(committed, options)), results: committed.results ?? [] };
   }
 
-  /** Refuses `begin`, and gives the open transactions this time to end. Then rolls back those that do not commit. */
+  /**
+   * Refuses `begin`, and gives the open transactions this time to end. Then rolls back the rest, except those that are
+   * committing.
+   */
   async drain(graceMs: number): Promise<void> {
     this.#isDraining = true;
     if (graceMs > 0) await until(() => this.#open.size === 0, { everyMs: 20, withinMs: graceMs });
@@ -369,7 +380,10 @@ export class Coordinator {
     return this.#open.get(id);
   }
 
-  /** `work` gets undefined if the transaction is not open when its turn has come. */
+  /**
+   * Runs `work` after the earlier requests of the transaction. `work` gets undefined if the transaction is not open by
+   * then.
+   */
   async #inTurn<T>(
     id: string,
     call: TransactionCall,
@@ -382,7 +396,7 @@ export class Coordinator {
     return done;
   }
 
-  /** A commit that is running goes on. */
+  /** Rolls back an open transaction. A commit that is already running is not interrupted. */
   async #abort(open: Open, reason: PgquorumError): Promise<void> {
     open.ending.abort(reason);
     await this.#inTurn(open.id, open, async (still) => {
@@ -392,7 +406,7 @@ export class Coordinator {
     });
   }
 
-  /** The transaction has no connections any more, and has not committed. */
+  /** Removes a transaction that has not committed, and keeps the reason. Its connections must be released already. */
   #forget(open: Open, failure: unknown): void {
     this.#close(open);
     this.#onEnd(endOf(failure));
@@ -420,7 +434,8 @@ export class Coordinator {
   async #commitOpen(open: Open, call: CommitCall, options: CommitOptions): Promise<Committed> {
     const { id } = open;
     const transaction = open.transaction ?? new Transaction(this.#parts, open);
-    // A repeat runs its operations again, and they may depend on what it reads. So they are not compared.
+    // The key gets an empty body, so the operations of two tries are not compared. A repeat may send other operations,
+    // because they may depend on what it reads.
     const level = options.level ?? open.level;
     const used = transaction.participants.flatMap(({ uses }) => [...uses.values()]);
     const key = this.#keyOf(
@@ -448,7 +463,8 @@ export class Coordinator {
     } catch (cause) {
       if (endOf(cause).kind === 'unknown') throw cause;
       this.#keepAborted(id, cause);
-      // If this fails, the next try asks the nodes of this attempt for its outcome.
+      // Record that this attempt has not committed. If that fails, the next try asks the nodes of this attempt for the
+      // outcome.
       if (key !== null)
         await abortAttempt(this.#parts.router, { ...plan, key, deadline: deadlineIn(abortWithinMs) }).catch(
           () => undefined,
@@ -460,7 +476,10 @@ export class Coordinator {
     }
   }
 
-  /** An earlier transaction with the same key may commit while this one runs. Then this one fails on its record. */
+  /**
+   * Runs `work`, unless a transaction with the same idempotency key has committed. Such a transaction may also commit
+   * while `work` runs. Then `work` fails on the record of the key, and the other transaction is returned.
+   */
   async #onceByKey(
     { key, deadline }: CommitPlan,
     earlier: (key: KeyAtLevel) => Promise<Committed | null>,
@@ -472,7 +491,8 @@ export class Coordinator {
       work().catch(async (cause: unknown) => {
         const found = await findByKey(this.#parts.router.replicas, key, deadline).catch(
           (failure: unknown) => {
-            // No other error may hide that this transaction may have committed.
+            // If the outcome is unknown, report that: the failed lookup must not hide that the transaction may have
+            // committed.
             throw endOf(cause).kind === 'unknown' ? cause : failure;
           },
         );
@@ -482,7 +502,10 @@ export class Coordinator {
     );
   }
 
-  /** The record of the key needs the strongest level among the collections. */
+  /**
+   * Builds the idempotency key of a transaction. Unless a level was asked for, the key's record needs the strongest
+   * level among the collections.
+   */
   #keyOf(
     { principal, idempotencyKey }: CommitCall,
     body: string | Uint8Array,
@@ -492,7 +515,7 @@ export class Coordinator {
     if (idempotencyKey === undefined) return null;
     const { settings } = this.#parts;
     const hash = (text: string | Uint8Array): Buffer => createHash('sha256').update(text).digest();
-    // No collection has an empty name, so this differs from the keys of other writes.
+    // Other writes hash the collection name in place of the empty text. No name is empty, so the ids never collide.
     const request = keyedRequestId(hash([principal, '', idempotencyKey].join('\0')));
     const level = asked ?? strongest(collections.map((one) => levelOf(one, asked, settings)));
     return { request, bodyHash: hash(body).toString('hex'), level: level ?? settings.consistencyLevel };
@@ -507,7 +530,10 @@ export class Coordinator {
     return found.flatMap((one) => (one.status === 'fulfilled' ? [one.value] : []));
   }
 
-  /** The record comes after the rows. Otherwise it could outlive rows that only a lost node had. */
+  /**
+   * Waits for the rows to reach the level, and then replicates the record of the idempotency key. In the other order,
+   * the record could outlive rows that only a lost node had.
+   */
   async #acknowledge(committed: Committed, options: CommitOptions): Promise<CommitAnswer> {
     const answer = await acknowledge(this.#parts, committed, options);
     const { id, key } = committed;
@@ -537,7 +563,10 @@ export class Coordinator {
     return this.#parts.replicator.checkFence({ fence, level });
   }
 
-  /** Throws `transaction_aborted` if the transaction has not committed. It then never will. */
+  /**
+   * Finds the commit of a transaction that is not open here. Throws `transaction_aborted` if the transaction has not
+   * committed. It then never will.
+   */
   async #committedBefore(id: string, deadline: Deadline, key: KeyAtLevel | null = null): Promise<Committed> {
     const { uuid, beganMs } = parseTransactionId(id);
     const known = this.#ended.get(id);
@@ -549,10 +578,11 @@ export class Coordinator {
       if (first === null) throw outcomeUnknown(id, 'no node that answers has its idempotency key');
       return first;
     }
-    // The markers are only on the nodes that have written, which may be down. Nothing runs again, so any node will do.
+    // Try the idempotency key first, because the markers are only on the nodes that have written, which may be down.
+    // The level ONE is enough, since nothing is run again.
     const first = key && (await findByKey(this.#parts.router.replicas, { ...key, level: 'one' }, deadline));
     if (first !== null) return first;
-    // Allows for clocks that differ by some minutes.
+    // The markers of an old transaction may be deleted. The margin allows for clocks that differ by some minutes.
     if (Math.abs(wallClockMs() - beganMs) > markersKeptMs - transactionMsMax)
       throw new PgquorumError(
         'transaction_not_found',
@@ -564,7 +594,7 @@ export class Coordinator {
     return committed;
   }
 
-  /** The error for a request that needs an open transaction. */
+  /** Returns the error for a request that needs an open transaction, when the transaction has ended. */
   async #whyEnded(id: string, { timeoutMs = defaultTimeoutMs, signal }: TransactionCall): Promise<unknown> {
     try {
       await this.#committedBefore(id, deadlineIn(timeoutMs, signal));

@@ -33,7 +33,7 @@ export const outcomeUnknown = (id: string, why: string): PgquorumError =>
     { extra: { transaction: id } },
   );
 
-/** The error for the caller if this cause has rolled the transaction back. */
+/** Translates the cause of a rollback into the error for the caller. */
 export function failureOf(
   cause: unknown,
   { node, collection }: { node?: string; collection?: string },

@@ -1,9 +1,10 @@
 /**
- * Checks the leases of a fenced transaction that commits in one phase. With two phases, the Raft log checks them.
+ * Checks the leases of a fenced transaction (see transaction.ts) that commits in one phase. With two phases, the Raft
+ * log checks them.
  *
- * Invariant: such a commit is acknowledged only if no later holder can replace its rows without having seen them. That
- * holds if a majority confirms the leases after a majority has the rows. After a takeover the replicas must show that
- * the rows were not replaced.
+ * Invariant: such a commit is acknowledged only if no later holder can replace its rows without having seen them. This
+ * is guaranteed if a majority confirms the leases after a majority has the rows. After a takeover the replicas must
+ * show that the rows were not replaced.
  */
 import type { LeasesRead } from '../../cluster/leases/door.ts';
 import { withEach } from '../../cluster/nodes/door.ts';
@@ -25,7 +26,7 @@ import type { TransactionParts } from './transaction.ts';
 export interface ShardLease {
   readonly resource: string;
   readonly holder: string;
-  /** The epoch of its writer generation. */
+  /** The epoch of the lease's writer generation. */
   readonly generation: number;
 }
 
@@ -45,14 +46,17 @@ async function readLeases(
   };
 }
 
-/** Before the commit. A node that is cut off must not commit what could never be acknowledged. */
+/** Checks the leases before the commit. A node that is cut off must not commit what could never be acknowledged. */
 export async function requireLeases(parts: TransactionParts, needed: readonly ShardLease[]): Promise<void> {
   if (needed.length === 0) return;
   const { ended } = await readLeases(parts, needed, (why) => aborted('node', why));
   if (ended !== undefined) throw aborted('node', `node ${ended.holder} no longer holds ${ended.resource}`);
 }
 
-/** Call it when a majority has the rows. Throws `write_outcome_unknown` or `transaction_superseded`. */
+/**
+ * Checks the leases after the commit. Call it when a majority has the rows. Throws `write_outcome_unknown` or
+ * `transaction_superseded`.
+ */
 export async function confirmCommit(
   parts: TransactionParts,
   { id, rows, leases = [] }: { id: string; rows: readonly CommittedRows[]; leases?: readonly ShardLease[] },
@@ -88,7 +92,8 @@ async function outcomesOf(
   writes: readonly EarlierWrite[],
 ): Promise<EarlierOutcome[]> {
   if (writes.length === 0) return [];
-  // A replica that lacks a write may still run a transaction that replaces it.
+  // First check that all replicas that are up have the writes. A replica that lacks a write may still run a transaction
+  // that replaces it.
   const heldBy = (name: string): EarlierWrite[] =>
     writes.filter(({ shard }) => everyReplica(replicaLists(collection, shard, nodes)).includes(name));
   const asked = nodes.all.filter(({ isUp, name }) => isUp && heldBy(name).length > 0);

@@ -1,12 +1,13 @@
 /**
- * Transactions with an idempotency key. They follow the rule of all requests (records.ts). The record
+ * Transactions with an idempotency key. They follow the rule of all requests (../writes/records.ts). The record
  * `commit` is written together with the rows, and has the answer.
  *
- * A node may commit and fail before any other has the record. The versions of a transaction that is sent as a whole
- * name its key, so a second try counts as the same write. An open transaction gets its key only with the commit, and a
- * second try may write other rows. So it first reports to a majority on which nodes it is about to commit: the record
- * `attempt`. A later try on other nodes commits only after a node of the attempt has confirmed that the attempt will
- * never commit: the record `abort`. Tries that share a node wait for each other there (pgquorum.lock_request).
+ * A node may commit and fail before any other has the record. If a transaction is sent in a single request, its
+ * versions name its key, so a second try counts as the same write. An open transaction gets its key only with the
+ * commit, and a second try may write other rows. So an open transaction first stores the record `attempt` on a
+ * majority, which names the nodes on which it is about to commit. A later try on other nodes commits only after a node
+ * of the attempt has confirmed that the attempt will never commit, by storing the record `abort`. Tries that share a
+ * node wait for each other there (pgquorum.lock_request).
  */
 import { withFirst, type RoutedNode } from '../../cluster/nodes/door.ts';
 import type { TransactionKey } from '../../cluster/topology/door.ts';
@@ -41,7 +42,10 @@ const recordOf = (
 const contentOf = ({ kind, content }: RequestRecord): Committed[] =>
   kind === 'commit' && content !== null ? [parseLossless(content) as Committed] : [];
 
-/** A commit in one phase may be superseded by a try under a later lease (fenced.ts). Other commits are final. */
+/**
+ * Ranks the commits of one key. A commit in one phase may be superseded by a try under a later lease (fenced.ts). Other
+ * commits are final, and rank highest.
+ */
 const generationOf = ({ leases }: Committed): number =>
   leases === undefined ? Number.MAX_SAFE_INTEGER : Math.max(0, ...leases.map(({ generation }) => generation));
 
@@ -52,7 +56,10 @@ const find = (replicas: Replicas, key: KeyAtLevel, deadline: Deadline): Promise<
     isFinal: (record) => contentOf(record).some(({ leases }) => leases === undefined),
   });
 
-/** The record of a redo has no answer. */
+/**
+ * Returns the latest commit among the records, or null. A commit that a replicator has redone from the Raft log has a
+ * record without an answer.
+ */
 function committedOf(records: readonly RequestRecord[], key: KeyAtLevel): Committed | null {
   const [latest] = records.flatMap(contentOf).toSorted((a, b) => generationOf(b) - generationOf(a));
   const record = records.find(({ kind }) => kind === 'commit');
@@ -95,7 +102,7 @@ export async function attemptKey(
   for (const { kind, name, content } of records) {
     const others = kind === 'attempt' && content ? content.split(' ') : [];
     if (committed !== null || ended.has(name) || others.some((other) => names.includes(other))) continue;
-    // If all nodes of the attempt were removed, a commit that only they had is lost.
+    // Skip an attempt whose nodes were all removed from the cluster. A commit that only they had is lost.
     const members = others.flatMap((other) => nodes.byName(other) ?? []);
     if (members.length === 0) continue;
     committed = await endAttempt(transactions, members, { uuid: name, key, deadline });
@@ -104,7 +111,10 @@ export async function attemptKey(
   return committed;
 }
 
-/** Asks one of the nodes of an attempt. Returns null if the attempt has not committed. It then never will. */
+/**
+ * Asks one of the nodes of an attempt for its commit. Returns null if the attempt has not committed. It then never
+ * will.
+ */
 async function endAttempt(
   replicas: TransactionReplicas,
   writers: readonly RoutedNode[],
@@ -128,13 +138,16 @@ async function endAttempt(
   }
 }
 
-/** For an attempt that has certainly not committed. Later tries then need not ask its nodes, which may be down. */
+/**
+ * Stores the record `abort` for an attempt that has certainly not committed. Later tries then need not ask its nodes,
+ * which may be down.
+ */
 export const abortAttempt = (
   { nodes, replicas }: Router,
   { uuid, key, deadline }: KeyedPlan,
 ): Promise<unknown> => storeRecord(replicas, nodes.anyOrder(), deadline, recordOf(key, 'abort', uuid));
 
-/** Returns the level that the record of a committed transaction has reached. */
+/** Replicates the record of a committed transaction. Returns the level that the record has reached. */
 export async function replicateCommit(
   { nodes, replicas }: Router,
   committed: Committed & { readonly key: KeyAtLevel },
@@ -142,7 +155,7 @@ export async function replicateCommit(
 ): Promise<Consistency> {
   const { id, key, visibleOn } = committed;
   const record = recordOf(key, 'commit', id.split('.')[0]!, commitContent(committed));
-  // A transaction without any operation has used no node.
+  // A transaction without any operation has used no node, so its record is not stored anywhere yet.
   const stored =
     visibleOn?.length === 0 && committed.rows.length === 0
       ? await storeRecord(replicas, nodes.anyOrder(), deadline, record)

@@ -34,14 +34,17 @@ interface Known {
 
 const askMs = 1000;
 const pollMs = 50;
-/** Longer than a takeover. The wait ends before the deadline of the request, so that the error can name the cause. */
+/**
+ * How long to wait for a holder: `max` is longer than a takeover. The wait ends before the deadline of the request, so
+ * that the error can name the cause.
+ */
 const waitMs = { max: 10_000, beforeDeadline: 200 };
 const recentMs = 5000;
 
 export class LeaseHolders {
   readonly #nodes: RoutedNodes;
   readonly #replicas: TransactionReplicas;
-  /** The keys of both maps are the names of the groups. */
+  /** Both maps are keyed by the name of the collection's `transactionGroup`. */
   readonly #known = new Map<string, Known>();
   readonly #reading = new Map<string, Promise<void>>();
 
@@ -50,7 +53,10 @@ export class LeaseHolders {
     this.#nodes = nodes;
   }
 
-  /** Waits while the shard changes its holder. Throws `transaction_aborted` if that takes too long. */
+  /**
+   * Returns the holder for a shard. Waits while the holder changes, and throws `transaction_aborted` if that takes too
+   * long.
+   */
   async of({ collection, shard }: ShardOf, deadline: Deadline): Promise<Holder> {
     const find = (): Holder | undefined => {
       const known = this.#known.get(transactionGroup(collection).name);
@@ -90,7 +96,7 @@ export class LeaseHolders {
     return (collection.map?.[shard]?.replicas.includes(node.name) ?? true) ? node : undefined;
   }
 
-  /** The next transactions ask the nodes again. */
+  /** Marks all known holders as doubtful, so that the next transactions ask the nodes again. */
   doubt(): void {
     for (const known of this.#known.values()) known.isInDoubt = true;
   }
@@ -103,7 +109,7 @@ export class LeaseHolders {
     return this.#nodes.all.includes(node) && node.takesWrites && !this.#nodes.lacks(node, name);
   }
 
-  /** Transactions that wait at the same time share a read. */
+  /** Reads the holders from the nodes. Transactions that wait at the same time share one read. */
   #read(collection: CollectionRow): Promise<void> {
     const { name } = transactionGroup(collection);
     if (!this.#reading.has(name))
@@ -120,7 +126,8 @@ export class LeaseHolders {
       this.#replicas.of(node).readLeases(collection, deadline),
     );
     const reports = [...answers].map(([node, report]) => ({ ...report, node }));
-    // A node that is cut off, or has no replicator, still shows the leases that it has lost.
+    // Take the epochs from the newest report. A node that is cut off, or has no replicator, still shows the leases that
+    // it has lost.
     const [newest] = reports.toSorted((a, b) => b.index - a.index);
     const epochs = new Map(newest?.leases.map(({ resource, epoch }) => [resource, epoch]));
     const holders = new Map<string, Holder>();

@@ -1,10 +1,11 @@
 /**
  * Messages between gateways, which do not know each other's addresses. A message is a row in pgquorum.gateway_message
- * of any node, and a notification. It may get lost, so relay.ts repeats it.
+ * of any node, and a notification. A message may get lost, so relay.ts repeats it.
  *
  * While a gateway needs messages, it listens on one connection to every node. So it can still be reached after the loss
- * of a node. The name of that session in pg_stat_activity tells others that the gateway is alive. An advisory lock
- * would not do, because any role can take it. Any role can also listen and notify, so notifications have no content.
+ * of a node. The name of that session in pg_stat_activity shows other gateways that the gateway is alive. An advisory
+ * lock would not do, because any role can take it. Any role can also listen and notify, so notifications have no
+ * content.
  */
 import type pg from 'pg';
 import type { Node, Nodes } from '../../cluster/nodes/door.pg.ts';
@@ -52,7 +53,10 @@ const sweepSql = `delete from pgquorum.gateway_message m where (m.receiver, m.id
 /** The connection to one node. */
 interface Link {
   readonly client: pg.Client;
-  /** Whether a statement that takes the messages runs, and whether another one must follow it. */
+  /**
+   * Whether a statement that fetches the messages is running (`once`), and whether another one must follow it
+   * (`again`).
+   */
   taking: 'no' | 'once' | 'again';
 }
 
@@ -62,7 +66,7 @@ export class Mailbox {
   readonly #links = new Map<Node, Link>();
   readonly #opening = new Map<Node, Promise<void>>();
   readonly #closing = new Set<Promise<void>>();
-  /** Nodes behind a pooler in transaction mode, through which nobody can listen. */
+  /** Nodes behind a pooler in transaction mode, where `listen` does not work. */
   readonly #pooled = new WeakSet<Node>();
   #problem = 'no node is available';
   #isWanted = false;
@@ -77,7 +81,7 @@ export class Mailbox {
     return this.#links.size > 0 ? null : this.#problem;
   }
 
-  /** Resolves when this process listens on a node, or has failed to on all. */
+  /** Resolves when this process listens on at least one node, or when that has failed on all nodes. */
   async open(): Promise<void> {
     this.#isWanted = true;
     if (this.#links.size === 0) this.#openMissing();
@@ -119,7 +123,7 @@ export class Mailbox {
     return delivery;
   }
 
-  /** It can be opened again afterwards. */
+  /** The mailbox can be opened again afterwards. */
   async close(): Promise<void> {
     this.#isWanted = false;
     for (const [node, link] of this.#links) this.#drop(node, link);

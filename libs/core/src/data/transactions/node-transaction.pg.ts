@@ -56,11 +56,14 @@ const markStatement = statement('select pgquorum.mark_transaction($1, $2, $3, $4
 const recordStatement = statement('select pgquorum.record_commit($1, $2, $3, $4, $5)');
 const pingStatement = statement('select');
 const idleLimitStatement = statement(`select set_config('idle_in_transaction_session_timeout', $1, true)`);
-/** The server ends an idle transaction at most twice this long after its time is over. */
+/** The server ends an idle transaction at most twice this long after the transaction's timeout. */
 const idleSlackMs = 1000;
 const findPageRows = 1000;
 
-/** Skips a collection that has become leased meanwhile: its trigger has set the epoch itself. */
+/**
+ * Raises the epoch of the versions that this transaction has written. Skips a collection that has become leased
+ * meanwhile, because its trigger has set the epoch itself.
+ */
 const epochStatement = (table: CollectionTable) =>
   statement(
     `update ${versionTable(table)} v set epoch = $2 where ${hasAnyIdSql(inVersions(table), 'v')} and v.epoch < $2
@@ -68,7 +71,10 @@ const epochStatement = (table: CollectionTable) =>
       and not exists (select from pgquorum.collection c where c.name = $3 and c.definition ->> 'writes' = 'leased')`,
   );
 
-/** The setting needs a restart of the server, so it is read once for each connection. */
+/**
+ * Whether `max_prepared_transactions` is above 0. Changing it needs a server restart, so it is read once for each
+ * connection.
+ */
 const mayPrepare = new WeakMap<pg.PoolClient, boolean>();
 
 /** Reads pages of ids, until there are no more, or more than `max`. */
@@ -95,7 +101,7 @@ export class PostgresTransaction implements NodeTransaction {
   readonly #limits: TransactionLimits;
   #state: 'new' | 'open' | 'closed' = 'new';
   readonly #joinedMs = monotonicMs();
-  /** How old the transaction was when the server last got its idle limit. */
+  /** The age of the transaction when `idle_in_transaction_session_timeout` was last set. */
   #limitedAtMs = 0;
 
   constructor(node: Node, states: ReplicaStates, session: HeldSession, limits: TransactionLimits) {
@@ -202,7 +208,7 @@ export class PostgresTransaction implements NodeTransaction {
       const [, , again, rows] = await awaitAll([
         lockRows(),
         run(client, lockMissing, [keys, name]),
-        // The transaction that held a missing key may have inserted its row.
+        // Lock the rows again: the transaction that held the lock on a missing key may have inserted its row.
         lockRows(),
         this.read(collection, ids),
       ]);
@@ -294,7 +300,10 @@ export class PostgresTransaction implements NodeTransaction {
     return this.#session.release(failure);
   }
 
-  /** The server restarts the idle timeout after each statement. A frozen gateway must not keep its locks that long. */
+  /**
+   * Lowers `idle_in_transaction_session_timeout` to the time that is left. The server restarts that timeout after each
+   * statement, so a frozen gateway could otherwise keep its locks too long.
+   */
   #shortenIdleLimit(): Promise<unknown> | undefined {
     const ageMs = monotonicMs() - this.#joinedMs;
     if (ageMs - this.#limitedAtMs < idleSlackMs) return undefined;
@@ -308,7 +317,9 @@ export class PostgresTransaction implements NodeTransaction {
     return { client: this.#client, table, timeoutMs, progress: { commitSent: false }, expected: [] };
   }
 
-  /** The setting would also apply to the later writes of the transaction. */
+  /**
+   * Resets the setting that names the embedding model. It would otherwise apply to the later writes of the transaction.
+   */
   async #forgetModel(items: readonly { readonly model: unknown }[]): Promise<void> {
     if (items.some(({ model }) => model !== null)) await nameModel(this.#client, '');
   }

@@ -50,7 +50,7 @@ export type Operation = { readonly collection: CollectionRow } & (
   | { readonly kind: 'check'; readonly items: readonly KeyItem[]; readonly condition: Condition }
 );
 
-/** Plain JSON, so that it can be stored and passed on. */
+/** A vector that `get` has read. It is plain JSON, so that it can be stored and passed on. */
 export interface TransactionVector extends Omit<StoredVector, 'embedding' | 'metadata' | 'siblings'> {
   readonly embedding: EmbeddingView | null;
   readonly metadata: unknown;
@@ -60,14 +60,17 @@ export interface TransactionVector extends Omit<StoredVector, 'embedding' | 'met
 export interface CommittedRows {
   readonly node: string;
   readonly collection: string;
-  /** `row` is set if the last write was an operation on CRDT fields: the counter of the write of the row, if any. */
+  /**
+   * `row` is set only if the last write was an operation on CRDT fields. It is the counter of the row's last write in
+   * this transaction, or null if there was none.
+   */
   readonly keys: readonly (readonly [id: string, origin: number, counter: number, row?: number | null])[];
-  /** In a leased collection, by shard. */
+  /** In a leased collection: the writer generation of each shard. */
   readonly generations?: Readonly<Record<number, number>>;
 }
 
 export interface OperationResult {
-  /** The rows that were written, deleted or found. */
+  /** The number of rows that were written, deleted or found. */
   readonly count: number;
   /** For upsert, patch and delete. */
   readonly written?: readonly { readonly id: string; readonly version: VersionView }[];
@@ -77,11 +80,13 @@ export interface OperationResult {
 
 export const isWrite = ({ kind }: Operation): boolean => kind !== 'get' && kind !== 'check';
 
-/** For an operation that has not been checked yet. */
+/** Whether an operation only reads. Takes the operation as the caller sent it, before it is checked. */
 export const isRead = (given: unknown): boolean =>
   isObject(given) && (given['op'] === 'get' || given['op'] === 'check');
 
-/** Whether the operation relies on meeting all other transactions that use its keys. */
+/**
+ * Whether the operation relies on locks, and so must run on the same node as all other transactions that use its keys.
+ */
 export const needsLock = (operation: Operation): boolean =>
   operation.kind === 'check' ||
   (operation.kind === 'get' && operation.forUpdate) ||
@@ -99,7 +104,7 @@ export function headOf(given: unknown): { readonly op: OperationName; readonly c
 
 type Fields = Readonly<Record<string, unknown>>;
 
-/** In contrast to a batch, one wrong item refuses the whole operation. */
+/** Parses one operation. Unlike in a batch, one invalid item makes the whole operation fail. */
 export async function parseOperation(
   given: unknown,
   collection: CollectionRow,

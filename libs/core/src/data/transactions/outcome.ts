@@ -1,7 +1,7 @@
 /**
  * The outcome of a transaction that has ended: how any gateway finds it in the nodes, and how it waits for the
- * consistency level. Each node that has written has a marker with all that a repeated commit needs. keys.ts
- * finds a transaction by its idempotency key.
+ * consistency level. Each node that has written stores a marker: a row with everything that is needed to answer a
+ * repeated commit. keys.ts finds a transaction by its idempotency key.
  */
 import type { Fence, TransactionKey } from '../../cluster/topology/door.ts';
 import type { NodeNumber } from '../../model/clocks/dot.ts';
@@ -24,7 +24,7 @@ import type { CommittedRows, OperationResult } from './operations.ts';
 import { levelOf, type TransactionParts } from './transaction.ts';
 import type { TransactionReplica } from './port.ts';
 
-/** With the level that the record of the key must reach. */
+/** An idempotency key, with the level that its record must reach. */
 export type KeyAtLevel = TransactionKey & { readonly level: Consistency };
 
 export interface Committed {
@@ -37,11 +37,11 @@ export interface Committed {
   readonly hasTwoPhases?: true;
   /** The leases under which a fenced transaction has committed in one phase. */
   readonly leases?: readonly ShardLease[];
-  /** The nodes on which this very request has committed a part. */
+  /** The nodes on which this request, and not an earlier try, has committed a part. */
   readonly visibleOn?: readonly string[];
 }
 
-/** The text that markers and records keep. */
+/** Serializes a commit for its markers, and for the record of its idempotency key. */
 export const commitContent = (committed: Committed): string =>
   JSON.stringify({ ...committed, visibleOn: undefined });
 
@@ -86,7 +86,7 @@ export async function findCommitted(
   const found = await askAll(parts, deadline, (replica, within) => replica.readMarkers(uuid, within));
   const answers = found.flatMap((one) => one ?? []);
   if (answers.length === 0) return null;
-  // Markers of a redo have no answer.
+  // If a replicator has redone the commit from the Raft log, the marker has no answer.
   const answer = answers.find((one) => one !== null);
   return answer === undefined ? { id: uuid, level: null, rows: [] } : (parseLossless(answer) as Committed);
 }
@@ -95,8 +95,9 @@ export async function findCommitted(
 const aheadMs = 5000;
 
 /**
- * For a transaction whose gateway cannot tell the outcome, or is gone. Returns null if it has not committed, and makes
- * sure that it never does. If it is prepared, this waits until a replicator has obtained a decision on it.
+ * Settles a transaction in doubt, whose gateway is gone or does not know the outcome. Returns null if it has not
+ * committed, and makes sure that it never does. If the transaction is prepared, waits until a replicator has obtained a
+ * decision on it.
  */
 export async function settleOutcome(
   parts: TransactionParts,
@@ -147,8 +148,8 @@ export interface AcknowledgeOptions extends Pick<LevelOptions, 'onTimeout'> {
 }
 
 /**
- * Waits until enough replicas have the rows. They must come by the change log: only the log brings a transaction whole,
- * and after the transactions on which it builds.
+ * Waits until enough replicas have the rows. The rows must arrive through the change log: only the log delivers a
+ * transaction atomically, and after the transactions on which it builds.
  */
 export async function acknowledge(
   parts: TransactionParts,
@@ -161,7 +162,7 @@ export async function acknowledge(
   const reached = await Promise.all(
     [...Map.groupBy(rows, ({ collection }) => collection)].map(async ([name, some]) => {
       const ofCollection = { ...committed, rows: some };
-      // With two phases the log has checked the leases.
+      // With two phases, the Raft log has already checked the leases.
       return acknowledgeIn(parts, name, ofCollection, {
         ...options,
         level,

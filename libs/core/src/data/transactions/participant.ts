@@ -1,6 +1,6 @@
 /**
  * One node's part of a transaction, which stays open between requests. It runs the operations on the node's shards, and
- * remembers what it has locked and written. After any failure it must be ended.
+ * remembers what it has locked and written. After any failure the caller must end the transaction.
  */
 import type { RoutedNode } from '../../cluster/nodes/door.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
@@ -28,7 +28,7 @@ import type { Holder } from './lease-holders.ts';
 import type { Condition } from './operations.ts';
 import type { Marker, NodeTransaction } from './port.ts';
 
-/** The use of one collection on this node. */
+/** What the transaction has locked and written in one collection on this node. */
 export interface Use {
   readonly collection: CollectionRow;
   /** The shards that the node has agreed to serve. */
@@ -70,7 +70,7 @@ export class Participant {
     return this.writtenUses.length > 0;
   }
 
-  /** Whether the transaction holds the key here. Nobody else can change it then. */
+  /** Whether the transaction has locked or written the key on this node. Nobody else can change the key then. */
   holds({ name }: CollectionRow, id: string): boolean {
     const use = this.uses.get(name);
     return use !== undefined && (use.locked.has(id) || use.written.has(id));
@@ -105,7 +105,8 @@ export class Participant {
     const known = this.#useOf(collection).holders;
     const added = [...holders].filter(([shard]) => !known.has(shard));
     if (added.length === 0) return Promise.resolve();
-    // A closed gate must not stop a transaction that the hand-over is waiting for.
+    // Check each lease only once. A hand-over closes the gate of its shards to new transactions, and a second check
+    // would fail a transaction that the hand-over is waiting for.
     const unchecked = added.filter(([, { resource }]) => !this.#leases.has(resource));
     for (const [shard, holder] of added) {
       known.set(shard, holder);
@@ -122,8 +123,8 @@ export class Participant {
   }
 
   /**
-   * The written rows get the writer generation of their transaction lease. So they win against a commit of an earlier
-   * holder that arrives late, whatever the clocks say.
+   * The epochs to give the written rows. They come from the writer generation of the transaction lease. So the rows win
+   * against a commit of an earlier holder that arrives late, whatever the clocks say.
    */
   get epochs(): Marker['epochs'] {
     return this.writtenUses.flatMap(({ collection, holders, written }) => {
@@ -141,7 +142,8 @@ export class Participant {
   async upsert(collection: CollectionRow, items: readonly WriteItem[]): Promise<Versioned[]> {
     const { locked } = this.#useOf(collection);
     const all: (readonly WrittenKey[])[] = [];
-    // Writers without locks may insert a row that the transaction has found missing. It must not replace that row.
+    // Writers without locks may insert a row that the transaction has found missing. `onlyNew` keeps the upsert from
+    // replacing that row.
     for (const [onlyNew, some] of Map.groupBy(items, ({ id }) => locked.get(id) === false)) {
       const written = await this.transaction.upsert(collection, some, onlyNew);
       if (onlyNew && written.some(({ own }) => !own)) throw insertedMeanwhile(collection);
@@ -153,7 +155,7 @@ export class Participant {
 
   async patch(collection: CollectionRow, item: PatchItem, request: RequestIdentity): Promise<Versioned[]> {
     const { version, operation } = await this.transaction.patch(collection, item, request);
-    // Operations on CRDT fields come after the row, and keep its version.
+    // An operation on CRDT fields is applied after the row is written, and does not change the version of the row.
     const { written } = this.#useOf(collection);
     const row = patchesRow(item) ? dotOf(version) : (written.get(item.id)?.row ?? null);
     written.set(item.id, { shard: item.shard, dot: dotOf(operation ?? version), row });

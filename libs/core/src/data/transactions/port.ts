@@ -29,7 +29,7 @@ import type { Filter } from '../search/filter.ts';
 export interface TransactionReplicas<N extends RoutedNode = RoutedNode> {
   readonly decisions: DecisionReplicas<N>;
   of(node: N): TransactionReplica;
-  /** The ids of rows that pass on any of a majority of the replicas. */
+  /** Returns the ids of the rows that pass the filter on at least one replica. A majority of the replicas is asked. */
   findOnMajority(collection: CollectionRow, wanted: RowsWanted, deadline: Deadline): Promise<string[]>;
   /** Asks the cluster to grant the transaction leases of the collection to nodes. */
   requestLeases(collection: CollectionRow): Promise<void>;
@@ -42,7 +42,10 @@ export interface TransactionReplica {
   begin(limits: TransactionLimits, signal: AbortSignal): Promise<NodeTransaction>;
   /** The transaction leases of the collection, as this node knows them. */
   readLeases(collection: CollectionRow, deadline: Deadline): Promise<LeaseReport>;
-  /** The answers in the markers of the parts that the node has committed. The marker of a redo has none. */
+  /**
+   * The answers in the markers of the parts that the node has committed. Null for a part that a replicator has redone
+   * from the Raft log.
+   */
   readMarkers(uuid: string, deadline: Deadline): Promise<(string | null)[]>;
   /** Returns what the node knows of a transaction. Afterwards the transaction can no longer begin to commit there. */
   block(question: OutcomeQuestion, deadline: Deadline): Promise<Finding>;
@@ -59,13 +62,13 @@ export interface TransactionReplica {
  * with the SQLSTATE `lock_not_available` after `lockTimeoutMs`.
  */
 export interface NodeTransaction {
-  /** The connection is known to be closed: nothing more can be sent on it, so the node rolls back. */
+  /** True if the connection is known to be closed. Nothing more can be sent on it, so the node rolls back. */
   readonly isLost: boolean;
   allowsPrepared(): Promise<boolean>;
 
   /**
-   * Comes before each operation. Checks the topology, and that the node has all committed transactions on the shards
-   * that are `added` to those in use.
+   * Call it before each operation. `added` are the shards that the transaction uses for the first time. Checks the
+   * topology, and that the node has all committed transactions on these shards.
    */
   enter(
     collection: CollectionRow,
@@ -82,7 +85,7 @@ export interface NodeTransaction {
     leases: readonly HeldLease[],
   ): Promise<unknown>;
 
-  /** With `onlyNew`, a key that has a row keeps it, and is returned as not `own`. */
+  /** With `onlyNew`, an existing row is not replaced, and its key is returned with `own: false`. */
   upsert(
     collection: CollectionRow,
     items: readonly WriteItem[],
@@ -104,7 +107,7 @@ export interface NodeTransaction {
     deadline: Deadline,
   ): Promise<ReadonlyMap<string, WriteChange> | null>;
 
-  // Only Postgres has filters.
+  // Only the Postgres implementation supports the methods with filters.
 
   find(collection: CollectionRow, wanted: RowsWanted): Promise<string[]>;
   passes(collection: CollectionRow, id: string, filter: Filter): Promise<boolean>;
@@ -119,9 +122,9 @@ export interface NodeTransaction {
   ping(): Promise<unknown>;
   /** Writes the marker and commits, in one round trip. */
   commit(marker: Marker, progress: CommitProgress): Promise<unknown>;
-  /** Writes the marker. Returns the index of the decisions that the node has. */
+  /** Writes the marker. Returns the index in the Raft log up to which the node knows the decisions. */
   mark(marker: Marker): Promise<number>;
-  /** The transaction then outlives its connection and a restart, with its locks. */
+  /** Prepares the transaction. It then keeps its locks, and survives the loss of its connection and a restart. */
   prepare(uuid: string): Promise<void>;
   /** Like `endPrepared` of `DecisionReplica`, but on this connection. */
   endPrepared(uuid: string, how: Ending): Promise<boolean>;
@@ -145,17 +148,17 @@ export interface HeldLease {
   readonly generation: number;
 }
 
-/** A search for ids stops when it has more than `max`. */
+/** The rows whose ids are to be found. The search stops when it has more than `max` ids. */
 export interface RowsWanted {
   readonly filter: Filter | null;
   readonly shards: readonly ShardNumber[];
   readonly max: number;
 }
 
-/** The last step of a transaction on a node that has written. */
+/** What a node that has written stores as the last step of a transaction, so that the outcome can be found later. */
 export interface Marker {
   readonly uuid: string;
-  /** For a repeated commit. */
+  /** The answer to a repeated commit. */
   readonly answer: string;
   /** The names of all nodes that have written. */
   readonly writers: readonly string[];
@@ -163,7 +166,10 @@ export interface Marker {
   readonly confirmedAs: NodeNumber | null;
   /** The lease of the caller, which must be held. */
   readonly fence: Fence | undefined;
-  /** Stored as the record `commit`. The node refuses if it has one, or the record `abort` of this transaction. */
+  /**
+   * Stored as the record `commit` of the idempotency key. The node refuses if the key already has a record `commit`, or
+   * the record `abort` of this transaction.
+   */
   readonly record: (TransactionKey & { readonly content: string; readonly hasTwoPhases: boolean }) | null;
   /** The versions of these written keys get at least this epoch. */
   readonly epochs: readonly {
@@ -176,7 +182,7 @@ export interface Marker {
 export interface LeaseReport {
   /** The index in the Raft log up to which the node knows the leases. */
   readonly index: number;
-  /** Whether the cluster has decided that nodes are to hold them. */
+  /** Whether the cluster has decided that this collection needs transaction leases. */
   readonly isNeeded: boolean | null;
   /** `isOpen`: this node holds the lease, and is ready for its transactions. */
   readonly leases: readonly (Lease & { readonly isOpen: boolean })[];
@@ -193,6 +199,6 @@ export interface OutcomeQuestion {
 /**
  * - `open`: the node cannot tell yet.
  * - `never`: it has not committed here. If all nodes say so, it has not committed.
- * - `lost`: the same, but a database that could have committed it is gone.
+ * - `lost`: it has not committed here, but a database that could have committed it is gone.
  */
 export type Finding = 'committed' | 'aborted' | 'open' | 'lost' | 'never';

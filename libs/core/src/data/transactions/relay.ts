@@ -4,8 +4,8 @@
  * rights. The owner only compares the principal.
  *
  * The sender repeats a request until the owner responds. The owner remembers the operations of its open transactions,
- * so it runs each of them once. If the owner is gone or silent, the local Coordinator answers from the nodes. That
- * keeps the transaction from ever committing, so it is the last resort.
+ * so it runs each of them once. If the owner is gone or silent, the local Coordinator answers from the nodes. This is
+ * the last resort, because an open transaction can then never commit.
  */
 import type { Node, Nodes } from '../../cluster/nodes/door.pg.ts';
 import type { ErrorCode } from '../../platform/errors/codes.ts';
@@ -37,7 +37,7 @@ export interface RelayOptions {
   readonly nodes: Nodes;
   /** Called with internal errors, whose details the other gateway does not get. */
   readonly onError: (cause: unknown) => void;
-  /** The unit of all times here. An owner reports this often that it still works on a request. */
+  /** The unit of all times in this file. Once per tick, an owner reports that it is still working on a request. */
   readonly tickMs?: number;
 }
 
@@ -61,7 +61,7 @@ type Message =
 
 /** A request that this process has passed on. */
 interface Awaited {
-  /** How often it was sent since the owner was last heard. */
+  /** How often the request was sent since the owner last responded. */
   sent: number;
   heardMs: number;
   answer: Answer | null;
@@ -73,13 +73,13 @@ interface Served {
   readonly from: string;
   /** Empty until the request is parsed. */
   transaction: string;
-  /** The node that has brought it last. */
+  /** The node through which the request last arrived. */
   via: Node;
-  /** Null while it runs. */
+  /** Null while the request is running. */
   answer: string | null;
 }
 
-/** A request is repeated after this many ticks without news. */
+/** A request is sent again after this many ticks without a response. */
 const repeatTicks = 2;
 /**
  * An owner counts as frozen when it has ignored a request this many times. This is a count and not a time, because the
@@ -197,7 +197,10 @@ export class Relay {
     else this.#mailbox.maintain();
   }
 
-  /** Returns null if the owner is gone or silent, or if the signal aborts. The owner watches the request's time. */
+  /**
+   * Passes a request to the owner of the transaction. Returns null if the owner is gone or silent, or if the signal
+   * aborts. The owner enforces the timeout of the request.
+   */
   async #ask(work: Work, signal?: AbortSignal): Promise<Answer | null> {
     const id = randomId();
     const body = await encodeRequest({ kind: 'request', id, from: this.#coordinator.owner, ...work });
@@ -217,12 +220,14 @@ export class Relay {
     const isHopeless = async (): Promise<boolean> => {
       if (monotonicMs() - awaited.heardMs < repeatMs) return false;
       if (awaited.sent >= sentMax) return true;
-      // Each repeat takes another node: the owner may have lost one without its server noticing.
+      // Each repeat goes through another node: the owner may have lost its connection to one node without that server
+      // noticing.
       const { carriers } = this.#mailbox;
       awaited.sent += 1;
       const isAbsent =
         (await this.#mailbox.send(owner, body, carriers[round++ % carriers.length])) === 'absent';
-      // An owner that has lost its connections needs a moment to open new ones.
+      // The owner counts as gone only if it is absent twice in a row. After losing its connections, it needs a moment
+      // to open new ones.
       const isGone = isAbsent && wasAbsent;
       wasAbsent = isAbsent;
       return isGone;
@@ -249,7 +254,10 @@ export class Relay {
     awaited.answered.abort();
   }
 
-  /** A large request takes seconds to parse on a busy machine. It counts as running meanwhile, and is parsed once. */
+  /**
+   * Runs a request of another gateway once, and sends the answer. A large request takes seconds to parse on a busy
+   * machine, so it counts as running from before it is parsed.
+   */
   async #serve({ id, from, body }: { id: string; from: string; body: string }, via: Node): Promise<void> {
     const known = this.#served.get(id);
     const served = known ?? { from, transaction: '', via, answer: null };
@@ -283,7 +291,7 @@ export class Relay {
   }
 }
 
-/** No limit on the number of values: the sender has already checked it. */
+/** Parses a message without a limit on the number of values, because the sender has already checked that limit. */
 function decode<T>(body: string): Promise<T> {
   const options = { name: 'the message of another gateway', budget: new ValueBudget(Infinity) };
   return readJsonBytes(Buffer.from(body), options) as Promise<T>;
@@ -305,7 +313,10 @@ async function encodeRequest({ kind, id, from, operation, ...work }: Request): P
   return start + (await mapInSlices(vectors as unknown[], (one) => encode(one ?? null))).join() + end;
 }
 
-/** gRPC and the library pass embeddings as bytes. They are sent in the form that HTTP has for them. */
+/**
+ * Encodes a message as JSON. gRPC and the library pass embeddings as bytes, which are encoded as `{"base64"}`, as in
+ * HTTP.
+ */
 function encode(message: unknown): string {
   return JSON.stringify(message, function (this: Record<string, unknown>, key, value: unknown) {
     const given = this[key];

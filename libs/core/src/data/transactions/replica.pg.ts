@@ -75,7 +75,10 @@ async function readLeases(client: pg.PoolClient, collection: CollectionRow): Pro
   return rows[0]!;
 }
 
-/** Also removes the groups of dropped collections from the setting. */
+/**
+ * Adds the group to the setting that lists the groups that need leases. Also removes the groups of dropped collections
+ * from it.
+ */
 async function requestLeases(nodes: readonly Node[], group: string): Promise<void> {
   await using store = new TopologyStore(nodes);
   const valueFor = (before: Topology): string[] => {
@@ -104,8 +107,9 @@ const blockSql = `insert into pgquorum.transaction_marker (id, node, is_committe
   values ($1, $2, false, clock_timestamp() + interval '${markersKeptMs} ms') on conflict do nothing`;
 
 /**
- * Says what the lack of a marker means. A commit with one phase has its only marker on its node, but its rows may be on
- * the other replicas. So all members must have been asked, and none may have lost commits since the transaction began.
+ * Decides what it means that this node has no marker. A commit with one phase has its only marker on its node, but its
+ * rows may be on the other replicas. So the result is `never` only if all nodes were asked, and none has lost commits
+ * since the transaction began.
  */
 const absenceSql = `select case
     when not ${confirmedSql} or exists (select from pgquorum.member m where not m.retired and m.name <> all ($1))

@@ -1,5 +1,5 @@
 /**
- * The connections of transactions. They have their own pool for each node, with room for all transactions that the
+ * The connections of transactions. They have their own pool for each node, large enough for all transactions that the
  * gateway admits. So a transaction never waits for a connection, and never takes one from other requests.
  */
 import type pg from 'pg';
@@ -18,9 +18,9 @@ export interface HeldSession {
   release(failure?: unknown): Promise<unknown>;
 }
 
-/** Transactions end their sessions much earlier, by their signals. */
+/** Only an upper bound. Transactions end their sessions much earlier, through their abort signals. */
 const heldMsMax = 3_600_000;
-/** After a burst, the server soon has its connections back for others. */
+/** Idle connections are closed after this time, so that the server soon has them back after a burst. */
 const idleMs = 5000;
 
 export class TransactionSessions {
@@ -47,7 +47,8 @@ export class TransactionSessions {
     const ended: Promise<unknown> = withSession(options, (client) => {
       const released = Promise.withResolvers<void>();
       const release = (failure?: unknown): Promise<unknown> => {
-        // The lost connection may be one to another node. If this one is broken, the pool drops it anyway.
+        // Do not pass a connection error on as such: it may come from another node. If this connection is broken, the
+        // pool drops it anyway.
         if (failure === undefined) released.resolve();
         else released.reject(isConnectionError(failure) ? new Error('a connection was lost') : failure);
         return ended;

@@ -2,8 +2,8 @@
  * One open transaction: it sends each operation to the nodes of its shards (choose-nodes.ts), and collects the results.
  * commit.ts ends it. Only one call may run at a time.
  *
- * From its first locking read beyond ONE, a transaction is **fenced**: it uses each shard with several replicas only on
- * the node that holds its lease, and commits only while that node does.
+ * From its first locking read beyond ONE, a transaction is **fenced**: it uses a shard with several replicas only on
+ * the node that holds the shard's lease, and commits only while that node still holds the lease.
  */
 import { createHash } from 'node:crypto';
 import type { RoutedNode } from '../../cluster/nodes/door.ts';
@@ -71,12 +71,12 @@ export interface TransactionParts {
 }
 
 export interface TransactionPlan {
-  /** Undefined: that of each collection. */
+  /** Undefined: each collection uses its own level. */
   readonly level: Consistency | undefined;
   readonly tenant: string | null;
   /** The end of the whole transaction. */
   readonly deadline: Deadline;
-  /** For a transaction that is sent as a whole. */
+  /** Set if the transaction is sent in a single request. `request` is null without an idempotency key. */
   readonly whole?: { readonly request: string | null };
 }
 
@@ -87,7 +87,7 @@ interface Step {
   readonly shards: readonly ShardNumber[];
 }
 
-/** As replication counts the size of a transaction. */
+/** The overhead that each row adds to the size of a transaction. Replication counts the same overhead. */
 const rowBytes = 200;
 
 const placeOf = ({ collection, shard }: ShardOf): string => `${collection.name} ${shard}`;
@@ -98,7 +98,7 @@ export const levelOf = (
   settings: TransactionSettings,
 ) => level ?? definition.consistency ?? settings.consistencyLevel;
 
-/** As text. The rows are parsed and written again, which holds up all other requests. */
+/** The most that one request may read, in bytes of text. Parsing and serializing the rows blocks all other requests. */
 const readBytesMax = 8 * 1024 * 1024;
 
 export class Transaction {
@@ -111,7 +111,7 @@ export class Transaction {
   readonly #places = new Map<string, RoutedNode>();
   readonly #holders = new Map<string, Holder>();
   readonly #cut = new AbortController();
-  /** Two transactions in a deadlock between nodes should not both give up. */
+  /** Has a random part, so that two transactions in a deadlock between nodes do not both time out. */
   readonly #lockTimeoutMs: number;
   #bytes = 0;
   #isFenced = false;
@@ -222,7 +222,7 @@ export class Transaction {
     return reasons;
   }
 
-  /** So that a retry has the newest shard maps and leases. */
+  /** Reloads the shard maps and marks the lease holders as doubtful, so that a retry uses the newest ones. */
   async #refresh(deadline: Deadline): Promise<void> {
     const { directory } = this.#parts.router;
     if (this.#isFenced) this.#parts.holders.doubt();
@@ -281,7 +281,8 @@ export class Transaction {
     for (const [at, operation] of operations.entries()) {
       const byNode = Map.groupBy(wanted[at]!, (of) => {
         const place = placeOf(of);
-        // The transaction may lock rows later. It can do so only if its writes went to the lease holder.
+        // Prefer the recent lease holder. The transaction may lock rows later, and can do so only if its writes went to
+        // the lease holder.
         if (!this.#places.has(place))
           this.#places.set(place, single ?? this.#parts.holders.recent(of) ?? chooser.nodeOf(of));
         return this.#places.get(place)!;
@@ -328,7 +329,10 @@ export class Transaction {
     );
   }
 
-  /** Rows that were written before need the same protection. They have it if no other holder has written them since. */
+  /**
+   * Makes the transaction fenced. Rows that it has already written need the lease too. So they must be on the lease
+   * holder, and that node must not lack other writes of these rows.
+   */
   async #fence(deadline: Deadline): Promise<void> {
     this.#isFenced = true;
     for (const participant of this.participants)
@@ -437,8 +441,8 @@ export class Transaction {
    * because other writes go to any replica. So the versions are compared, and rows are copied if they differ, which is
    * rare.
    *
-   * The copy is written on another connection, so keys that this transaction holds are left out. It may wait for a lock
-   * of another transaction, so it has the same time limit as such a wait.
+   * The copy is written on another connection, so keys that this transaction holds are left out. The copy may wait for
+   * a lock of another transaction, so it is limited by the lock timeout.
    */
   async #catchUp(participant: Participant, context: LevelContext, items: readonly KeyItem[]): Promise<void> {
     const { node } = participant;
@@ -462,7 +466,8 @@ export class Transaction {
   }
 
   /**
-   * Searches again after waiting for a transaction that changed the same rows: that transaction may have added rows.
+   * Deletes the rows that pass a filter. If another transaction has changed some of the found rows meanwhile, searches
+   * again, because that transaction may also have added rows.
    */
   async #deleteWhere(
     participant: Participant,

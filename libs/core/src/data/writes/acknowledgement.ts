@@ -1,6 +1,6 @@
 /**
- * The answer to the caller of a write: which nodes have it, and whether they are enough for the level. It is made after
- * quorum-replicator.ts has sent the write to the replicas. Pure.
+ * The answer to the caller of a write: which nodes have it, and whether they are enough for the level. The answer is
+ * made after quorum-replicator.ts has sent the write to the replicas. Pure.
  */
 import type { Fence } from '../../cluster/topology/door.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
@@ -33,9 +33,9 @@ export interface Acknowledgement {
   readonly refusal?: PgquorumError;
   /** Describes the locked tables that have kept the write from further replicas. */
   readonly locks: readonly string[];
-  /** As in PendingKey. */
+  /** The winning version on each node where this write does not win, by node name. Copied from PendingKey. */
   readonly winners?: ReadonlyMap<string, Winner> | undefined;
-  /** As in PendingKey. */
+  /** True if the coordinator failed after the commit. Copied from PendingKey. */
   readonly wasStranded?: boolean | undefined;
 }
 
@@ -75,7 +75,7 @@ export interface Receipt {
 
 interface Reached {
   readonly acks: readonly string[];
-  /** Set if it is lower than the requested level. */
+  /** The level that was reached. Set only if it is lower than the requested level. */
   readonly reached?: Consistency;
 }
 
@@ -115,15 +115,15 @@ export interface CommittedWrite {
   readonly id: string;
   readonly shard: ShardNumber;
   readonly dots: readonly Dot[];
-  /** Name of the node that committed it. */
+  /** Name of the node that committed the write. */
   readonly coordinator: string;
-  /** True if this request committed it. False if an earlier request with the same idempotency key did. */
+  /** True if this request committed the write. False if an earlier request with the same idempotency key did. */
   readonly fresh: boolean;
   /** For a fresh write in a leased collection: the writer generation of the writer that committed it. */
   readonly generation?: number | undefined;
-  /** For a fresh write: what it had seen. */
+  /** For a fresh write: its vector clock, which says which earlier writes it had seen. */
   readonly clock?: Clock;
-  /** True if the transaction that committed it has found that the identity of its node is confirmed. */
+  /** True if the committing transaction has checked that the identity of its node is confirmed. */
   readonly isConfirmed?: boolean;
   /** For a fresh write: the state of its key, if that was read along with the commit. */
   readonly state?: WriteChange | undefined;
@@ -131,18 +131,18 @@ export interface CommittedWrite {
   readonly unchanged?: Unchanged | undefined;
 }
 
-/** A key on its way to its replicas. */
+/** A written key that is being replicated, and the nodes that have it so far. */
 export interface PendingKey extends AwaitedKey {
   /** Names of the nodes that have the writes in `dots`. */
   readonly holders: Set<string>;
   sets: ReplicaLists;
-  /** If set, collects the winner of each holder on which this write is not the winner, by node name. */
+  /** If set, collects the winning version on each node where this write does not win, by node name. */
   readonly winners?: Map<string, Winner> | undefined;
   /** A node that has the state, or should get it, was unreachable. */
   isLost?: boolean;
   /** A node that has the state, or should get it, has a newer shard map than the gateway. */
   isRefused?: boolean;
-  /** Its coordinator failed after the commit, so for a while no other node may have had it. */
+  /** The coordinator failed after the commit, so for a while no other node may have had the write. */
   wasStranded?: boolean;
   /** Node name -> the lock that kept the node from sending or receiving the state. */
   locks?: Map<string, PgquorumError>;

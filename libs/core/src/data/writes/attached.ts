@@ -1,4 +1,4 @@
-/** What the routes for vectors can do with an attached table. That depends on its columns. Pure. */
+/** Decides which requests for vectors an attached table supports. That depends on the columns of the table. Pure. */
 import {
   metadataColumn,
   type CollectionDefinition,
@@ -9,7 +9,10 @@ import { checkTenant, storedId, tenantFieldOf, tenantOfId } from '../../collecti
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { checkKey, keyBytesMax, type ItemShape, type StoredIdOf } from './item.ts';
 
-/** Reading and deleting by key always work. A patch works for the columns that the table has. */
+/**
+ * Requests that an attached table may not support. Reading and deleting by key always work, and a patch works for the
+ * columns that the table has.
+ */
 export type TableVerb = 'upsert' | 'search' | 'siblings';
 
 interface Collection {
@@ -34,7 +37,7 @@ export function checkVerb({ name, definition }: Collection, verb: TableVerb): vo
   }
 }
 
-/** A model belongs to an embedding, so a patch of either needs the column of vectors. */
+/** Throws if the patch needs a column that the table lacks. A patch of `model` needs the vector column too. */
 export function checkPatched(collection: Collection, body: Readonly<Record<string, unknown>>): void {
   if (body['embedding'] !== undefined || body['model'] !== undefined) checkVerb(collection, 'upsert');
   if (body['metadata'] !== undefined && metadataColumn(collection.table) === null)
@@ -42,8 +45,8 @@ export function checkPatched(collection: Collection, body: Readonly<Record<strin
 }
 
 /**
- * Every id that a caller sends passes through the function that this returns. Tables that pgquorum created take any
- * text as an id, unless they have tenants. An attached table has key types of its own.
+ * Returns the function that checks each id that a caller sends, and converts it to the stored id. Tables that pgquorum
+ * created take any text as an id, unless they have tenants. An attached table has key types of its own.
  */
 export function storedIds(collection: Collection, tenant: string | null): StoredIdOf {
   const { table, definition } = collection;

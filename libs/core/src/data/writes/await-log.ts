@@ -1,6 +1,6 @@
 /**
- * Waits until the change log has brought writes to enough replicas, however long that takes within the deadline. The
- * caller must know that the identity of the nodes that committed them was confirmed.
+ * Waits until the change log has delivered writes to enough replicas, or until the deadline. The caller must have
+ * checked that the nodes that committed the writes have a confirmed identity.
  */
 import { roundTripTo, type RoutedNode } from '../../cluster/nodes/door.ts';
 import { everyReplica, isMet } from '../../model/consistency.ts';
@@ -14,12 +14,12 @@ import type { CommittedWrite, LevelContext, PendingKey } from './acknowledgement
 
 type Awaited = PendingKey & Pick<CommittedWrite, 'coordinator'>;
 
-/** After this time plus `roundTrips` round trips, the replicas are chosen again. */
+/** A round of waiting lasts this long, plus `roundTrips` round trips. Then the replicas are chosen again. */
 const roundMs = 500;
 const roundTrips = 4;
 const refusedPauseMs = 50;
 
-/** Returns the keys with their holders, by id. */
+/** Returns each key with the nodes that have its writes, by id. */
 export async function awaitLog(
   router: Router,
   context: LevelContext,
@@ -32,7 +32,8 @@ export async function awaitLog(
     const holders = new Set(fresh ? [coordinator] : []);
     return { id, shard, dots, coordinator, holders, sets: replicaLists(collection, shard, nodes) };
   });
-  // The replicas refuse to answer if they have another shard map. If no node can be asked, the old one must do.
+  // Reads the shard map again, because replicas with another map refuse to answer. If no node can be asked, the old map
+  // is kept.
   const readMap = async (): Promise<void> => {
     const older = collection;
     collection = await directory.newerThan(older, deadline).catch(() => older);

@@ -1,7 +1,7 @@
 /**
- * Lets a write that depends on the row build on everything that was acknowledged before it. Any replica may commit
- * upserts and deletes, so the coordinator may lack the last ones. A patch of the old row could undo them, or revive a
- * deleted row. Only the writer of a leased collection has all writes.
+ * Makes sure that a write that depends on the current row, such as a patch, sees all writes acknowledged before it. Any
+ * replica may commit upserts and deletes, so the coordinator may lack the latest of them. A patch of the old row could
+ * undo them, or revive a deleted row. Only the writer of a leased collection has all writes.
  *
  * `seenByOthers` only asks what a majority has seen, and `keysBehind` compares that with the node. `catchUp` copies the
  * missing writes to the node.
@@ -21,9 +21,9 @@ import type { LevelContext } from './acknowledgement.ts';
 import { isFitToWrite } from './write-order.ts';
 
 /**
- * A patch must build on all writes that a majority of these replicas has. Beyond ONE these are the replicas of the
- * shard. At ONE they are the primary and the replica in the gateway's zone, so that a caller's patch builds on its own
- * upsert. Returns null if no other node needs to be asked.
+ * Returns the replicas to ask before a patch: the patch must see all writes that a majority of them has. Beyond ONE
+ * these are the replicas of the shard. At ONE they are the primary and the replica in the gateway's zone, so that a
+ * caller's patch sees the caller's own upsert. Returns null if no other node needs to be asked.
  */
 export function baseReplicas(
   { nodes, placement }: Router,
@@ -38,7 +38,7 @@ export function baseReplicas(
   return isFitToWrite(nearest) ? [[node.name, nearest.name]] : null;
 }
 
-/** Some keys on the node that is to write them. A majority of each of the sets has to be asked. */
+/** Keys, and the node that will write them but may lack earlier writes. A majority of each of `sets` must be asked. */
 export interface Lagging {
   readonly node: RoutedNode;
   readonly items: readonly KeyItem[];
@@ -46,8 +46,8 @@ export interface Lagging {
 }
 
 /**
- * Calls `ask` for the other replicas, until a majority has answered or `givesUp`. Returns whether a majority has
- * answered.
+ * Calls `ask` for the other replicas, until a majority has answered or `givesUp` returns true. Returns whether a
+ * majority has answered.
  */
 async function askMajority(
   { nodes }: Router,
@@ -81,7 +81,7 @@ export async function seenByOthers(
   return isKnown ? new Map(seen) : null;
 }
 
-/** Copies to the node what a majority has of the keys. */
+/** Copies the writes that a majority has of these keys to the node that will write them. */
 export async function catchUp(
   router: Router,
   { collection, deadline }: LevelContext,
@@ -156,9 +156,9 @@ function laggingOf(
 }
 
 /**
- * The keys of which the node lacks a write, and those about which too few replicas have answered. It is for open
- * transactions, and does not check the topology: a change of the topology waits for these transactions, and the check
- * would wait for that change.
+ * Returns the keys of which the node lacks a write, and the keys about which too few replicas have answered. Open
+ * transactions call this, so it does not check the topology: a topology change waits for these transactions, and the
+ * check would wait for that change.
  */
 export async function keysBehind(
   router: Router,

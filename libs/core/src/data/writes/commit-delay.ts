@@ -9,18 +9,18 @@
  */
 import { clearTimer, setTimer } from '../../platform/runtime.ts';
 
-/** If fewer writes than this are under way, new ones are not delayed. */
+/** If fewer writes than this are under way, new writes are not delayed. */
 const siblingsMin = 8;
 /**
  * A group begins at once when it has this many writes. A larger group would save little, and leave the processors idle
  * between its steps.
  */
 const groupMax = 32;
-/** The longest that a group holds up the next, for example if it waits for a lock or for a node. */
+/** The longest time that one group may delay the next group, for example while it waits for a lock or for a node. */
 const holdMsMax = 50;
 /**
- * Callers usually send new writes after their answers. Once the first has come, the next group waits this long for each
- * further write.
+ * Callers usually send new writes as soon as they get their answers. After the first new write has arrived, the next
+ * group waits this long for each further write.
  */
 const gapMs = 2;
 
@@ -41,9 +41,9 @@ export class CommitDelay {
   readonly #after: After;
   readonly #onIdle: () => void;
   readonly #underWay = new Set<Write>();
-  /** Null while writes begin at once. */
+  /** The writes that wait for the next group. Null while writes are not delayed. */
   #next: Write[] | null = null;
-  /** The size of the group that is under way. Once that is answered: the expected size of the next group. */
+  /** The size of the group that is under way. After that group is answered: the expected size of the next group. */
   #size = 0;
   #cancelHold: (() => void) | undefined;
   #cancelGap: (() => void) | undefined;
@@ -53,7 +53,10 @@ export class CommitDelay {
     this.#onIdle = onIdle;
   }
 
-  /** Resolves when the write may begin. Without `answered` it keeps its place in the order, but holds up no other. */
+  /**
+   * Resolves when the write may begin. A write without `answered` keeps its place in the order, but delays no other
+   * write.
+   */
   admit(answered?: Promise<void>): Promise<void> {
     return new Promise((begin) => {
       if (this.#next === null) this.#begin([{ begin, answered }]);
@@ -90,7 +93,7 @@ export class CommitDelay {
     const isAnswered = this.#underWay.size === 0;
     if (this.#next === null) return isAnswered ? this.#onIdle() : undefined;
     if (this.#next.length >= (isAnswered ? Math.min(groupMax, this.#size) : groupMax)) return this.#release();
-    // The gap timer starts with the first new write, which may take longer to come. Until then no write is waiting.
+    // The gap timer starts only when the first new write arrives, which may take longer than `gapMs`.
     if (!isAnswered || this.#next.length === 0) return;
     this.#cancelGap?.();
     this.#cancelGap = this.#after(gapMs, () => this.#release());

@@ -1,12 +1,14 @@
 /**
- * The coordination of one request, for every kind of write (write-kind.ts). `run` has the steps.
+ * Takes one write request from its items to their results, for every kind of write (write-kind.ts). See `run` for the
+ * steps.
  *
  * If a node fails, its keys go to the next node. That is safe even if the failed node has committed them: both writes
- * have the same request id and merge as one. With an idempotency key, the nodes are first asked whether they have it.
+ * have the same request id and merge as one. With an idempotency key, the nodes are first asked whether they have the
+ * write already.
  *
  * A repeated request is answered with what its earlier try wrote. In a leased collection that write may have lost
- * against the next writer (lost-writes.ts). Then it was never done, and is done now. The same holds for a patch that
- * has lost while only a failed node had it.
+ * against the next writer (lost-writes.ts). Then the write counts as never done, and is executed again. So is a patch
+ * that has lost while only a failed node had it.
  */
 import type { RoutedNode } from '../../cluster/nodes/door.ts';
 import { hasCode, isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
@@ -41,7 +43,7 @@ export class Coordination<T extends KeyItem> {
     this.#kind = kind;
   }
 
-  /** Gives each item its result. Returns a token for the writes, or null if they cannot all be named. */
+  /** Gives each item its result. Returns a token for the writes, or null if no token can cover them all. */
   async run(items: readonly T[]): Promise<Token | null> {
     const { replicator, router } = this.#attempt;
     // 1. Nothing is written if the lease is over, or if too few replicas are up.
@@ -58,7 +60,7 @@ export class Coordination<T extends KeyItem> {
     do {
       // 3. One node commits each key.
       await this.#commit(this.#open(left));
-      // 4. Enough replicas get the writes. The item of an earlier try that has lost is open again.
+      // 4. Replicate the writes to enough replicas. If an item's earlier try has lost, the item is committed again.
       const done = left.flatMap(({ id }) => this.committed.get(id) ?? []);
       [, token] = await Promise.all([this.#replicate(done), this.#token()]);
       left = this.#open(left);
@@ -78,7 +80,8 @@ export class Coordination<T extends KeyItem> {
   }
 
   /**
-   * `inDoubt`: the ids whose commit was sent to a node that did not answer. That write may be the reason for a refusal.
+   * Stores the outcomes as results. `inDoubt` has the ids whose commit was sent to a node that did not answer. An error
+   * for such an id may be caused by that very commit, so the outcome is reported as unknown.
    */
   #take(outcomes: Outcomes, inDoubt?: ReadonlySet<string>): void {
     for (const [id, outcome] of outcomes) {
@@ -93,7 +96,7 @@ export class Coordination<T extends KeyItem> {
   }
 
   async #recall(attempt: Attempt, items: readonly T[]): Promise<void> {
-    // If an earlier write has lost, the nodes would only report that one again.
+    // Do not ask once an earlier try is known to have lost: the nodes would only report that try again.
     if (items.length > 0 && attempt.request.bodyHash !== null && this.#lost.size === 0)
       this.#take((await this.#kind.recall?.(attempt, items)) ?? new Map());
   }
@@ -117,7 +120,8 @@ export class Coordination<T extends KeyItem> {
         if (items.length === 0) return [];
         const lost = this.#lost.size === 0 ? {} : { lost: this.#lost };
         const again = { ...request, ...lost, mayBeCommitted: doubtful.length > 0 || this.#lost.size > 0 };
-        // Taken before `commit` may catch up, so that the node refuses the commit if the topology changes meanwhile.
+        // Fix the expected topology before `commit` fetches missing writes, so that the node refuses the commit if the
+        // topology changes meanwhile.
         const expected = expectWriting(attempt.collection, items, { level, fence, nodes: router.nodes });
         const progress: CommitProgress = { commitSent: false, onCommit: () => node.commits.sent() };
         try {
@@ -150,13 +154,16 @@ export class Coordination<T extends KeyItem> {
     );
   }
 
-  /** Adds the acknowledgements to the results, and removes those of earlier tries that have lost. */
+  /**
+   * Replicates the writes, and adds the acknowledgements to the results. Removes the results of earlier tries that have
+   * lost.
+   */
   async #replicate(all: readonly Committed[]): Promise<void> {
     const attempt = this.#attempt;
     const { router, replicator, request, collection, level } = attempt;
-    // A write gets its record only after its row has reached the level.
+    // Skip repeated writes that have a request record: that record is stored only after the row has reached the level.
     const done = all.filter(({ write, record }) => write.fresh || record === undefined);
-    // In a leased collection one node writes a shard, and it has all earlier writes.
+    // A leased collection needs no check for other winners: the only writer of a shard has all earlier writes.
     const wantsWinners =
       level !== 'one' && collection.writers === undefined && this.#kind.blindIn?.(collection) != null;
     const acknowledged = await replicator.replicate(
@@ -167,7 +174,8 @@ export class Coordination<T extends KeyItem> {
         request: done.every(({ isOperation }) => isOperation) ? undefined : requestToRemember(request),
       },
     );
-    // The tries of which one must have won. Other writes are acknowledged even if they lose, and leave a conflict.
+    // Returns the tries of an item, if one of them must have won for the item to be acknowledged. Other writes are
+    // acknowledged even if they lose, and leave a conflict.
     const triesOf = ({
       write: { id, shard, dots },
       tries = [],
@@ -187,7 +195,7 @@ export class Coordination<T extends KeyItem> {
       this.#answer(one, acknowledged.get(one.write.id)!, fates.splice(0, triesOf(one).length));
   }
 
-  /** `fates` are those of the item's earlier tries. */
+  /** Sets the result of one item. `fates` says for each earlier try of the item whether it has won or lost. */
   #answer(one: Committed, acknowledged: Acknowledgement, fates: readonly EarlierOutcome[]): void {
     const { write, tries = write.dots, ifLost } = one;
     const { id } = write;
@@ -208,7 +216,10 @@ export class Coordination<T extends KeyItem> {
       this.#contested.set(id, { write, winners });
   }
 
-  /** Makes sure that no contested write loses to an earlier one. Returns whether a key was written again. */
+  /**
+   * Writes a key again if its write would otherwise lose to an earlier write (superseded-writes.ts). Returns whether
+   * any key was written again.
+   */
   async #writeAgain(items: readonly T[], { deletes, again: kindOf }: BlindKind<T>): Promise<boolean> {
     const { router, request } = this.#attempt;
     const blind = { id: request.id, deletes };
@@ -221,7 +232,7 @@ export class Coordination<T extends KeyItem> {
     for (const { id } of carried) this.#needsRecord(id);
     if (again.length === 0) return false;
     const first = new Map(again.map((write) => [write.id, write]));
-    /** The winners that fulfil the request, as the nodes of the second writes have found them. */
+    /** By id: a winning version that the second write has found on its node, and that already fulfils the request. */
     const winners = new Map<string, Pick<CommittedWrite, 'dots' | 'coordinator'>>();
     const kind = kindOf((node) => ({
       first: new Map(again.map(({ id, dots }) => [id, dots[0]!])),
@@ -232,7 +243,7 @@ export class Coordination<T extends KeyItem> {
         return winners.has(id) || final.has(id);
       },
     }));
-    // Without the hash of its body, the request is not answered with the writes of its earlier tries.
+    // `bodyHash: null` skips the lookup of earlier tries, which would only return the first write again.
     const second = new Coordination({ ...this.#attempt, request: { id: request.id, bodyHash: null } }, kind);
     await second.#commit(items.filter(({ id }) => first.has(id)));
     const replicated = [...second.committed.values()];
@@ -264,7 +275,7 @@ export class Coordination<T extends KeyItem> {
     this.committed.set(id, { ...one, record: { id, origin, counter: String(counter) } });
   }
 
-  /** For a write that is committed, but may not stay. */
+  /** Reports a write that is committed but may still lose: as an error, or as having reached only ONE. */
   #fail(id: string, error: PgquorumError): void {
     const degrades = this.#attempt.onTimeout === 'degrade' && error.entry.retry;
     this.results.set(id, degrades ? { ...(this.results.get(id) as Written), reached: 'one' } : { id, error });

@@ -11,13 +11,16 @@ import type { LevelContext } from './acknowledgement.ts';
 
 type Context = LevelContext & { readonly keyed: { readonly isRetry?: boolean | undefined } | null };
 
-/** In a leased collection, the epochs of the writers decide between the tries (lost-writes.ts). */
+/**
+ * Whether a try could undo later writes. Not in a leased collection: there the epochs of the writers decide between the
+ * tries (lost-writes.ts).
+ */
 const isAtRisk = ({ level, collection }: Context): boolean =>
   level !== 'one' && collection.writers === undefined;
 
 /**
- * An earlier try may have been acknowledged, unless the request is marked as the first. So it writes only if a majority
- * of each of these sets has been asked for that try.
+ * Returns the sets of replicas to ask for an earlier try, which may have been acknowledged. The request writes only
+ * after a majority of each set has answered. Empty at ONE, and if the caller says that this is the first try.
  */
 export function replicasToAsk(context: Context, nodes: RoutedNodes, items: readonly KeyItem[]): ReplicaLists {
   return context.keyed?.isRetry === false || context.level === 'one' ? [] : replicasOf(context, nodes, items);
@@ -36,12 +39,13 @@ export function replicasOf(
 export const requestToRemember = ({ id, bodyHash }: RequestIdentity): string | undefined =>
   bodyHash === null ? undefined : id;
 
-/** A clock that is wildly wrong must not put its time on the writes of other nodes. */
+/** How far a try's timestamp may be ahead of the local clock. Limits the harm of a node whose clock is far off. */
 const aheadMsMax = 60_000;
 
 /**
- * An earlier try may be committed on a node that is cut off. If this try had an earlier time, later writes could lose
- * against that one when the node is back. So this try gets at least the time of the fastest clock.
+ * Gives a retry a timestamp that is not before the fastest node's clock. An earlier try may be committed on a node that
+ * is cut off. If the retry had an earlier timestamp, later writes could lose against the earlier try when that node is
+ * back.
  */
 export function afterEarlierTries(
   context: Context,

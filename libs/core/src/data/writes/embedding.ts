@@ -42,7 +42,7 @@ const leastHalf = 2 ** -25;
 /** The squares of smaller values lose precision, so the direction of a vector of such values is not reliable. */
 const leastSingle = 1e-18;
 
-/** Two bytes for the dimension, and two that are zero. */
+/** The head of pgvector's binary format: two bytes for the dimension, and two that are zero. */
 const headBytes = 4;
 const slabBytesMax = 1024 * 1024;
 
@@ -126,7 +126,7 @@ function checkDimension(length: number, { dimension }: EmbeddingShape): void {
 
 type Precision = Pick<EmbeddingShape, 'vectorType' | 'quantization'>;
 
-/** The table or its index holds half precision. */
+/** Whether the table or its index stores half precision. */
 const isHalf = ({ vectorType, quantization }: Precision): boolean =>
   vectorType === 'halfvec' || quantization === 'halfvec';
 
@@ -219,7 +219,7 @@ export function textOfEmbedding(embedding: Embedding | EmbeddingView): string {
   return 'indices' in embedding ? textOfSparse(embedding) : (pgvector.toSql([...embedding]) as string);
 }
 
-/** Parses pgvector's text format. The first character tells the type. */
+/** Parses pgvector's text format. The first character shows the type. */
 export function embeddingOfText(text: string): EmbeddingView {
   if (text.startsWith('[')) return JSON.parse(text) as number[];
   return text.startsWith('{') ? sparseOfText(text) : text;
@@ -262,7 +262,10 @@ export function encodeBits(bits: string): Buffer {
   return buffer;
 }
 
-/** The text form of a dense embedding, from its binary format. Nine digits keep a number of single precision. */
+/**
+ * The text form of a dense embedding, from its binary format. Nine digits represent a single-precision number without
+ * loss.
+ */
 export function textOfBytes(bytes: Buffer): string {
   const at = (_: unknown, place: number): string => bytes.readFloatBE(headBytes + 4 * place).toPrecision(9);
   return `[${Array.from({ length: bytes.readUInt16BE(0) }, at).join()}]`;

@@ -1,11 +1,11 @@
 /**
- * Keeps the writes of an earlier holder from being acknowledged (G6). Pure.
+ * Keeps the writes of a former lease holder from being acknowledged. Pure.
  *
  * The node that commits a write checks the lease in its transaction. That node may not know the next holder yet. So
  * beyond ONE, a majority of all nodes is asked too, after the write has reached its replicas. If they confirm the
- * lease, the next holder is granted later than that, and its reads at QUORUM find the write.
+ * lease, any next holder gets the lease after that moment, so its reads at QUORUM find the write.
  *
- * The same holds for the writer of a shard in a leased collection, whose lease the gateway names itself.
+ * The writer of a shard in a leased collection is checked in the same way. The gateway adds that lease by itself.
  */
 import { notHeldText, type Fence, type Lease } from '../../cluster/topology/door.ts';
 import type { LeaseReader, LeasesRead, LeaseTimers } from '../../cluster/leases/door.ts';
@@ -16,7 +16,7 @@ import { monotonicMs } from '../../platform/runtime.ts';
 export interface FencedWrite {
   /** In a leased collection: the resource of its shard, and the writer generation in which it was committed. */
   readonly writer?: { readonly resource: string; readonly generation: number | undefined } | undefined;
-  /** The nodes that have it. */
+  /** The nodes that have the write. */
   readonly acks: readonly string[];
 }
 
@@ -27,7 +27,7 @@ const rememberedMax = 10_000;
 export class Fencing {
   readonly #reader: LeaseReader;
   readonly #timers: Pick<LeaseTimers, 'now'>;
-  /** By resource. */
+  /** The epoch that was last read for each lease, and when, by resource. */
   readonly #confirmed = new Map<string, { readonly epoch: number; readonly atMs: number }>();
 
   constructor(reader: LeaseReader, timers: Pick<LeaseTimers, 'now'> = { now: monotonicMs }) {
@@ -36,8 +36,8 @@ export class Fencing {
   }
 
   /**
-   * Throws `fenced` before anything is written. G6 does not depend on this check, which only avoids committing writes
-   * that will be refused.
+   * Throws `fenced` before anything is written. Safety does not depend on this check. It only avoids committing writes
+   * that `after` would refuse.
    */
   async before(fence: Fence): Promise<void> {
     const known = this.#confirmed.get(fence.resource);
@@ -77,7 +77,10 @@ export class Fencing {
   }
 }
 
-/** A repeated request has no writer generation: it was committed earlier. Then the writer must have it. */
+/**
+ * Whether the current writer of the shard has the write. A fresh write must be of the current writer generation. A
+ * repeated request has no generation, so the writer must be among the nodes that have acknowledged it.
+ */
 function isOnWriter({ writer, acks }: FencedWrite, leases: LeasesRead): boolean {
   if (writer === undefined) return true;
   const lease = leases.get(writer.resource);

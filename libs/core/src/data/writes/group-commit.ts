@@ -1,10 +1,10 @@
 /**
- * Commits writes on one node. Those that wait for it at the same time share a transaction (replica/group-queue.ts), if
- * they do the same in the same collection.
+ * Commits writes on one node. Writes that wait for the node at the same time share a transaction
+ * (replica/group-queue.ts), if they are of the same kind and in the same collection.
  *
- * Each collection has its own queue. It takes at most half of the node's sessions for groups, half for requests that
- * run alone, and a quarter for those that wait for locked rows. If the whole table is locked, they fail with
- * `table_busy`, and the router finds another node.
+ * Each collection has its own queue. A queue takes at most half of the node's sessions for groups, half for requests
+ * that run alone, and a quarter for requests that wait for locked rows. If the whole table is locked, the writes fail
+ * with `table_busy`, and the router finds another node.
  */
 import { retry, type RetryPolicy } from '../../platform/loops.ts';
 import { isKind } from '../../postgres/classify.ts';
@@ -14,7 +14,7 @@ import type { Replica } from '../../replica/port.ts';
 import { bytesOf, type WriteGroup, type KeyItem, type WritePart } from '../../replica/writes.ts';
 import { CommitDelay } from './commit-delay.ts';
 
-/** One way to write. Only requests with the same object share a transaction. */
+/** Commits one kind of write. Requests share a transaction only if they use the same `GroupWrite` object. */
 export interface GroupWrite<T extends KeyItem, R> {
   commitOn(replica: Replica, group: WriteGroup<T>): Promise<R>;
 }

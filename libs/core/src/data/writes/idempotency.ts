@@ -6,9 +6,9 @@
  * write again, and could undo a later write. So a request that is marked as a retry first asks all nodes, here.
  *
  * Beyond ONE a majority must answer, so an acknowledged try is always found. If a node that does not answer has a try
- * that was never acknowledged, the write is done again under the same request id, and both count as one write.
- * That id includes the hash of the body. Two bodies under one key are refused where a node sees both. Otherwise they
- * are two writes.
+ * that was never acknowledged, the write is done again under the same request id, and both count as one write. The
+ * request id includes the hash of the body. A second body under the same key is refused if a node sees both bodies.
+ * Otherwise they count as two writes.
  */
 import type { RoutedNode } from '../../cluster/nodes/door.ts';
 import type { CollectionTable } from '../../collections/definition.ts';
@@ -54,9 +54,9 @@ export async function recallRequest(
 }
 
 /**
- * Collects what the nodes have recorded of the request. Stops waiting as soon as everything is known. Until then it
- * waits for a node that is silent, until that node is found to be down: that node alone may have recorded a write which
- * others have replaced since, and the write would be done twice.
+ * Collects what the nodes have recorded of the request. Stops waiting as soon as everything is known. Otherwise waits
+ * for a silent node until that node is found to be down. The silent node may be the only one that has recorded a write
+ * which was replaced since, and without its answer the write would be done twice.
  */
 export async function askAboutRequest<R>(options: AskOptions<R>): Promise<R[]> {
   const recorded: R[] = [];
@@ -66,7 +66,7 @@ export async function askAboutRequest<R>(options: AskOptions<R>): Promise<R[]> {
   const take = async (node: RoutedNode): Promise<void> => {
     const { replicas, recall, request, deadline, collection } = options;
     const answer = await recall(replicas.of(node), { request, deadline }).catch((cause: unknown) => {
-      // The request does not fail for that, since its shards may be on other nodes.
+      // A node that cannot answer does not fail the request, since the request's shards may be on other nodes.
       if (cannotAnswer(node, cause)) return null;
       throw requestError(cause, collection);
     });
@@ -88,15 +88,17 @@ export async function askAboutRequest<R>(options: AskOptions<R>): Promise<R[]> {
       'replicas_unavailable',
       'too few nodes could look up the idempotency key, so the request was not run',
     );
-  // Two bodies may both have been written, on different nodes. The repeat of each gets its own answer.
+  // Refuse a reused key only if this body was never written. Two bodies may both have been written, on different nodes,
+  // and then a repeat of either gets its own answer.
   if (recorded.length === 0 && hashes.size > 0 && !hashes.has(options.request.bodyHash!))
     throw new PgquorumError(...keyReused);
   return recorded;
 }
 
 /**
- * A record whose write is still the current version of the key (with an hlc) is better than one without. The second
- * write of a request is better than the first one (superseded-writes.ts). Any write is better than none.
+ * Chooses between two nodes' records of one key. A record whose write is still the current version of the key (with an
+ * hlc) is better than one without. The second write of a request is better than the first one (superseded-writes.ts).
+ * Any write is better than none.
  */
 const isBetter = (one: RecordedKey, than: RecordedKey | undefined): boolean =>
   than === undefined ||

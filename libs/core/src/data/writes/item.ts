@@ -26,7 +26,7 @@ export type ParsedItem<T> =
   | { readonly ok: false; readonly id: string | null; readonly error: PgquorumError };
 
 export interface ItemShape extends EmbeddingShape, Partitioned {
-  /** Default: any text is an id. */
+  /** Checks an id and converts it to the stored id. Default: any text is an id. */
   readonly storedIdOf?: StoredIdOf;
   /** The field of the metadata that must name the tenant of the id. */
   readonly tenantField?: string | undefined;
@@ -41,7 +41,7 @@ export interface ItemShape extends EmbeddingShape, Partitioned {
   readonly embedsNull?: boolean | undefined;
 }
 
-/** An integer counts as its text. Everything else is returned as it is. */
+/** Converts an integer id to its text. Returns any other value unchanged. */
 export function idText(id: unknown): unknown {
   if (isRawNumber(id)) return /^-?\d+$/.test(id.rawJSON) ? id.rawJSON : id;
   if (typeof id !== 'number' || !Number.isInteger(id)) return id;
@@ -143,7 +143,7 @@ function attempt<T>(given: unknown, parse: () => T): ParsedItem<T> {
 function repeatedIds(ids: readonly unknown[]): ReadonlySet<unknown> {
   const once = new Set<unknown>();
   const twice = new Set<unknown>();
-  // Ids that are too long fail anyway, and a set is slow to tell them apart.
+  // Skip ids that are too long: they fail anyway, and make a `Set` slow.
   for (const id of ids.map(idText))
     if (typeof id === 'string' && id.length <= keyBytesMax) (once.has(id) ? twice : once).add(id);
   return twice;
@@ -169,7 +169,8 @@ function itemOf(
   const text = textOfItem(value, shape);
   if (shape.withoutMetadata === true && value['metadata'] !== undefined)
     throw new PgquorumError('invalid_metadata', 'metadata: the table has no metadata column');
-  // Before the embedding: a writer with another model should hear that, and not that its dimension is wrong.
+  // Check the model before the embedding, so that a caller with another model gets an error about the model, and not
+  // about the dimension.
   const model = (embedding === null ? namedModel : modelOfEmbedding)(value['model'], shape.models);
   return {
     id,
@@ -219,7 +220,7 @@ export function metadataText(metadata: unknown): string {
   if (metadata === undefined) return '{}';
   if (!isObject(metadata) || isRawNumber(metadata))
     throw new PgquorumError('invalid_metadata', 'metadata: must be an object');
-  // The texts are counted first, so that huge metadata is refused before it is copied.
+  // `checkJson` counts the characters first, so that huge metadata is refused before `JSON.stringify` copies it.
   checkJson(metadata, 1, { characters: metadataBytesMax });
   const text = JSON.stringify(metadata);
   if (Buffer.byteLength(text) > metadataBytesMax) throw metadataTooLarge();

@@ -1,11 +1,12 @@
 /**
  * Finds out whether the write of an earlier try of a request has lost against a concurrent write.
  *
- * The replicas may have seen a write that was never in the row. An old writer of a leased collection may have committed
- * it while the new writer changed the same row. Such a write must not be acknowledged when its request is repeated. A
- * write has lost if the newest version of its key has not seen it. But the next version sees winner and loser alike.
- * Then the loss shows in the conflict record, or in the writer's note in pgquorum.lost_write. The note also covers
- * writes that have no record, because the old writer had overwritten them.
+ * The replicas may have seen a write that was never in the row. For example, an old writer of a leased collection may
+ * have committed a write while the new writer changed the same row. Such a write must not be acknowledged when its
+ * request is repeated. A write has lost if the newest version of its key has not seen it. That test fails once the key
+ * is written again, because the new version has seen both winner and loser. Then the loss shows in the conflict record,
+ * or in the writer's entry in pgquorum.lost_write. That table also covers writes that have no conflict record, because
+ * the old writer had overwritten them.
  */
 import type { RoutedNode, RoutedNodes } from '../../cluster/nodes/door.ts';
 import { versionEpoch } from '../../collections/epoch.ts';
@@ -56,7 +57,10 @@ const writersOf = ({ collection }: LevelContext): Guard | undefined =>
 export interface EarlierOptions {
   /** Default: the leases of a leased collection. */
   readonly guard?: Guard | undefined;
-  /** Set if the writes are all known tries of this request. If the nodes know another one, that may have won. */
+  /**
+   * The id of the request. Set it if `writes` has all tries that the caller knows. If the nodes know a further try,
+   * that try may have won.
+   */
   readonly request?: string | undefined;
 }
 
@@ -67,8 +71,8 @@ const otherTry = (): PgquorumError =>
   );
 
 /**
- * Asks all replicas that are up. Beyond ONE, call it after the writes were brought to the writers of their shards: only
- * then is their fate decided.
+ * Returns the outcome of each write, after asking all replicas that are up. Beyond ONE, call it after the writes have
+ * reached the writers of their shards: only then is the outcome decided.
  */
 export async function earlierOutcomes(
   replicas: Replicas,
@@ -150,7 +154,8 @@ function outcomeOf(
   if (isSuperseded || (!isNewest && evidence.some(({ isLost }) => isLost))) return 'lost';
   if (guard === undefined || level === 'one') return 'won';
   const generation = Math.max(0, ...evidence.map((one) => one.generation ?? 0));
-  // A node that was the writer in between may have a write of the row that will win when it arrives.
+  // Whether this node may have been the shard's writer since the newest known version. It may then have a write of the
+  // row that will win when it arrives.
   const mayBeSupersededOn = (name: string): boolean =>
     newest !== undefined &&
     newest.epoch < versionEpoch(collection.epoch, generation) &&

@@ -18,7 +18,7 @@ export interface LevelCallOptions {
 }
 
 export interface WriteOptions extends LevelCallOptions {
-  /** Undefined if the request names none. */
+  /** Undefined if the request names no coordinator. */
   readonly coordinator: 'primary' | 'nearest' | undefined;
 }
 

@@ -1,10 +1,10 @@
 /**
  * Keeps a gateway from running patches of one row on two nodes at the same time.
  *
- * A patch builds on what a majority has of its row, and on what its own node has. If the gateway turns to another node,
- * for example because the primary is back, its last patches on the first node may not have reached a majority yet. A
- * patch on the new node would then be in conflict with them, and one side would lose. So it waits until they are
- * answered.
+ * A patch sees the writes of its row that a majority has, and those that its own node has. If the gateway turns to
+ * another node, for example because the primary is back, its last patches on the first node may not have reached a
+ * majority yet. A patch on the new node would then be in conflict with them, and one side would lose. So the new patch
+ * waits until the earlier patches are answered.
  */
 import type { RoutedNode } from '../../cluster/nodes/door.ts';
 import { until } from '../../platform/loops.ts';
@@ -13,9 +13,9 @@ import { isFitToWrite } from './write-order.ts';
 
 const pollMs = 5;
 
-/** One patch, until it is answered. */
+/** Records on which node one patch runs, until the patch is answered. */
 export interface Place extends Disposable {
-  /** Call this before the patch is sent to a node. */
+  /** Call this before the patch is sent to a node. Waits while the row has patches on other nodes. */
   take(node: RoutedNode, deadline: Deadline): Promise<void>;
 }
 
@@ -33,14 +33,15 @@ export class PatchedRows {
       this.#rows.set(row, (this.#rows.get(row) ?? new Map<Place, RoutedNode>()).set(place, node));
       return true;
     };
-    // Nobody waits for a node that has failed. Its patches go to another node, or are answered when it is back.
+    // Whether no other node runs a patch of the row. A failed node does not count: its patches go to another node, or
+    // are answered when it is back.
     const isFree = ({ name }: RoutedNode): boolean =>
       [...(this.#rows.get(row)?.values() ?? [])].every(
         (other) => other.name === name || !isFitToWrite(other),
       );
     const place: Place = {
       async take(node, deadline) {
-        // A patch that waits has no place, so two never wait for each other.
+        // Give up the previous place before waiting, so that two patches never wait for each other.
         leave();
         const patience = { everyMs: pollMs, withinMs: remainingMs(deadline) / 2, deadline };
         if (!(await until(() => isFree(node) && enter(node), patience))) enter(node);

@@ -1,7 +1,7 @@
 /**
  * Patches, as a kind of write (write-kind.ts). A request has one patch.
  *
- * A patch is done only if its node has seen what other replicas have of the key (catch-up.ts). If the gateway's own
+ * A patch runs only if its node has the writes that other replicas have of the key (catch-up.ts). If the gateway's own
  * replica and that node are a majority, this costs no round trip between regions. The query to the other replicas
  * cannot be sent together with the patch: nothing rolls back a committed write.
  *
@@ -62,7 +62,7 @@ export const patching: WriteKind<PatchItem> = {
       request,
       deadline,
       recall: (replica, question) => replica.recallPatch(question, collection.table, item!.id),
-      // If one try has lost, another one may have won.
+      // If a try must have won, wait for all nodes: one try may have lost while another has won.
       isAll: (found) => !mustHaveWon(attempt, item!) && found.some((record) => isNow(record, record.now)),
     });
     return new Map(records.length === 0 ? [] : [[item!.id, earlier(attempt, item!, records)]]);
@@ -71,10 +71,12 @@ export const patching: WriteKind<PatchItem> = {
     const found = attempt.collection.writers === undefined ? undefined : foundInstead(cause);
     return found === undefined || attempt.level === 'one' ? null : doubtRefusal(attempt, item!, node!, found);
   },
-  // A restored node may not know a folded increment yet, and a repeat with If-Match could get 412 for its own write.
+  // A second write would do harm in two cases. An increment could count twice, because a restored node may not know a
+  // folded increment yet. A repeat with If-Match could get 412 because of its own earlier write.
   isDelicate: ({ operations, ifMatch }) => operations !== null || ifMatch !== null,
   countsTwice: ({ operations }) => operations !== null,
-  // Another gateway may not have seen the lock yet. Without waiting, two nodes could accept the same version.
+  // A patch with If-Match stays on a locked node. Other gateways may not have seen the lock and still use that node, so
+  // two nodes could accept the same version.
   waitsForLock: ({ ifMatch }) => ifMatch !== null,
 };
 
@@ -84,7 +86,7 @@ const patchRows: GroupWrite<BasedPatch, ReadonlyMap<string, PatchOutcome>> = {
 
 type DonePatch = Exclude<PatchOutcome, { kind: 'refused' | 'behind' }>;
 
-/** How often a patch is tried on a node that lacks a write of its key, before the gateway brings that write there. */
+/** How often a patch is tried on a node that lacks a write of its key, before the gateway copies that write there. */
 const triesBeforeCatchUp = 2;
 
 /** Throws if the patch is refused. */
@@ -102,7 +104,7 @@ async function patchOn(attempt: NodeAttempt, item: PatchItem): Promise<DonePatch
   if (sets !== null && (level !== 'one' || request.mayBeCommitted !== true)) {
     const lagging = { node, items: [item], sets };
     const seen = await seenByOthers(router, attempt, lagging);
-    // The change log is usually a moment behind the first try.
+    // If the node lacks a write, try again: the change log usually delivers that write a moment later.
     for (let tries = 0; seen !== null && tries < triesBeforeCatchUp; tries++) {
       const outcome = await send({ ...item, needs: seen.get(item.id) ?? {} });
       if (outcome !== null) return outcome;
@@ -117,7 +119,7 @@ function written(attempt: NodeAttempt, item: PatchItem, outcome: WrittenPatch): 
   const { router, node, collection } = attempt;
   const { operation, unchanged, confirmed } = outcome;
   const version = versionView(outcome.version, (number) => router.nodes.nameOf(number));
-  // A patch of CRDT fields alone makes no new version of the row. That version belongs to an earlier write.
+  // A patch of CRDT fields alone makes no new version of the row. `outcome.version` is then that of an earlier write.
   const dots = [
     ...(operation === null || patchesRow(item) ? [outcome.version] : []),
     ...(operation === null ? [] : [operation]),
@@ -144,7 +146,8 @@ function earlier(attempt: Attempt, item: PatchItem, records: readonly PatchRecor
   const { id, shard, ifMatch, operations } = item;
   const result = recordedResult(attempt, item, records);
   const rows = records.filter(({ operation }) => !operation);
-  // In a leased collection the writer checks again, because it may know of another try.
+  // If an earlier try with If-Match has lost, the patch fails. In a leased collection a patch without CRDT operations
+  // is sent again instead, because the writer may know of another try.
   const isFinal = ifMatch !== null && (attempt.collection.writers === undefined || operations !== null);
   const lostText =
     `another write has replaced version ${ifMatch} at the same time, and this patch has lost against it` +
@@ -165,13 +168,16 @@ function earlier(attempt: Attempt, item: PatchItem, records: readonly PatchRecor
 }
 
 /**
- * Whether a repeat fails if its earlier write has lost. Otherwise concurrent writes are all acknowledged, and leave a
- * conflict.
+ * Whether an earlier try of the patch counts only if it has won. For other patches, concurrent writes are all
+ * acknowledged, and leave a conflict.
  */
 const mustHaveWon = ({ collection }: Attempt, { ifMatch }: PatchItem): boolean =>
   collection.writers !== undefined || ifMatch !== null;
 
-/** The full version is known only while it is still the row's current one. */
+/**
+ * Builds the answer from the records of earlier tries. The full version is known only while it is still the row's
+ * current version.
+ */
 function recordedResult(attempt: Attempt, item: PatchItem, records: readonly PatchRecord[]): Written {
   const { nodes } = attempt.router;
   const rows = records.filter((record) => !record.operation);
@@ -207,8 +213,9 @@ const resultOf = (
 });
 
 /**
- * Returns null if the version that made If-Match fail will stay. The node may no longer be the writer, or it may be the
- * only one with that version. Then the expected version can still be the current one.
+ * Checks a refusal for If-Match in a leased collection. The refusing node may no longer be the writer, or may be the
+ * only node with the version that it has found. The expected version could then still be the current one. Returns the
+ * error to report instead, or null if the refusal is valid.
  */
 async function doubtRefusal(
   attempt: Attempt,

@@ -1,11 +1,12 @@
 /**
  * The second half of a write at QUORUM or ALL. One node, the coordinator, has committed the write. The change log is
- * bringing it to the other replicas of its shard, and this class waits until enough of them have it. If the log is
- * slow or stands still, it sends them the state of the key, without what a patch has left unchanged.
+ * bringing it to the other replicas of its shard, and this class waits until enough of them have it. If the log is slow
+ * or stands still, this class sends the state of the key directly, without the values that a patch has left unchanged.
  *
- * A replica counts if two things hold. It expects the same replicas as the gateway, which its own transaction checks.
- * And what it has seen of the key covers the write and is on its disk. Nothing here undoes a write: it is valid from
- * its first commit. If too few replicas answer in time, the change log still brings it to the others.
+ * A replica counts towards the level on two conditions. First, it expects the same set of replicas as the gateway,
+ * which it checks in its own transaction. Second, its state of the key includes the write, and is on disk. Nothing here
+ * undoes a write: a write is valid from its first commit. If too few replicas answer in time, the change log still
+ * brings it to the others.
  */
 import type { RoutedNode } from '../../cluster/nodes/door.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
@@ -46,14 +47,14 @@ type Sending = Omit<LevelContext, 'onTimeout'>;
 /** A node to read the states from. */
 interface Source {
   readonly node: RoutedNode;
-  /** It committed the writes of this request, and checked the topology when it did. */
+  /** True if this node committed the writes of this request. It checked the topology when it did. */
   readonly hasCommitted?: boolean;
-  /** States that were read from it after it committed the writes. */
+  /** States that were already read from this node after it committed the writes. */
   readonly known?: ReadonlyMap<string, WriteChange> | undefined;
   readonly unchanged?: Unchanged | undefined;
 }
 
-/** Records that a node has the write, and its winner if that is another write. */
+/** Records that a node has the write. If another write wins on that node, also records that winner. */
 function addHolder(key: PendingKey, { name }: RoutedNode, winner: Winner | null | undefined): void {
   key.holders.add(name);
   key.locks?.delete(name);
@@ -86,14 +87,17 @@ export class QuorumReplicator {
     this.#logger = parts.logger;
   }
 
-  /** Called before anything is written. Throws `fenced` if most nodes say that the lease of the request is over. */
+  /**
+   * Called before anything is written. Throws `fenced` if a majority of the nodes says that the lease of the request is
+   * over.
+   */
   async checkFence({ fence, level }: Pick<LevelContext, 'fence' | 'level'>): Promise<void> {
     if (fence !== undefined && level !== 'one') await this.#fencing.before(fence);
   }
 
   /**
    * Called before anything is written. Returns why the level cannot be reached, or null if enough replicas are up. If a
-   * node counts as down only since a moment ago, this waits until it is up again or has been down for longer.
+   * needed node was marked as down only a moment ago, waits until it is clear whether that node is really down.
    */
   async unreachable(
     { collection, level, deadline }: LevelContext,
@@ -176,7 +180,7 @@ export class QuorumReplicator {
         if (arrived.has(key) && (isConfirmed || key.dots.every(({ origin }) => origin === number)))
           addHolder(key, node, arrived.get(key));
     });
-    await within(deadline, Promise.all(arriving)).catch(() => undefined); // the holders show what was reached
+    await within(deadline, Promise.all(arriving)).catch(() => undefined); // `key.holders` has the result
   }
 
   /** Replicates writes from their coordinators to the other replicas. Returns the nodes that have each write. */
@@ -199,7 +203,7 @@ export class QuorumReplicator {
       }),
     );
     if (level !== 'one') {
-      // The shards of repeated writes may have moved since, each to different nodes. So they are handled by shard.
+      // Repeated writes are grouped by shard, because their shards may have moved since, each to different nodes.
       const together = Map.groupBy(writes, ({ coordinator, fresh, shard }) =>
         fresh ? coordinator : `${coordinator} ${shard}`,
       );
@@ -216,7 +220,10 @@ export class QuorumReplicator {
     return this.#confirmLeases(context, writes, spreading);
   }
 
-  /** Like `replicate`, but never sends a state: the writes must reach each replica together, as the log brings them. */
+  /**
+   * Like `replicate`, but only waits for the change log, and never sends states. For writes that must reach each
+   * replica together.
+   */
   async awaitLog(
     context: LevelContext,
     writes: readonly CommittedWrite[],
@@ -287,8 +294,8 @@ export class QuorumReplicator {
   }
 
   /**
-   * A round tries one source after the other. The next round begins at once if a node has a newer map, and after a
-   * pause if a node could not be reached.
+   * Sends states in rounds. A round tries one source node after the other. The next round begins at once if a node has
+   * a newer shard map, and after a pause if a node could not be reached.
    */
   async #sendInRounds(
     keys: readonly PendingKey[],
@@ -330,7 +337,8 @@ export class QuorumReplicator {
       addHolder(key, source.node, isOther ? { version, seen: seen ?? version.clock } : null);
     }
     let whole: Promise<typeof states> | undefined;
-    // Each replica falls back by itself, so one that does not answer delays no other.
+    // If a replica needs the whole rows, they are sent to it separately. So a replica that does not answer delays no
+    // other.
     const send: Send = async (node, some) => {
       const sendFrom = (from: typeof states): Promise<Arrived> =>
         this.#router.replicas.of(node).mergeStates(
@@ -348,7 +356,7 @@ export class QuorumReplicator {
         return sendFrom(found);
       }
     };
-    // The holders show what was reached.
+    // Errors are ignored, because `holders` of each key shows which nodes have it.
     await within(deadline, this.#send([...states.keys()], send, sending)).catch(() => undefined);
   }
 
@@ -369,7 +377,8 @@ export class QuorumReplicator {
       const state = states.get(textOf(key));
       const seen = state?.seen ?? state?.version.clock;
       if (seen === undefined || !key.dots.every((dot) => covers(seen, dot))) continue;
-      // If the coordinator does not remember the request, no node does: a trigger has skipped the write.
+      // The state must name the request, unless it comes from the coordinator. If the coordinator does not remember the
+      // request, a trigger has skipped the write, and no node remembers it.
       const isCoordinator = key.dots.some(({ origin }) => this.#router.nodes.nameOf(origin) === node.name);
       if (isCoordinator || namesRequest(state!, key.request)) found.set(key, state!);
     }
@@ -419,7 +428,8 @@ export class QuorumReplicator {
         const arrived = await send(node, some);
         for (const key of some) addHolder(key, node, arrived.get(key));
       } catch (cause) {
-        // A row that the node can never accept must not keep the others out. The change log does the same.
+        // Send the keys one by one, so that a row that the node can never accept does not block the others. Applying
+        // the change log does the same.
         if (some.length > 1 && classifyFailure(cause).kind === 'poison')
           return Promise.all(some.map((key) => deliver(node, [key])));
         for (const key of some) recordFailure(key, node, cause);
@@ -435,7 +445,9 @@ export class QuorumReplicator {
     await enough(sent, () => lacking(level, keys).length === 0);
   }
 
-  /** If no node can be asked, returns the same row, and the caller tries again with it. */
+  /**
+   * Reads the collection again. If no node can be asked, returns the given collection, and the caller retries with it.
+   */
   #newerThan(collection: CollectionRow, deadline: Deadline): Promise<CollectionRow> {
     return this.#router.directory.newerThan(collection, deadline).catch(() => collection);
   }
@@ -457,7 +469,9 @@ const acknowledgements = (
 const lostPauseMs = 100;
 const doubtPollMs = 10;
 
-/* The last step of a write beyond ONE that needs a lease: its caller's, or that of its shard's writer (fencing.ts). */
+/*
+ * The last step of a write beyond ONE: confirms the caller's lease, and the lease of the shard's writer (fencing.ts).
+ */
 
 export interface Confirming extends LevelContext {
   readonly fencing: Fencing;
@@ -486,7 +500,7 @@ async function confirmLeases(
     );
   let refusals = await refusalsIn(collection);
   if (collection.writers !== undefined && refusals.some((refusal) => refusal !== null)) {
-    // The leases also end when the collection stops being leased.
+    // Read the collection again: the leases may have ended because it is no longer leased.
     const now = await newer();
     const repeated = done.filter(({ fresh }, at) => !fresh && refusals[at] !== null);
     await Promise.all(
@@ -499,7 +513,10 @@ async function confirmLeases(
   return acknowledged;
 }
 
-/** A repeated write counts only if the writer has it, but the quorum may have been reached without the writer. */
+/**
+ * Adds the shard's writer to the acknowledgements if it has the write. A repeated write counts only if the writer has
+ * it, but the quorum may have been reached without the writer.
+ */
 async function askWriter(
   { collection, isOn }: Confirming,
   write: CommittedWrite,

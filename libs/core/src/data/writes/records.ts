@@ -1,11 +1,11 @@
 /**
- * The records of requests with an idempotency key. There is one rule (docs/concepts/consistency.md): a request is
- * acknowledged only when its record has reached its level, and a repeat beyond ONE runs only if a majority knows no
- * record of it (idempotency.ts).
+ * Stores and finds the records by which nodes remember requests with an idempotency key. There is one rule
+ * (docs/concepts/consistency.md): a request is acknowledged only when its record has reached its level, and a repeat
+ * beyond ONE runs only after a majority has answered that it has no such record (idempotency.ts).
  *
- * The record of a written row is its version, which names the request. Everything else is a RequestRecord. One node
- * stores that first, and its change log brings it to all others. The gateway also sends it to as many nodes as the
- * level needs.
+ * For a written row, the version serves as the record, because it names the request. Everything else needs a
+ * RequestRecord. One node stores the RequestRecord first, and its change log delivers it to all others. The gateway
+ * also sends it to as many nodes as the level needs.
  */
 import { withFirst, type RoutedNode, type RoutedNodes } from '../../cluster/nodes/door.ts';
 import type { RequestRecord } from '../../model/changes/change.ts';
@@ -31,8 +31,8 @@ export const isMajorityUp = (nodes: RoutedNodes): boolean =>
   isMet('quorum', everyNode(nodes), new Set(nodes.all.flatMap(({ name, isUp }) => (isUp ? [name] : []))));
 
 /**
- * Asks all nodes for the records of a key, until one has a record that `isFinal`. Beyond ONE, throws if there is none
- * and no majority has answered. Throws if the key was used with another body.
+ * Asks all nodes for the records of an idempotency key, until one has a record for which `isFinal` is true. Beyond ONE,
+ * throws if there is no such record and no majority has answered. Throws if the key was used with another body.
  */
 export function findRecords(
   replicas: Replicas,
@@ -52,11 +52,14 @@ export function findRecords(
 
 export interface Stored {
   readonly record: RequestRecord;
-  /** The names of the nodes that are known to have it on disk. */
+  /** The names of the nodes that are known to have the record on disk. */
   readonly holders: readonly string[];
 }
 
-/** Stores a record on the first of these nodes that can. If the node has one of that name, that one is returned. */
+/**
+ * Stores a record on the first of these nodes that can. If that node already has a record of this name, returns the
+ * existing record.
+ */
 export function storeRecord(
   replicas: Replicas,
   order: readonly RoutedNode[],
@@ -72,12 +75,13 @@ export function storeRecord(
 const resendPauseMs = 100;
 
 /**
- * Sends a record to the nodes that may lack it, until the level or the deadline is reached. Returns the level that it
- * has reached. If it belongs to no shard, ALL needs a majority and all nodes that are up: a node that has none of the
- * request's rows must not stop it.
+ * Sends a record to the nodes that may lack it, until the level or the deadline is reached. Returns the level that the
+ * record has reached. If the record belongs to no shard, ALL means a majority and all nodes that are up. So a failed
+ * node that has none of the request's rows does not block the request.
  *
- * Two tries may store different plans, on different nodes. A node keeps the first that it gets, and counts only for
- * that one. So at most one plan reaches a majority. Throws if this one cannot any more.
+ * Two tries of a request may store different records of the same name (two plans, see ../rows/change-call.pg.ts). A
+ * node keeps the first one that it gets, and counts only for that one. So at most one of them reaches a majority.
+ * Throws if this record can no longer do so.
  */
 export async function replicateRecord(
   replicas: Replicas,

@@ -18,7 +18,7 @@ export interface WriteContext extends LevelContext, WriteOrderOptions {
     readonly idempotencyKey: string;
     readonly verb: string;
     readonly body: string | Uint8Array;
-    /** Whether the request may have been sent before. Undefined if the caller has not said so. */
+    /** Whether the request may have been sent before. Undefined if the caller does not say. */
     readonly isRetry?: boolean | undefined;
   } | null;
   /** Set for a write without an idempotency key that is tried more than once. All tries then count as one write. */
@@ -45,9 +45,9 @@ export const isNotFound = (result: object | { readonly error: PgquorumError }): 
   'error' in result && result.error.code === 'vector_not_found';
 
 /**
- * Whether all nodes are asked about the idempotency key before anything is written. A request that is not marked either
- * way counts as a retry in a process without a zone, and where a second write would break a promise: in a
- * leased collection, and if it `isDelicate`.
+ * Whether all nodes are asked about the idempotency key before anything is written. If the caller does not say whether
+ * the request is a retry, it counts as one in three cases: the process has no zone, the collection is leased, or
+ * `isDelicate` is set. In the last two, a second write would break a guarantee.
  */
 export const countsAsRetry = (
   { keyed, collection }: WriteContext,
@@ -62,7 +62,10 @@ export const asRetry = (context: WriteContext): WriteContext => ({
   keyed: context.keyed && { ...context.keyed, isRetry: true },
 });
 
-/** Each repeat has the same id, whichever node takes it. The same key from two callers means two requests. */
+/**
+ * Derives the id of a request. Each repeat has the same id, whichever node takes it. The same idempotency key from two
+ * callers gives two ids.
+ */
 export function identify({ keyed, collection, requestId }: WriteContext): RequestIdentity {
   if (keyed === null) return { id: requestId ?? randomId(), bodyHash: null };
   const keyId = keyedRequestId(hashOf([keyed.principal, collection.name].join('\0'), keyed.idempotencyKey));

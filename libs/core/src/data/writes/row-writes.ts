@@ -29,8 +29,8 @@ import {
 type RowWrite<T extends KeyItem> = GroupWrite<T, NodeOutcome>;
 
 /**
- * A kind that writes whole keys, any number at once. If it `readsRows`, the coordinator first gets what a majority has
- * of them. Keys that the write leaves out count as not found.
+ * Builds a kind of write that writes whole keys, any number at once. If `readsRows` returns true, the coordinator first
+ * fetches the writes that a majority has of these keys. Keys that were not written count as not found.
  */
 export const rowKind = <T extends KeyItem>(
   write: RowWrite<T>,
@@ -71,7 +71,7 @@ function blindKind<T extends KeyItem>(
 ): WriteKind<T> {
   const blind: BlindKind<T> = {
     deletes,
-    // No other request has this object, so none shares the transaction.
+    // The second write gets a new `GroupWrite` object, so that it shares its transaction with no other request.
     again: (second) =>
       rowKind({
         ...write,
@@ -81,10 +81,16 @@ function blindKind<T extends KeyItem>(
   return { ...rowKind(write, readsRows), blindIn: (collection) => (readsRows(collection) ? null : blind) };
 }
 
-/** An earlier write that the coordinator lacks would become a conflict, and the resolver might prefer it. */
+/**
+ * With a custom resolver, the coordinator must fetch earlier writes first. A write that it lacks would become a
+ * conflict, and the resolver might prefer that older write.
+ */
 const hasResolver = ({ definition }: CollectionRow): boolean => definition.conflicts.strategy === 'custom';
 
-/** An upsert keeps the other columns of an attached table, and CRDT fields unless the row was deleted. */
+/**
+ * Whether an upsert keeps parts of the old row: the other columns of an attached table, or CRDT fields (unless the row
+ * was deleted).
+ */
 const keepsParts = ({ definition: { attached, conflicts } }: CollectionRow): boolean =>
   attached !== undefined || Object.keys(conflicts.crdt ?? {}).length > 0;
 
@@ -105,7 +111,7 @@ const notFound = (): Outcome => ({
   error: new PgquorumError('vector_not_found', 'there was nothing to delete'),
 });
 
-/** The dot of the row comes first. */
+/** The dot of the row, followed by the dot of its operation on CRDT fields, if there is one. */
 const dotsOf = (row: Pick<WrittenKey, 'origin' | 'counter' | 'operation'>): Dot[] => [
   dotOf(row),
   ...(row.operation == null ? [] : [dotOf(row.operation)]),

@@ -20,11 +20,11 @@ export interface SparseVector {
 /** A sparse vector in requests and answers. */
 export type SparseVectorJson = Omit<SparseVector, 'kind'>;
 
-/** The limit of pgvector. */
+/** The most nonzero elements that pgvector allows in a sparse vector. */
 export const nonZeroMax = 16_000;
 /**
- * Distances are computed in single precision. With values below this limit, the squares of 16,000 differences still
- * fit.
+ * Distances are computed in single precision. With values below this limit, the sum of 16,000 squared differences does
+ * not overflow.
  */
 export const valueLimit = 1e16;
 

@@ -2,14 +2,14 @@
  * Keeps an upsert or delete beyond ONE from losing to a write that was acknowledged before it began.
  *
  * The coordinator may not have received that earlier write, and its clock may be behind. But a majority has the earlier
- * write, so one of the replicas that acknowledge the new write has it too, and answers with another winner. Then the
- * coordinator gets what a majority has of the key, and writes again. The second write has seen everything that was
- * acknowledged before the request began, so it needs no check.
+ * write, so one of the replicas that acknowledge the new write has it too, and reports that another version wins. Then
+ * the coordinator fetches the writes that a majority has of the key, and writes again. The second write has seen
+ * everything that was acknowledged before the request began, so it needs no check.
  *
- * A request must not take effect twice. So nothing is written again if a write that has seen the first one wins, or if
- * the first one has been the row on a majority. The replicas remember the second case by themselves. The first case may
- * no longer hold when the request is repeated, so it gets a record (records.ts). docs/internals/decisions.md has the
- * reasons.
+ * A request must not take effect twice. So the key is not written again in two cases: the winner has seen the request's
+ * first write, or that first write has at some time won on a majority. The replicas remember the second case by
+ * themselves. The first case may no longer hold when the request is repeated, so it gets a record (records.ts).
+ * docs/internals/decisions.md has the reasons.
  */
 import { covers, includes, type Clock } from '../../model/clocks/clock.ts';
 import { sameDot } from '../../model/clocks/dot.ts';
@@ -24,7 +24,7 @@ import type { CurrentVersion } from '../../replica/writes.ts';
 import type { Acknowledgement, CommittedWrite, LevelContext } from './acknowledgement.ts';
 import { askFates } from './lost-writes.ts';
 
-/** A request of upserts or of deletes. */
+/** A request of upserts or of deletes. It is "blind" because its writes do not depend on the current rows. */
 export interface BlindRequest {
   readonly id: string;
   readonly deletes: boolean;
@@ -36,7 +36,10 @@ export interface Contested {
   readonly winners: NonNullable<Acknowledgement['winners']>;
 }
 
-/** Whether the request has its effect if this version wins: it has seen the write, or does the same. */
+/**
+ * Whether the request has its effect if this version wins. That is so if the version has seen the write, belongs to the
+ * same request, or is a delete like the request.
+ */
 export function fulfils(
   version: CurrentVersion,
   write: CommittedWrite,
@@ -75,19 +78,20 @@ function verdictOf(
 }
 
 export interface Judgement {
-  /** Writes that can be acknowledged because of a later write. The request needs a record of that. */
+  /** Writes that can be acknowledged because a later winner fulfils the request. The request needs a record of that. */
   readonly carried: CommittedWrite[];
-  /** Writes that are written again. But if the winner on a majority fulfils the request, it is replicated instead. */
+  /** Writes to do again. But if the winner on a majority fulfils the request, that winner is replicated instead. */
   readonly again: CommittedWrite[];
   /**
-   * Those of `again` that must not be written again, by id. Each has its answer for that case, or null if it is done.
+   * The writes in `again` for which a second write is not allowed, by id. The value is the error to report if no winner
+   * fulfils the request, or null if the write counts as done anyway.
    */
   readonly final: Map<string, PgquorumError | null>;
 }
 
 const fatesWithinMs = 2000;
 
-/** The writes that are in no list can be acknowledged. */
+/** Decides what to do with each contested write. Writes that are in no list of the result can be acknowledged. */
 export async function judge(
   replicas: Replicas,
   context: LevelContext,
@@ -105,7 +109,8 @@ export async function judge(
     }
   }
   if (repeated.length === 0) return judgement;
-  // An earlier try may have been acknowledged. Other writes may have come after it then, and must not be undone.
+  // Ask the replicas whether an earlier try may have been acknowledged. If so, other writes may have followed it, and a
+  // second write must not undo them.
   const asked = repeated.map(({ write: { id, shard, dots } }) => ({ id, shard, dot: dots[0]! }));
   const withinMs = Math.min(fatesWithinMs, remainingMs(context.deadline));
   const answers = await askFates(replicas, context, asked, { request: request.id, withinMs });

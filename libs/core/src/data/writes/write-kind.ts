@@ -1,7 +1,7 @@
 /**
- * A kind of write tells the coordinator (coordination.ts) how to commit it and how to find its earlier tries. The kinds
- * are upserts and deletes (row-writes.ts), patches (patches.ts), changes by filter (../rows/changer.pg.ts), and
- * decisions about conflicts (../conflicts/record-transaction.pg.ts).
+ * A kind of write defines for the coordinator (coordination.ts) how to commit such writes and how to find their earlier
+ * tries. The kinds are upserts and deletes (row-writes.ts), patches (patches.ts), changes by filter
+ * (../rows/changer.pg.ts), and decisions about conflicts (../conflicts/record-transaction.pg.ts).
  */
 import type { RoutedNode } from '../../cluster/nodes/door.ts';
 import type { Dot } from '../../model/clocks/dot.ts';
@@ -25,7 +25,7 @@ export interface WriterParts {
 /** A request while it is being coordinated. Its collection has the newest shard map that was read for it. */
 export interface Attempt extends WriteContext, WriterParts {
   readonly request: RequestIdentity;
-  /** The same for all kinds of writes, so that those of one key keep their order. */
+  /** Shared by all kinds of writes, so that the writes of one key keep their order. */
   readonly groups: GroupCommit;
   /** Resolves when the request is answered. Set if later writes may wait for that (commit-delay.ts). */
   readonly answered?: Promise<void> | undefined;
@@ -40,17 +40,20 @@ export interface NodeAttempt extends Attempt {
 
 /** An item that this try, or an earlier one, has committed on one node. */
 export interface Committed {
-  /** The answer so far. Only that node is among its `acks`. */
+  /** The answer so far. Its `acks` has only the node that committed the item. */
   readonly result: Written;
   readonly write: CommittedWrite;
   /**
-   * Set if versions alone would not tell a repeat that the item is done: a trigger has skipped the write, or a later
-   * write has carried it (superseded-writes.ts).
+   * Set if a repeat could not see from the versions that the item is done. That happens if a trigger has skipped the
+   * write, or if a later write has fulfilled the request (superseded-writes.ts).
    */
   readonly record?: UnchangedKey | undefined;
-  /** It is an operation on CRDT fields alone. Their state names the request, so the replicas need not remember it. */
+  /**
+   * True for an operation on CRDT fields alone. The state of these fields names the request, so the replicas need not
+   * remember the request separately.
+   */
   readonly isOperation?: boolean;
-  /** As in WriteKind. */
+  /** True if a repeat without an idempotency key would take effect a second time. */
   readonly countsTwice?: boolean;
   /**
    * Writes of earlier tries. In a leased collection, and with `ifLost`, one of them must have won (lost-writes.ts). If
@@ -61,18 +64,18 @@ export interface Committed {
   readonly mayBeRedone?: boolean;
   /** The answer, given which of the `tries` have won. */
   readonly resultOf?: (won: readonly boolean[]) => Written;
-  /** Set if the item must not be written again. */
+  /** The error to report if all `tries` have lost. If it is set, the item is not written again. */
   readonly ifLost?: PgquorumError | undefined;
 }
 
 export interface Refused {
   readonly error: PgquorumError;
-  /** An earlier try has recorded this answer. So it holds, whatever has become of other tries. */
+  /** True if an earlier try has recorded this answer. The answer is then valid, whatever happened to other tries. */
   readonly isRecorded?: true;
 }
 
 export type Outcome = Committed | Refused;
-/** By id. */
+/** The outcome of each item, by id. */
 export type Outcomes = ReadonlyMap<string, Outcome>;
 
 export interface WriteKind<T extends KeyItem> {
@@ -88,22 +91,26 @@ export interface WriteKind<T extends KeyItem> {
     node: RoutedNode | null,
   ): Promise<PgquorumError | null>;
   /**
-   * A second write would do harm, so the nodes are asked for an earlier try unless the caller says that there is none.
+   * Whether a second write of the item would do harm. If so, the nodes are asked for an earlier try, unless the caller
+   * says that there is none.
    */
   isDelicate?(item: T): boolean;
-  /** Without an idempotency key, a repeat would have its effect a second time. */
+  /** Whether a repeat without an idempotency key would take effect a second time. */
   countsTwice?(item: T): boolean;
   /** The nodes in the order in which they are tried. Default: `writeOrder`. */
   readonly order?: typeof writeOrder;
-  /** The item must not go to another node because of a lock. */
+  /** Whether the item must wait if the table is locked on its node, instead of going to another node. */
   waitsForLock?(item: T): boolean;
-  /** Set if the write does not depend on the row. Then it is checked afterwards (superseded-writes.ts). */
+  /**
+   * Returns null if the write depends on the current row. Other writes are "blind": they are checked after the commit,
+   * and may be done a second time (superseded-writes.ts).
+   */
   blindIn?(collection: Attempt['collection']): BlindKind<T> | null;
 }
 
 export interface BlindKind<T extends KeyItem> {
   readonly deletes: boolean;
-  /** The kind of the second write. */
+  /** Returns the kind of write to use if the key must be written a second time. */
   readonly again: (second: (node: RoutedNode) => SecondWrite) => WriteKind<T>;
 }
 

@@ -32,7 +32,8 @@ export const isFitToWrite = (node: RoutedNode): boolean =>
 const rank = (node: RoutedNode): number => (node.isUp ? Number(!isFitToWrite(node)) : 2);
 
 /**
- * The nodes that may store the plan of a request, its home first. All gateways choose the same home.
+ * The nodes that may store the plan of a request (../rows/change-call.pg.ts), in the order in which to try them. All
+ * gateways choose the same first node.
  */
 export function homesOf(
   { nodes, placement }: Router,

@@ -1,6 +1,6 @@
 /**
- * Makes the token for a write. A small batch is named by the versions of its keys. A large one is named by the WAL
- * positions of the nodes that committed it.
+ * Makes the token for a write, with which a later read can wait for that write. The token of a small batch lists the
+ * versions of its keys. The token of a large batch lists the WAL positions of the nodes that committed it.
  */
 import type { RoutedNode } from '../../cluster/nodes/door.ts';
 import { deadlineIn, remainingMs, type Deadline } from '../../postgres/deadline.ts';
@@ -36,7 +36,7 @@ export async function tokenOfWrites(
     names.map((name) => replicas.nodes.byName(name)),
     deadline,
   );
-  // A node that has taken a new number since cannot give a position for writes under its old number.
+  // A node that got a new node number after the commit cannot give a position for writes under its old number.
   const origins = new Set(positions?.map(({ origin }) => origin));
   const isAll = done.every(({ dots }) => dots.every(({ origin }) => origins.has(origin)));
   return positions !== null && isAll ? { collection, writes: [], positions } : null;

@@ -31,13 +31,16 @@ export interface WriteResults {
   readonly token: Token | null;
 }
 
-/** For keys that their coordinator lacks: finds a node for each that has it. `unknown`: those for which that failed. */
+/**
+ * For keys that their coordinator lacks, finds a node that has each key. `unknown` has the errors of the keys that
+ * could not be looked up.
+ */
 export type Locate = (missed: readonly ParsedItem<KeyItem>[]) => Promise<{
   readonly preferred: ReadonlyMap<string, string>;
   readonly unknown: readonly ItemResult[];
 }>;
 
-/** `records`: the written keys that need a record, with their versions. */
+/** `records`: the written keys that need a request record (records.ts), with their versions. */
 type Results = WriteResults & { readonly records: ReadonlyMap<string, UnchangedKey> };
 
 export class Writer {
@@ -55,7 +58,8 @@ export class Writer {
 
   async patch(context: WriteContext, item: PatchItem): Promise<Written & { readonly token: string }> {
     const { collection, level, coordinator } = context;
-    // Waiting would not help at ONE. A leased collection has one writer anyway, and CRDT fields never conflict.
+    // These patches need not wait for patches on other nodes (patched-rows.ts). Waiting would not help at ONE, a leased
+    // collection has only one writer, and CRDT fields never conflict.
     if (level === 'one' || coordinator !== 'primary' || collection.writers !== undefined || !patchesRow(item))
       return this.writeOne(context, item, patching);
     using place = this.#patched.placeIn(collection.name, item.id);
@@ -68,7 +72,10 @@ export class Writer {
     });
   }
 
-  /** Beyond ONE, a row may exist although its coordinator lacks it. Then a node that has it deletes it. */
+  /**
+   * Deletes keys. Beyond ONE, a row may exist although its coordinator lacks it. The delete is then sent to a node that
+   * has the row.
+   */
   async remove(
     context: WriteContext,
     parsed: readonly ParsedItem<KeyItem>[],
@@ -97,7 +104,7 @@ export class Writer {
     return this.#keepUnchanged(attempt, parsed, await this.#coordinate(attempt, parsed, kind));
   }
 
-  /** Throws the error of the item. */
+  /** Writes one item. If the item fails, throws its error. */
   async writeOne<T extends KeyItem>(
     context: WriteContext,
     item: T,
@@ -137,7 +144,10 @@ export class Writer {
     };
   }
 
-  /** Without a record, a repeat would write these keys, and undo their later writes. */
+  /**
+   * Stores a request record of the keys whose versions do not name this request, for example because there was nothing
+   * to delete. Without that record, a repeat would write these keys, and undo their later writes.
+   */
   async #keepUnchanged(
     attempt: Attempt,
     parsed: readonly ParsedItem<KeyItem>[],

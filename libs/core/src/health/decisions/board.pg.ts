@@ -1,7 +1,7 @@
 /**
- * Reads the state of the control plane for callers that ask often. A reading is one small statement for each node and
- * witness, and the topology itself only if it has changed. It is kept for a moment, and all callers share it. So the
- * load on the databases does not grow with the number of calls, and there is none without calls.
+ * Reads the state of the control plane for callers that ask often. Each reading sends one small statement to each node
+ * and witness, and fetches the topology only if that has changed. The result is cached for a moment, and all callers
+ * share it. So the load on the databases does not grow with the number of calls, and there is none without calls.
  */
 import type pg from 'pg';
 import { PgquorumError } from '../../platform/errors/error.ts';
@@ -24,16 +24,16 @@ type Client = Pick<pg.ClientBase, 'query'>;
 type Answer = MemberReport & Pick<MemberStatus, 'name'> & { readonly client: Client };
 
 export interface ControlReading extends ControlState {
-  /** By `monotonicMs()`. The reading shows everything that happened before this time. */
+  /** When the reading began, by `monotonicMs()`. It shows everything that happened before this time. */
   readonly beganMs: number;
 }
 
 export class ControlBoard {
   readonly #nodes: Nodes;
-  /** For witnesses only. Nodes are asked on their connections for status. */
+  /** Connections to witnesses only. Nodes are queried through their `statusPool`. */
   readonly #connections: ControlConnections;
   #witnesses: readonly TopologyNode[] = [];
-  /** Witnesses whose last query has failed, and whether another one is under way. Nobody waits for them. */
+  /** Witnesses whose last query has failed. The value is true while a new query runs. Readings do not wait for them. */
   readonly #silent = new Map<string, boolean>();
   #topology = noTopology;
   #kept: { readonly reading: ControlReading; readonly untilMs: number } | null = null;
@@ -111,7 +111,7 @@ export class ControlBoard {
   }
 }
 
-/** Returns null if the database does not answer as this member. Health says why. */
+/** Returns null if the database does not answer, or is not the member with this name. Health reports the reason. */
 async function ask(name: string, client: Client): Promise<Answer | null> {
   try {
     const { member, jobs } = await readReport(client, 'member', 'jobs');

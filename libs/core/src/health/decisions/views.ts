@@ -27,7 +27,7 @@ export type MemberReport = Pick<Report, 'jobs'> &
   >;
 
 export interface ControlState {
-  /** The newest one that any member has. */
+  /** The newest topology that any member has. */
   readonly topology: Topology;
   /** Without the members that have not answered. */
   readonly reports: readonly MemberReport[];
@@ -46,8 +46,8 @@ export const reportOf = ({ reports }: ControlState, member: number): MemberRepor
 export const votersOf = ({ reports }: ControlState): readonly number[] => latestStatus(reports)?.voters ?? [];
 
 /**
- * The tables of a member that does not run are out of date. So the leader is the running member that claims to lead in
- * the newest term. If it cannot be asked, a majority of the voters must name it.
+ * Finds the leader: the running member that claims to lead in the newest term. If the leader itself has not answered, a
+ * majority of the voters must name it. Members that do not run are ignored, because their tables are out of date.
  */
 export function leaderView(state: ControlState): LeaderView {
   const term = Math.max(0, ...state.reports.map((report) => report.term));
@@ -87,7 +87,7 @@ export interface TopologyNodeView {
   readonly zone: string;
   readonly weight: number;
   readonly role: TopologyNode['role'];
-  /** Follows the role after a moment. At most seven nodes vote. */
+  /** Whether the node is a Raft voter. This follows a change of `role` after a moment. At most seven nodes vote. */
   readonly votes: boolean;
   readonly state: 'joining' | 'active' | 'leaving' | 'lost';
   /** The leader decides this from the answers of the node. */
@@ -96,13 +96,13 @@ export interface TopologyNodeView {
   readonly reachable: boolean;
   /** Whether a process runs its Raft member. */
   readonly served: boolean;
-  /** The index of the topology that it has. */
+  /** The index of the topology that the node has. */
   readonly index: number | null;
-  /** How far it is behind its slowest peer. Null for a witness, and if it is not known. */
+  /** How far the node is behind its slowest peer. Null for a witness, and if it is not known. */
   readonly lagMs: number | null;
-  /** False for a witness, and for a node that has joined without shards or gives them up. */
+  /** False for a witness, and for a node that has joined without shards or gives up its shards. */
   readonly takesShards: boolean;
-  /** The nodes with which it exchanges changes. */
+  /** The nodes with which this node exchanges changes. */
   readonly peers: readonly { readonly name: string; readonly kind: EdgeKind }[];
 }
 
@@ -113,7 +113,7 @@ export interface ReplicaSetView {
   readonly nodes: readonly string[];
 }
 
-/** The greatest factor comes first. */
+/** The sets with the greatest replication factor come first. */
 export const setViews = ({ sets }: Pick<Topology, 'sets'>): ReplicaSetView[] =>
   [...sets]
     .flatMap(([factor, own]) =>

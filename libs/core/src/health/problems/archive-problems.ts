@@ -13,7 +13,7 @@ import { otherwise } from './causes.ts';
 import { newestMember, type Evidence } from './evidence.ts';
 import type { ArchiveStatus, Finding } from './problem.ts';
 
-/** If all nodes are lost, the writes of at most this time may be missing from the archive. */
+/** The archive may lag this much before health reports it. Losing all nodes would lose the writes of that time. */
 const lagMaxMs = 60_000;
 
 const wholeArchives = ({ nodes }: Evidence): BackupArchive[] =>
@@ -26,9 +26,11 @@ const lagOf = ({ nowMs, reachedMs }: NodeArchive): number => Math.max(0, Math.ro
 interface Reach {
   /** A backup reaches as far as its slowest node. This is that node's archive. */
   readonly slowest: NodeArchive;
-  /** The origin whose writes are archived least far, if that is before the end of `slowest`. */
+  /**
+   * The origin with the greatest gap in the archive. Undefined if all origins are archived up to the end of `slowest`.
+   */
   readonly limit: Limit | undefined;
-  /** 0 if it is not known. */
+  /** The archive has the writes of all nodes up to this time. 0 if that is not known. */
   readonly completeMs: number;
 }
 
@@ -49,7 +51,7 @@ function reachOf({ parts, wholeMs }: BackupArchive): Reach {
 const furthest = (archives: readonly BackupArchive[]): Reach | undefined =>
   archives.map(reachOf).toSorted((a, b) => lagOf(a.slowest) - lagOf(b.slowest))[0];
 
-/** Undefined if no node that answers knows it. */
+/** Returns undefined unless there is a finished backup whose archiving nodes all answer. */
 export function archiveStatus(evidence: Evidence): ArchiveStatus | undefined {
   const best = furthest(wholeArchives(evidence).filter(({ away }) => away.length === 0));
   if (best === undefined) return undefined;
@@ -73,7 +75,7 @@ export function archiveFindings(evidence: Evidence): Finding[] {
   const whole = wholeArchives(evidence);
   const best = furthest(whole.filter(({ broken, away }) => broken === null && away.length === 0));
   if (best !== undefined) return behind(best);
-  // Before the first backup there is nothing to continue. Right after it, the nodes have not found its manifest yet.
+  // No problem yet before the first backup, or right after a backup, while the nodes have not found its manifest.
   const isBeginning = nodes.some(({ details }) =>
     details?.archives?.some(({ backup }) => backup === runs?.last?.backup),
   );
@@ -93,10 +95,10 @@ export function archiveFindings(evidence: Evidence): Finding[] {
   ];
 }
 
-/** The archive is written, but its node lacks writes of a peer. */
+/** Reports an archive that is being written, but whose node has not received some writes of a peer. */
 function incomplete({ slowest, limit }: Reach): Finding[] {
   if (limit === undefined || slowest.nowMs - limit.completeMs <= lagMaxMs) return [];
-  // If the node has never heard from the peer, the same limit applies, counted from `wholeMs`.
+  // If the node has never heard from the peer, the lag is counted from the end of the backup (`wholeMs`).
   if (limit.completeMs === 0 && slowest.nowMs - slowest.wholeMs! <= lagMaxMs) return [];
   return [
     {

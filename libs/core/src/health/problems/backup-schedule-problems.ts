@@ -35,7 +35,7 @@ export function backupScheduleFindings(evidence: Evidence, ofControl: readonly F
     const what = `a scheduled backup is overdue; ${good}`;
     findings.push({ code: 'backup_overdue', what, sinceMs: regularAtMs(schedule, runs), ...explanation });
   }
-  // If backups fail too, both usually have the same cause.
+  // A failed removal of old backups is not reported while backups fail too. Both usually have the same cause.
   if (retentionFailure !== null && failure === null)
     findings.push({
       code: 'backup_failed',

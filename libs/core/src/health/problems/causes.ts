@@ -1,6 +1,6 @@
 /**
- * Explains the text of an error. Errors reach health as texts, because other processes have stored them. The SQLSTATE
- * in a text decides, since the server may write its messages in any language. Pure.
+ * Explains the text of an error. Errors reach health as texts, because other processes have stored them. Postgres
+ * errors are matched by their SQLSTATE where possible, since the server may write its messages in any language. Pure.
  */
 import { kafkaProblemPattern } from '../../changelog/door.ts';
 import { actions, advise, type Advice } from '../../platform/errors/actions.ts';
@@ -96,7 +96,7 @@ export const ifLost = (node: string): Advice =>
   advise`if node ${node} is gone for good, declare it lost with ${actions.declareLost(node)}`;
 
 const known: readonly (readonly [RegExp, (node: string, found: RegExpExecArray) => Explanation])[] = [
-  // The rest of this text may look like an error of a node, such as ECONNREFUSED.
+  // Kafka errors are matched first, because their text may look like an error of a node, such as ECONNREFUSED.
   [kafkaProblemPattern, () => kafkaFails],
   // replication/apply/schema/run.pg.ts writes these two texts.
   [
@@ -242,7 +242,7 @@ const known: readonly (readonly [RegExp, (node: string, found: RegExpExecArray) 
   ],
 ];
 
-/** Returns undefined if the cause is not a known one. `node` has had the error, unless the text names another one. */
+/** Returns undefined if the cause is unknown. The error is attributed to `node`, unless the text names another node. */
 export function explain(text: string, node: string): Explanation | undefined {
   const named = /(?:^|: )node ([\w-]+): /.exec(text)?.[1];
   for (const [pattern, explanation] of known) {

@@ -1,4 +1,6 @@
-/** Rows of different nodes that do not fit together: clashes of unique values, and rows whose parent is gone. Pure. */
+/**
+ * Finds rows of different nodes that break a constraint together: duplicate unique values, and missing parents. Pure.
+ */
 import { refersSql } from '../../collections/foreign-keys.ts';
 import { actions, advise } from '../../platform/errors/actions.ts';
 import { quoteName } from '../../postgres/identifier.ts';

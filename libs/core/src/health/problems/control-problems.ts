@@ -1,6 +1,7 @@
 /**
- * The problems of the Raft group that decides about nodes, collections and shards. They stop only the writes that need
- * a lease. Elections and starts are normal, so most states count only after they have lasted for a while. Pure.
+ * The problems of the Raft group that decides about nodes, collections and shards. Among writes, these problems stop
+ * only those that need a lease. Elections and starts are normal, so most states count only after they have lasted for a
+ * while. Pure.
  */
 import {
   livenessNamed,
@@ -18,7 +19,7 @@ import { whyUnwritable } from './node-problems.ts';
 import { explanationOf, type Explanation, type Finding } from './problem.ts';
 
 const cannotWrite: readonly Finding['code'][] = ['node_read_only', 'node_disk_full', 'node_commits_hang'];
-/** The problems of a node that keep it from taking part. */
+/** The problems that keep a node from taking part in the Raft group. */
 const absences: readonly Finding['code'][] = [
   'node_unreachable',
   ...cannotWrite,
@@ -26,13 +27,15 @@ const absences: readonly Finding['code'][] = [
   'node_unfit',
 ];
 
-/** The group as this process sees it. */
+/** The Raft group as this process sees it. */
 interface Group {
   readonly voters: readonly string[];
   readonly witnesses: readonly string[];
   /** The nodes and witnesses that have answered, and can store a vote. */
   readonly able: readonly MemberStatus[];
-  /** Those of them whose member runs. A frozen process keeps its lock, but writes no heartbeat. */
+  /**
+   * Those of `able` whose Raft member runs. A node without a heartbeat is left out: a frozen process keeps its lock.
+   */
   readonly running: readonly MemberStatus[];
   /** The findings about nodes that run, but cannot write. */
   readonly unwritable: readonly Finding[];
@@ -59,7 +62,10 @@ const missingFrom = (some: readonly MemberStatus[], voters: readonly string[]): 
 const areTooMany = (missing: readonly string[], { voters }: Group): boolean =>
   missing.length > 0 && missing.length * 2 >= voters.length;
 
-/** If the leader has answered, it must agree. A member that is stuck goes on naming its last leader. */
+/**
+ * Whether the group has a leader. If the named leader has answered, it must say itself that it leads, because a member
+ * that is stuck goes on naming its last leader.
+ */
 const hasLeader = ({ able, running }: Group): boolean =>
   running.some(
     ({ member, leader }) =>
@@ -76,7 +82,7 @@ export function needsWitnesses(evidence: Evidence): boolean {
   );
 }
 
-/** Long enough for two elections. */
+/** How long a state must last before it is a problem. Long enough for two elections. */
 const graceMs = ({ failureTimeoutMs, electionTimeoutMs }: HealthLimits): number =>
   Math.max(failureTimeoutMs, 3 * electionTimeoutMs);
 
@@ -98,7 +104,7 @@ export function controlFindings(evidence: Evidence, ofNodes: readonly Finding[])
   ];
 }
 
-/** Of the findings of `controlFindings`, the one that says why voters are too few for any decision. */
+/** Picks from the result of `controlFindings` the finding that says why too few voters are left for any decision. */
 export const whyNoDecisions = (evidence: Evidence, ofControl: readonly Finding[]): Finding | undefined =>
   ofControl.find(
     ({ code }) => code === 'too_few_voters' || (code === 'member_waiting' && !hasLeader(groupOf(evidence))),
@@ -234,7 +240,7 @@ function whyWaiting({ name, waitsFor }: MemberStatus, group: Group): Explanation
 function newGeneration({ nodes }: Evidence, group: Group): Finding[] {
   const generation = newestMember(nodes)?.generation;
   if (generation?.isEverywhere !== false) return [];
-  // Witnesses are seldom asked.
+  // Health seldom queries witnesses. So below, a witness counts as silent only if the leader does not see it as up.
   const having = group.running.filter(({ index }) => index >= generation.index);
   const topology = reportedTopology(nodes);
   const down = presentNodes(topology).filter((node) => livenessOf(topology, node) !== 'up');
@@ -261,7 +267,7 @@ function newGeneration({ nodes }: Evidence, group: Group): Finding[] {
 }
 
 /**
- * Finds nodes that have not executed all decisions. Skips those without a replicator, and those on which a collection
+ * Finds nodes that have not reconciled all decisions. Skips those without a replicator, and those on which a collection
  * has a problem: both are reported elsewhere.
  */
 function behind({ nodes, limits }: Evidence, { running }: Group): Finding[] {

@@ -26,8 +26,8 @@ interface Ends {
 type OfEdge = Omit<Finding, 'node' | 'origin'>;
 
 /**
- * Replicators store their Kafka errors. After a restart, only the next change of the origin clears such an error. So it
- * counts only while both nodes have a heartbeat.
+ * Reports the Kafka errors that replicators have stored. After a restart, a stored error is cleared only by the next
+ * change from the origin. So an error counts only while both nodes of its edge have a heartbeat.
  */
 export function kafkaFindings({ nodes, limits }: Evidence): Finding[] {
   const served = nodes.filter(({ facts }) => facts !== null && !isSilent(facts, limits));
@@ -58,7 +58,7 @@ export function edgeFindings({ nodes, edges, limits }: Evidence): Finding[] {
   return edges.flatMap((edge) => {
     const ends = { edge, from: byName.get(edge.from)!, to: byName.get(edge.to)!, limits };
     const paused = failing.has(edge) || edge.state === 'paused' ? pauses(ends) : [];
-    // A table that was changed, or that is behind, is a problem of its own, and causes its pauses.
+    // A table that was changed by hand or is behind has its own problem. The pauses that it causes are not reported.
     const causing = [...(ends.to.details?.changedTables ?? []), ...(ends.to.details?.behind ?? [])];
     const ownPauses = paused.filter(
       (one) => !causing.some(({ collection }) => collection === one.collection),
@@ -71,7 +71,7 @@ export function edgeFindings({ nodes, edges, limits }: Evidence): Finding[] {
   });
 }
 
-/** A problem of one of the two nodes that is enough to stop the edge. */
+/** Returns a problem of the origin or the target that is enough to stop the edge between them. */
 function ofItsNodes({ from, to, limits }: Ends): Explanation | undefined {
   const silent = [to, from].find(({ facts }) => isSilent(facts, limits));
   const absent = from.details?.absentStandbys ?? [];
@@ -143,7 +143,7 @@ function lagging(ends: Ends): OfEdge {
   const unfed = waitsForFeed(ends) ? notFed(from.name) : undefined;
   return {
     code: 'edge_lagging',
-    // A paused collection is a problem of its own.
+    // Leaves out the edge's problem, because a paused collection is reported separately.
     what: describeEdge({ ...edge, problem: null }),
     sinceMs: from.facts!.nowMs - edge.ms!,
     mayWait: unfed ? undefined : 'apply',

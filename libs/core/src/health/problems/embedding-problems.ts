@@ -1,4 +1,6 @@
-/** Rows that wait for their embedding. Every replica has the same ones, so a collection has one problem. Pure. */
+/**
+ * Finds rows that wait for their embedding. All replicas have the same rows, so a collection gets one problem. Pure.
+ */
 import { actions, advise } from '../../platform/errors/actions.ts';
 import { otherwise } from './causes.ts';
 import type { Evidence } from './evidence.ts';
@@ -6,7 +8,7 @@ import type { Finding, Health } from './problem.ts';
 
 type State = NonNullable<Health['embedding']>[number];
 
-/** A row may wait so long without being a problem, or a shorter time if the last attempt has failed. */
+/** How long a row may wait before that is a problem. The time is shorter if the last attempt has failed. */
 const patienceMs = { usual: 300_000, afterFailure: 10_000 };
 
 export const embeddingOf = ({ nodes }: Evidence): State[] =>
@@ -23,7 +25,7 @@ function behind(states: readonly State[]): Finding[] {
     ({ problem, waiting, waitsMs }) =>
       problem !== null && (waiting === 0 || waitsMs > patienceMs.afterFailure),
   );
-  // Only the node that has tried a text knows that it has failed. On the others, its row seems to wait.
+  // Only the node that tried to embed a text knows that this failed. The other nodes count the row as waiting.
   const failures = states.reduce((sum, one) => sum + one.failed, 0);
   const state =
     troubled ??

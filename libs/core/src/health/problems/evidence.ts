@@ -8,11 +8,11 @@ import type { NamedSchema } from './schema-problems.ts';
 export interface ExaminedNode extends NodeReport {
   readonly member?: MemberStatus | null;
   readonly details?: NodeDetails | undefined;
-  /** Its collections. They are read only while the cluster has a problem. */
+  /** The collections of the node. They are read only while the cluster has a problem. */
   readonly placed?: readonly PlacedFacts[] | undefined;
   /** Why this process must not use the database: a version, a setting or a right. */
   readonly unfit?: string | undefined;
-  /** When this process lost the node. */
+  /** When this process lost contact with the node. */
   readonly lostAtMs?: number | undefined;
   /** Whether the node has answered this process before. */
   readonly hasAnswered?: boolean;
@@ -26,7 +26,7 @@ export interface HealthLimits extends StatusLimits {
   readonly electionTimeoutMs: number;
   readonly transactionInDoubtMaxMs: number;
   readonly lostWritesMax: number;
-  /** The level of writes to collections that name none. */
+  /** The consistency level of writes to collections that define no level of their own. */
   readonly consistencyLevel: Consistency;
 }
 
@@ -34,7 +34,7 @@ export interface Evidence {
   readonly nodes: readonly ExaminedNode[];
   readonly edges: readonly Edge[];
   readonly limits: HealthLimits;
-  /** Listed nodes that could not join yet. */
+  /** Nodes that the settings list, but that could not join yet. */
   readonly waiting?: readonly { readonly name: string; readonly problem: string }[];
   /** The witnesses that have answered. They are asked only if the other voters are in trouble. */
   readonly witnesses?: readonly MemberStatus[];

@@ -1,6 +1,7 @@
 /**
- * Makes the health of the cluster from its status. It runs only when somebody asks for health. It looks for causes only
- * where there is a problem, and uses one connection of a node at a time, so that the probes keep the other one.
+ * Computes the health of the cluster from its status. This runs only when somebody asks for health, and searches for
+ * causes only where there is a problem. It uses one of a node's two status connections at a time, so that the other one
+ * stays free for probes.
  */
 import type pg from 'pg';
 import { isPgquorumError } from '../../platform/errors/error.ts';
@@ -35,10 +36,12 @@ const witnessConnection = {
 /** A node that fails with one of these SQLSTATEs answers, but lacks tables or columns that this process expects. */
 const otherSchema = sqlStateInText('undefined_table', 'undefined_column', 'undefined_function');
 
-/** Reading all objects of a schema takes longer than everything else here. */
+/** How long the schemas are cached. Reading all objects of a schema takes longer than everything else here. */
 const schemasKeptMs = 3000;
 
-/** A problem is reported also if its cause cannot be read. */
+/**
+ * Turns a database error or a timeout into undefined, so that a problem is reported even if its cause cannot be read.
+ */
 function unknownIfFailed(cause: unknown): undefined {
   if (!isDatabaseError(cause) && !/timeout/i.test(String(cause))) throw cause;
   return undefined;
@@ -90,7 +93,7 @@ export class Examiner {
       unfit = await readUnfit(statusPool, migrations);
       return { ...report, diskFullSinceMs, unfit, ...(await readReport(statusPool, 'member', 'details')) };
     } catch (cause) {
-      // Without its details, nobody can say that the node is healthy.
+      // A node whose details cannot be read must not count as healthy.
       return {
         ...report,
         diskFullSinceMs,
@@ -156,7 +159,7 @@ export class Examiner {
   }
 }
 
-/** The time of the first decision after this index. If the history has dropped it, the oldest time that it has. */
+/** The time of the first decision after this index, or of the oldest one in the history if that was trimmed since. */
 async function readDecidedAfter(client: pg.Pool, index: number): Promise<number | undefined> {
   const { rows } = await client.query<{ ms: number | null }>(
     `select ${msSql('min(h.at)')} as ms from pgquorum.topology_history h where h.index > $1`,
@@ -170,7 +173,7 @@ async function readDecidedAfter(client: pg.Pool, index: number): Promise<number 
  * pgquorum may have changed the schema. Returns undefined if the database fits.
  */
 async function readUnfit(client: pg.Pool, known: readonly Migration[]): Promise<string | undefined> {
-  // Slots need the same privilege as a replication connection, and testing them does not take a WAL sender.
+  // Tests the privilege on slots: a replication connection needs the same one, but would take a WAL sender.
   const { problem } = await readServer(client, { mayReplicate: await mayRun(client, trials.useSlots) });
   if (problem !== null) return problem;
   try {

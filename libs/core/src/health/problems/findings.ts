@@ -45,8 +45,9 @@ export function findProblems(evidence: Evidence): Finding[] {
 }
 
 /**
- * A node that the leader does not hear from falls behind. A node cannot catch up while an edge into it does not run, or
- * while it is behind the topology. Edges stop without Kafka. In all cases the other problem says what to do.
+ * Whether a finding is only an effect of another one, which says what to do. There are three cases. An edge stops
+ * because Kafka is unavailable. A node falls behind because the leader does not hear from it. A returning node cannot
+ * catch up because an edge into it does not run, or because it is behind the topology.
  */
 function isExplained({ code, node, cause }: Finding, all: readonly Finding[]): boolean {
   const has = (...codes: Finding['code'][]): boolean =>
@@ -58,7 +59,7 @@ function isExplained({ code, node, cause }: Finding, all: readonly Finding[]): b
   return code === 'node_returning' && has('edge_resync', 'edge_down', 'topology_behind');
 }
 
-/** These may be mere effects of another problem. */
+/** Problems with these codes may be mere effects of another problem. */
 const effects: ReadonlySet<Finding['code']> = new Set([
   'node_silent',
   'node_suspected',
@@ -77,8 +78,8 @@ const effects: ReadonlySet<Finding['code']> = new Set([
 const effectsNamedMax = 3;
 
 /**
- * A finding with the same `why` and `next` as an earlier one has the same cause. Its `what` is added to the earlier
- * finding. So an explanation must name the node that it is about.
+ * Merges findings that have the same cause, which means the same `why` and `next`. The `what` of the later finding is
+ * added to the earlier one. So an explanation must name its node, or the problems of different nodes are merged.
  */
 export function oncePerCause(findings: readonly Finding[]): Finding[] {
   const causes: { readonly first: Finding; readonly more: string[] }[] = [];

@@ -1,4 +1,6 @@
-/** The asynchronous vector indexes. A build and some waiting rows are normal, and no problem. Pure. */
+/**
+ * The problems of asynchronous vector indexes. A build and some waiting rows are normal, and are not reported. Pure.
+ */
 import type { IndexState } from '../../collections/index-state.ts';
 import { actions, advise } from '../../platform/errors/actions.ts';
 import { isSilent } from '../status/status.ts';

@@ -1,6 +1,6 @@
 /**
  * Finds the sessions of a node whose locks are in pgquorum's way. Reading pg_locks briefly stops the lock manager of
- * the whole server, so this runs only when a problem may come from a lock. It never reads what a session runs.
+ * the whole server, so this runs only when a problem may come from a lock. It never reads the query text of a session.
  */
 import type pg from 'pg';
 import { sleep } from '../../platform/runtime.ts';
@@ -8,13 +8,13 @@ import { preparedHolderSql } from '../../postgres/lock-holder.ts';
 import { msSql } from '../../postgres/expressions.ts';
 import type { LockHolder } from './lock-holders.ts';
 
-/** Only a transaction that is open at two samples counts. Short ones come and go all the time. */
+/** The locks are sampled twice, this far apart. Only transactions in both samples count, so short ones are ignored. */
 const betweenSamplesMs = 100;
 const parkedReadMax = 1000;
 
 /**
- * Begins with our sessions that wait, and with all sessions that hold or want a lock on one of our tables. Then follows
- * who waits for whom: an `alter table` in the way may itself wait for a forgotten transaction.
+ * This query begins with our sessions that wait, and with all sessions that hold or want a lock on one of our tables.
+ * Then it follows who waits for whom: an `alter table` in the way may itself wait for a forgotten transaction.
  */
 const holdersSql = `with recursive locks as materialized (
     select l.locktype, l.database, l.relation, l.transactionid, l.virtualtransaction, l.mode, l.granted,

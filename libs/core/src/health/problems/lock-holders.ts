@@ -7,11 +7,11 @@ export interface LockHolder extends HoldingSession {
   /** Null if the lock is on a row, or is an advisory lock. */
   readonly table: string | null;
   readonly collection: string | null;
-  /** The application name of a session of pgquorum that waits for it at this moment. */
+  /** The application name of a session of pgquorum that waits for this holder at this moment. */
   readonly waiter: string | null;
-  /** Its lock on the table keeps all writers out. */
+  /** The holder's lock on the table blocks all writers. */
   readonly stopsWrites: boolean;
-  /** It had begun to write or lock rows before the changes of the collection were parked. */
+  /** The holder had begun to write or lock rows before the changes of the collection were parked. */
   readonly precedesParked: boolean;
 }
 
@@ -24,7 +24,10 @@ const waiters: Readonly<Record<LockedWork, RegExp>> = {
   redo: /^pgquorum redo/,
 };
 
-/** Our sessions wait only briefly and try again later. So at this moment there may be nobody who waits. */
+/**
+ * Whether the holder's lock would block the work of the finding. This is needed because our sessions wait only briefly
+ * and try again later, so none of them may be waiting at this moment.
+ */
 function wouldStop(holder: LockHolder, { mayWait, collection }: Finding): boolean {
   switch (mayWait!) {
     case 'heartbeat':

@@ -1,6 +1,6 @@
 /**
- * Counts the writes that have lost a conflict lately. A later write closes the record of such a conflict, so the number
- * of open records says nothing about a row that is written often. Pure.
+ * Counts the writes that have lost a conflict lately. The number of open conflict records would not show them: in a row
+ * that is written often, the next write closes the record. Pure.
  */
 import { actions, shellWord } from '../../platform/errors/actions.ts';
 import { lostWritesWindowMs } from '../status/report.ts';
@@ -9,8 +9,8 @@ import type { Finding, LostWrites } from './problem.ts';
 import { columnsAdvice, counterAdvice } from '../../collections/conflict-rules.ts';
 
 /**
- * Each replica of a shard finds its conflicts, though not always all of them. So for each shard and each origin of
- * losing writes, the node that has found the most counts, and no write counts twice.
+ * Every replica of a shard finds the same conflicts, though not always all of them. So for each shard and each origin
+ * of losing writes, this takes the highest count of any node. That way no write is counted twice.
  */
 export function lostWritesOf({ nodes, limits }: Evidence): LostWrites[] {
   const all = nodes.flatMap(({ details }) => details?.lostWrites ?? []);

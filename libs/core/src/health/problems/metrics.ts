@@ -1,4 +1,6 @@
-/** Health as metrics, for gateways and replicators. Each code has a series, so that an alert sees it go to 0. */
+/**
+ * Health as metrics, for gateways and replicators. Each problem code always has a series, so alerts see it drop to 0.
+ */
 import { Gauge, type Registry } from '../../platform/observability/metrics.ts';
 import { healthStatuses, problemCodes, requestKinds, type Health } from './problem.ts';
 

@@ -85,8 +85,9 @@ function unreachable(node: ExaminedNode, all: readonly ExaminedNode[]): OfNode {
 }
 
 /**
- * Since when a node is unreachable. The other nodes may have lost it before this process started. But if this process
- * has seen it answer, their times may belong to an earlier failure.
+ * Since when a node is unreachable. If it has never answered this process, the times of the other nodes count too: they
+ * may have lost it before this process started. Otherwise their times are ignored, because they may belong to an
+ * earlier failure.
  */
 function lostSinceMs({ name, number, lostAtMs, hasAnswered }: ExaminedNode, all: readonly ExaminedNode[]) {
   if (hasAnswered === true) return lostAtMs;
@@ -155,8 +156,8 @@ function silent(node: Reached, limits: HealthLimits): OfNode[] {
 }
 
 /**
- * This is only a warning, and nothing is refused. A write always wins against the versions that it has seen, whatever
- * the clocks say.
+ * Clock drift is only a warning, and nothing is refused. A write always wins against the versions that it has seen,
+ * whatever the clocks say.
  */
 function clockDrift({ name, clockOffsetMs }: Reached, { clockDriftMaxMs }: HealthLimits): OfNode[] {
   if (clockOffsetMs === null || !drifts(clockOffsetMs, clockDriftMaxMs)) return [];
@@ -185,7 +186,10 @@ export const dataFindings = ({ nodes, limits }: Evidence): Finding[] => [
   ...differences(nodes),
 ];
 
-/** Dead letters and rows without versions are differences too. While they exist, their advice comes first. */
+/**
+ * Reports differences that verifications have found. Skips collections with dead letters, clashes or rows without
+ * versions: these cause differences too, and have their own advice.
+ */
 function differences(nodes: readonly ExaminedNode[]): Finding[] {
   const explained = nodes.flatMap(({ facts, details }) => [
     ...(facts?.unversioned ?? []),
@@ -261,7 +265,7 @@ const overBudget = ({ name, facts }: Reached, { walBudgetBytes: budget }: Health
 
 /** The message of a dead letter may contain values of its row, so only the SQLSTATE is shown. */
 function deadLetters({ name, facts, details }: Reached): OfNode[] {
-  // The dead letters of a clash are reported as the clash, and are replayed when it ends.
+  // Dead letters from a clash of unique values are reported as that clash, and are replayed when it is resolved.
   if (facts.deadLetters === 0 || details?.oldestDeadLetter === null) return [];
   const { id, sqlstate = null, sinceMs } = details?.oldestDeadLetter ?? {};
   const first = id === undefined ? '' : advise`, beginning with ${actions.replay(`${name}.${id}`)}`;

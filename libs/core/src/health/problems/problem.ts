@@ -62,7 +62,7 @@ export const problemCodes = [
   'archive_broken',
 ] as const;
 
-/** Why it is wrong, for programs. Several problems may have the same cause. */
+/** The cause of a problem, as a code for programs. Several problems may have the same cause. */
 export const causes = [
   'lock',
   'disk_full',
@@ -82,7 +82,7 @@ export interface Explanation extends Advice {
   readonly why: string;
 }
 
-/** Only the explanation of a finding, for another finding that has the same cause. */
+/** Extracts the explanation from a finding, so that another finding with the same cause can use it. */
 export const explanationOf = ({ cause, why, next, actions }: Explanation): Explanation => ({
   cause,
   why,
@@ -110,12 +110,12 @@ export interface ArchiveStatus {
   /** The newest moment that can be restored, and its age. */
   readonly reachedAt: string;
   readonly lagMs: number;
-  /** The archive has all that any node had committed by then. Absent while no such moment is known. */
+  /** The archive has everything that any node had committed by this time. Absent while no such time is known. */
   readonly completeAt?: string | undefined;
   readonly completeLagMs?: number | undefined;
 }
 
-/** `current_reads`: reads succeed, but may return old rows. */
+/** The kinds of requests that can be unavailable. `current_reads`: reads succeed, but may return old rows. */
 export const requestKinds = [
   'reads',
   'searches',
@@ -128,9 +128,9 @@ export const requestKinds = [
 /** Something that callers cannot do now. */
 export interface Unavailable {
   readonly fails: readonly (typeof requestKinds)[number][];
-  /** Empty if it is about the whole cluster. */
+  /** Empty if the whole cluster is affected. */
   readonly collections: readonly string[];
-  /** The same in each of the collections. Absent unless reads or writes of collections fail. */
+  /** The affected shards, which are the same in each collection. Absent unless reads or writes of collections fail. */
   readonly shards?: readonly number[] | undefined;
   /** The level at which writes fail. Absent if they fail at every level. */
   readonly consistency?: Consistency | undefined;
@@ -142,7 +142,7 @@ export interface LostWrites {
   readonly collection: string;
   readonly count: number;
   readonly perMinute: number;
-  /** They are few, or the collection accepts them. Otherwise they are a problem. */
+  /** True if the lost writes are few, or the collection accepts lost writes. Otherwise health reports a problem. */
   readonly tolerated: boolean;
 }
 
@@ -157,7 +157,7 @@ export interface Health {
   readonly lostWrites?: readonly LostWrites[] | undefined;
   /** Absent if no node that answers has the archive of a whole backup. */
   readonly archive?: ArchiveStatus | undefined;
-  /** Absent if there is none. They are a problem only after a time. */
+  /** Absent if there is none. A transaction in doubt becomes a problem only after some time. */
   readonly transactionsInDoubt?: InDoubtSummary | undefined;
   /** The tables of attached schemas that are not replicated. Absent if there is none. They are no problem. */
   readonly localTables?: readonly LocalTable[] | undefined;
@@ -175,15 +175,17 @@ export type LockedWork = 'heartbeat' | 'apply' | 'parked' | 'topology' | 'index'
 
 /** A problem whose start time and blocking lock are not filled in yet. */
 export interface Finding extends Omit<HealthProblem, 'since' | 'actions'>, Advice {
-  /** Undefined if no database knows it. */
+  /** When the problem began. Undefined if no database has recorded that. */
   readonly sinceMs?: number | undefined;
   /** Distinguishes problems that have the same code, nodes and collection. */
   readonly object?: string;
-  /** Set if a lock on `node` may be the cause. If one is found, it replaces the explanation. */
+  /** Set if a lock on `node` may be the cause. If such a lock is found, its holder replaces the explanation. */
   readonly mayWait?: LockedWork | undefined;
 }
 
-/** Gives each finding its time. If no database knows the time, it is when the finding was first seen. */
+/**
+ * Gives each finding its start time. If no database has recorded one, it is when this process first saw the finding.
+ */
 export class FirstSeen {
   #atMs: ReadonlyMap<string, number> = new Map();
 

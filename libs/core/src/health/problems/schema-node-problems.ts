@@ -1,4 +1,4 @@
-/** The problems of the schema node, and of the nodes that a migration has closed. Pure. */
+/** The problems of the node that takes schema changes, and of nodes that a migration has closed to writes. Pure. */
 import { presentNodes } from '../../cluster/topology/door.ts';
 import { actions, advise } from '../../platform/errors/actions.ts';
 import { reportedTopology } from '../status/status.ts';

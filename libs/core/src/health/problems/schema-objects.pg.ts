@@ -1,6 +1,7 @@
 /**
  * Reads the objects of the schemas whose changes are replicated, or which were attached as a whole, so that health can
- * compare them. Postgres locks a table to print its defaults and indexes. So this gives up at once if one is locked.
+ * compare them. Postgres locks a table to print its defaults and indexes. So this gives up at once if a table is
+ * locked.
  */
 import type pg from 'pg';
 import { schemaChangesSetting } from '../../cluster/topology/door.ts';
@@ -15,8 +16,8 @@ const notOfExtension = (catalog: string, oid: string): string =>
     and d.deptype in ('e', 'i'))`;
 
 /**
- * If schema changes are not replicated, only the collections are compared, because the other tables belong to each
- * node. Tables that pgquorum has created are left out, because jobs change them one node after the other.
+ * If schema changes are not replicated, only the collections are compared, because the other tables may differ between
+ * nodes. Tables that pgquorum has created are left out, because jobs change them one node after the other.
  */
 const objectsSql = `with replicated as (
     select n.oid from pgquorum.topology_part p, pg_namespace n
@@ -55,8 +56,8 @@ const objectsSql = `with replicated as (
   from object o`;
 
 /**
- * The statements of one string are one transaction. Definitions are printed from the newest catalog, whatever the
- * snapshot is. So returns undefined if a schema change was committed meanwhile.
+ * Returns undefined if a schema change was committed during the read. One transaction does not prevent that, because
+ * Postgres prints definitions from the newest catalog, whatever the snapshot is.
  */
 export async function readNodeSchema(pool: pg.Pool): Promise<NodeSchema | undefined> {
   const results = (await pool.query(

@@ -13,7 +13,7 @@ export type NamedSchema = NodeSchema & { readonly name: string };
 
 const namedMax = 10;
 
-/** A node is compared with the first node that has run the same schema changes. So a node that lags does not differ. */
+/** Compares each node with the first node that has run the same schema changes, so a lagging node is not reported. */
 export function schemaFindings(schemas: readonly NamedSchema[]): Finding[] {
   return schemas.flatMap((other): Finding[] => {
     const first = schemas.find(({ number }) => number === other.number)!;
@@ -41,7 +41,7 @@ function differences(one: NamedSchema, other: NamedSchema): string[] {
     [one, other].find(({ objects }) => objects[name] === undefined);
   // Major versions of Postgres print the same query in different ways.
   const isComparable = (name: string): boolean => one.major === other.major || !name.startsWith('view ');
-  // A table comes before its columns, so that it is among those that are named.
+  // Columns are sorted last, so that a missing table is among the few differences that the message names.
   const names = Object.keys({ ...one.objects, ...other.objects }).toSorted(
     (a, b) => Number(a.startsWith('column ')) - Number(b.startsWith('column ')),
   );

@@ -16,7 +16,10 @@ type Other = Explanation & Pick<Finding, 'code' | 'node'>;
 const isLocked = ({ problem }: PartInDoubt): boolean =>
   sqlStateInText('lock_not_available').test(problem ?? '');
 
-/** One problem stands for all transactions: they usually have one cause. `others` are about nodes and decisions. */
+/**
+ * Reports one problem for all transactions in doubt, because they usually have one cause. `others` are the findings
+ * about nodes and about the Raft group.
+ */
 export function transactionFindings({ nodes, limits }: Evidence, others: readonly Other[]): Finding[] {
   const [oldest] = transactionsInDoubt(nodes);
   if (oldest === undefined || oldest.ageMs <= limits.transactionInDoubtMaxMs) return [];

@@ -1,6 +1,7 @@
 /**
- * Finds what callers cannot do now. Problems name the causes, and this names their effects. It counts replicas by the
- * rules by which a gateway refuses a request (data/writes/quorum-replicator.ts, model/shards/cover.ts). Pure.
+ * Finds what callers cannot do now. The problems name causes, and this file names their effects. It counts replicas by
+ * the same rules that a gateway uses to refuse a request (data/writes/quorum-replicator.ts, model/shards/cover.ts).
+ * Pure.
  */
 import { isMet } from '../../model/consistency.ts';
 import type { Consistency } from '../../platform/config/choices.ts';
@@ -16,7 +17,7 @@ const namedMax = 8;
 const fewOf = (all: readonly (string | number)[], most = namedMax): string =>
   all.slice(0, most).join(', ') + (all.length > most ? ` and ${all.length - most} more` : '');
 
-/** The worst first. A shard is reported only for the first reason that it has. */
+/** Why a shard is unavailable, the worst reason first. A shard is reported only with the first reason that applies. */
 const reasons = {
   no_replica: 'no replica is up',
   table_changed: 'the table was changed directly on a node',
@@ -99,7 +100,7 @@ function outagesOf(evidence: Evidence): Outage[] {
   return [...Map.groupBy(copies, ({ collection }) => collection)].flatMap(([collection, all]) => {
     const newest = all.reduce((a, b) => (b.revision > a.revision ? b : a));
     const level = newest.consistency ?? limits.consistencyLevel;
-    // A node that cannot follow the last change of a collection gets no requests for it.
+    // A node that cannot apply the last change to a collection's definition gets no requests for that collection.
     const lacks = ({ name, details }: ExaminedNode): boolean =>
       details?.behind.some((one) => one.collection === collection) === true &&
       !all.some(({ node, revision }) => node.name === name && revision === newest.revision);
@@ -127,7 +128,7 @@ function outagesOf(evidence: Evidence): Outage[] {
 
 const namesOf = (nodes: readonly ExaminedNode[]): Set<string> => new Set(nodes.map(({ name }) => name));
 
-/** For each shard, its replicas by the newest entry that any node has, and those to which it moves. */
+/** For each shard: its replicas and, during a move, its next replicas, from the newest entry that any node has. */
 const entriesOf = (copies: readonly Copy[]): Map<number, (readonly string[])[]> =>
   new Map(
     copies
@@ -136,7 +137,7 @@ const entriesOf = (copies: readonly Copy[]): Map<number, (readonly string[])[]> 
       .map(({ shard, replicas, next }) => [shard, next === null ? [replicas] : [replicas, next]]),
   );
 
-/** These requests succeed, but on a node that changes do not reach. */
+/** Finds the nodes that changes do not reach. Reads there succeed, but may return old rows. */
 function staleReads({ nodes, edges }: Evidence): Unavailable[] {
   const stuck = failingEdges(nodes, edges).filter(({ state }) => state !== 'joining' && state !== 'syncing');
   const paused = nodes.filter(

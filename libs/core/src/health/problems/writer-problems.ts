@@ -10,7 +10,7 @@ import { explanationOf, type Explanation, type Finding } from './problem.ts';
 const openingMs = 2000;
 const namedMax = 8;
 
-/** For each collection that has such shards. `holder` has the lease of the first one. */
+/** Returns the shards that take no writes, by collection. `holder` is the node that has the lease of the first one. */
 export function closedShards(evidence: Evidence) {
   const all = evidence.nodes.flatMap(({ name, details }) =>
     (details?.leased ?? []).map((facts) => ({ ...facts, name })),

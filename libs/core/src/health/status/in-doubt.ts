@@ -1,6 +1,6 @@
 /** Merges what the nodes report about transactions in doubt (docs/operating/transactions.md). Pure. */
 
-/** A later state says more about the transaction than an earlier one. */
+/** The states of a transaction in doubt. If nodes report different states, the one that is last in this list counts. */
 export const doubtStates = ['undecided', 'aborting', 'committing', 'redoing'] as const;
 export type DoubtState = (typeof doubtStates)[number];
 
@@ -27,7 +27,7 @@ export interface InDoubtFacts {
 
 export interface TransactionInDoubt extends Omit<PartInDoubt, 'node' | 'problem' | 'collections'> {
   readonly collections: readonly string[];
-  /** `on` has reported the part. */
+  /** `on` is the node that has reported the part. */
   readonly parts: readonly (PartInDoubt & { readonly on: string })[];
   /** The nodes whose parts are not finished. */
   readonly nodes: readonly string[];
@@ -48,7 +48,7 @@ export function transactionsInDoubt(reports: readonly InDoubtReport[]): Transact
   const oldestFirst = all.toSorted((a, b) => b.ageMs - a.ageMs);
   return [...Map.groupBy(oldestFirst, ({ id }) => id)].map(([id, parts]) => ({
     id,
-    // A node may not have heard of the decision yet.
+    // Takes the most advanced state, because some nodes may not have heard of the decision yet.
     state: doubtStates.findLast((state) => parts.some((part) => part.state === state))!,
     sinceMs: parts[0]!.sinceMs,
     ageMs: parts[0]!.ageMs,

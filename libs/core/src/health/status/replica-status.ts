@@ -1,7 +1,7 @@
 /** Computes the status of each node as a replica of all others, from the states of its edges. Pure. */
 import type { Edge, EdgeState, NodeReport } from './status.ts';
 
-/** The states of an edge, and `leaving`: the node gives up shards that it still has. */
+/** One of the states of an edge, or `leaving`: the node gives up shards that it still has. */
 export type ReplicaStatus = EdgeState | 'leaving';
 
 export interface ReplicaView {

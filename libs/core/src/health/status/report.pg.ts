@@ -1,7 +1,7 @@
 /**
- * Reads the report of a node (report.ts). Replicators read its facts all the time, so these must not scan the locks or
- * the sessions of the server, nor look up each table, and only what has changed is sent. A caller of the other sections
- * names those that it needs, and gets them in one statement.
+ * Reads the report of a node (report.ts). Replicators read the section `NodeFacts` all the time. So its query must not
+ * scan the locks or the sessions of the server, nor look up each table, and returns only what has changed. The other
+ * sections are read on demand: a caller names those that it needs, and gets them in one statement.
  */
 import type pg from 'pg';
 import { archiveFactsSql } from '../../backup/door.ts';
@@ -38,7 +38,7 @@ import { versionsSql } from '../../cluster/versions/processes.pg.ts';
 
 const countedMax = 10_000;
 
-/** Each transaction with two phases is in doubt for a moment. It is reported only after this time. */
+/** Every two-phase transaction is in doubt for a moment. It is reported only after this time. */
 const usualDoubtMs = 1000;
 
 /** SQL: `InDoubtFacts`, or null if there is none. The collections come from the locks of the server. */
@@ -90,7 +90,7 @@ const baseSql = `floor(${msSql('statement_timestamp()')})`;
 /** SQL: a time as the number of ms before `baseSql`, which needs few digits. */
 const beforeSql = (time: string): string => `${baseSql} - floor(${msSql(time)})`;
 
-/** $2 is the position of the last pulse that the client has. */
+/** The fields that change between most readings. $2 is the WAL position of the last heartbeat that the client has. */
 const moving = `${baseSql}, ${beforeSql('clock_timestamp()')},
   case when pg_is_in_recovery() then null else (pg_current_wal_flush_lsn() - '0/0'::pg_lsn)::text end,
   (select ${beforeSql('h.at')} from pgquorum.heartbeat h where h.number = n.number),
@@ -123,10 +123,13 @@ type Moving = [
 
 const question = { name: 'facts', text: questionSql({ head, steady, moving }) };
 
-/** The node thins out its old pulses. A reader that has collected this many reads the node's whole list again. */
+/**
+ * A pulse is a past heartbeat. The node deletes most of its old pulses, so a reader that has collected this many
+ * discards them, and reads the node's whole list again.
+ */
 const pulsesMax = 500;
 
-/** Reads the facts of one node, one call after the other. */
+/** Reads the facts of one node. Calls must not overlap. */
 export class FactsReader {
   readonly #question = new RepeatedQuestion<Steady, Moving>();
   #pulses: NodeFacts['pulses'] = [];
@@ -139,7 +142,8 @@ export class FactsReader {
     const [nowMs, heartbeatMs] = [baseMs - now, timeOf(heartbeat)];
     const clocks = view && { atMs: baseMs - view[0], found: view[1] };
     const added = newPulses.map(([at, dots, position]) => [baseMs - at, dots, position] as const);
-    // A restart changes the steady part, and only a restart can take the WAL back.
+    // If the steady part has changed, the answer has all pulses. That covers a WAL position that went back, because
+    // this needs a restart, and a restart changes the steady part.
     const pulses = (this.#pulses = found.hasChanged ? added : [...had, ...added]);
     const progress = edges.map(([origin, log, reached, commit, changes]) => {
       return { origin, log, reached, commitTimeMs: timeOf(commit), changes };
@@ -171,9 +175,9 @@ const placedSql = `select c.name as collection, coalesce(o.revision, 0) as revis
 const lostCountedMax = 5000;
 
 /**
- * `LostWritesFacts`. Reads only the newest conflict records of each collection, up to a limit. Siblings do not count as
- * lost. Neither do the records for a resolver, unless a write has closed them before the resolver ran. A loser that is
- * older than the collection is a row that was there when its table was attached.
+ * `LostWritesFacts`. Reads only the newest conflict records of each collection, up to a limit. These losers do not
+ * count as lost: those that the strategy vector-clock keeps; those for a resolver, unless a write has closed their
+ * record before the resolver ran; and rows that existed before their table was attached.
  */
 export const lostWritesSql = `select c.name as collection,
     c.definition @> '{"conflicts": {"lostWrites": "accept"}}' as "isAccepted", l.counts,
@@ -201,8 +205,8 @@ const schemasSql = `json_build_object('setting', ${settingSql(schemaChangesSetti
   'hasPermit', exists (select from pgquorum.quiesce q where q.expires_at > clock_timestamp()))`;
 
 /**
- * Counts sessions by their database and user, because Postgres hides backend_type from other roles. WAL senders do not
- * count against max_connections.
+ * SQL: whether the server has no free connection. Client sessions are recognized by having a database and a user,
+ * because Postgres hides backend_type from other roles. WAL senders do not count against max_connections.
  */
 const isFullSql = `(select count(*) from pg_stat_activity a where a.datid is not null and a.usesysid is not null
     and a.pid not in (select r.pid from pg_stat_replication r))
@@ -219,7 +223,7 @@ const unfitRulesSql = `select c.name as collection, w.reason
   where c.definition -> 'conflicts' ?| '{counters,together}' and w.reason is not null
     and exists (select from pg_class r where r.oid = c.relation) order by 1`;
 
-/** The rows of a collection that is too small for a graph do not wait for one. */
+/** Rows do not count as waiting while their collection is too small to get an HNSW graph. */
 const vectorIndexesSql = `select i.collection, ${indexStateColumns} from pgquorum.vector_index i
   where i.problem is not null or i.build_progress is not null
     or i.waiting >= case when i.quantization is null then ${indexedRowsMin} else 1 end order by i.collection`;

@@ -18,26 +18,28 @@ import type { LocalTable } from '../../schema/whole/local-tables.ts';
 import type { Versions } from '../../cluster/versions/versions.ts';
 import type { ConflictRules, PossibleCounter } from '../../collections/conflict-rules.ts';
 
-/** The sections besides the facts. A witness has only `member`. */
+/** The sections of the report besides `NodeFacts`. A witness has only `member`. */
 export interface Report {
   readonly versions: Versions;
   /** Null if the database has no topology yet. */
   readonly member: MemberStatus | null;
   readonly details: NodeDetails;
   readonly placed: readonly PlacedFacts[];
-  /** Its unfinished jobs that change nodes or shards. */
+  /** The node's unfinished jobs that change nodes or shards. */
   readonly jobs: readonly { readonly id: string; readonly kind: string }[];
 }
 
 /** The section for status, which replicators read all the time. */
 export interface NodeFacts extends NodeState {
-  /** Why it is not confirmed that this is the database that the others remember. Null if it is confirmed. */
+  /**
+   * Null if the other nodes have confirmed that this is the database that they remember. Otherwise the reason why not.
+   */
   readonly identity: string | null;
   readonly flushPosition: string | null;
   readonly heartbeatMs: number | null;
   /**
-   * `dot` is the number of dots that the node has given out. `pulses` contains past heartbeats, oldest first: [ms, dots
-   * given out, position in its WAL].
+   * `dot` is the node's write counter, which each written row advances. `pulses` contains past heartbeats, oldest
+   * first: [time in ms, write counter, WAL position].
    */
   readonly dot: number;
   readonly pulses: readonly (readonly [number, number, number])[];
@@ -105,7 +107,7 @@ export interface NodeFacts extends NodeState {
 export interface LeasedFacts {
   readonly collection: string;
   readonly shards: number;
-  /** The index of its leases. */
+  /** The Raft index of the last lease command that the node has applied. */
   readonly index: number;
   readonly nowMs: number;
   /** `isAwaited`: another node waits for the lease, so the shard may be closed for its hand-over. */
@@ -136,9 +138,9 @@ export const lostWritesWindowMs = 300_000;
 export interface LostWritesFacts {
   readonly collection: string;
   readonly isAccepted: boolean;
-  /** For an attached table: how it merges, and the columns that could be counters. */
+  /** For an attached table: its conflict rules, and the columns that could be counters. */
   readonly merging?: { readonly rules: ConflictRules; readonly possible: readonly PossibleCounter[] } | null;
-  /** The time that the counts cover. It is shorter than the window if there are too many to count. */
+  /** The time that the counts cover. It is shorter than the window if there are too many conflicts to count. */
   readonly spanMs: number;
   readonly counts: readonly (readonly [shard: number, origin: number, count: number])[];
 }
@@ -213,7 +215,10 @@ export interface NodeDetails {
     readonly sinceMs: number;
   } | null;
   readonly withDeadLetters: readonly string[];
-  /** Differences that verifications found and did not repair. `inRows`: the versions do not show all of them. */
+  /**
+   * Differences that verifications found and did not repair. `inRows`: some rows differ although their versions do not
+   * show it.
+   */
   readonly differences: readonly {
     readonly collection: string;
     readonly keys: number;

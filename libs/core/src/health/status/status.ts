@@ -20,7 +20,7 @@ export interface NodeReport {
   readonly problem: string | null;
   /** Offset of its clock from the median of the nodes. Positive if the clock is ahead, null if unknown. */
   readonly clockOffsetMs: number | null;
-  /** The leader decides this, and the newest topology has it. Undefined means up. */
+  /** Whether the node is up, as the leader has decided in the newest topology. Undefined means up. */
   readonly liveness?: Liveness['state'] | undefined;
 }
 
@@ -80,8 +80,8 @@ export interface Edge {
 
 /**
  * A node is alive if it can be reached and its replicator writes heartbeats. A heartbeat may be in the future if the
- * clock was set back after it. The leader must agree. Its decision only makes a status worse, because it is out of
- * date while there is no leader.
+ * clock was set back after it. The leader must also count the node as up. The leader's decision can make a status worse
+ * but never better, because it is out of date while there is no leader.
  */
 export function nodeStatus(report: NodeReport, limits: StatusLimits): NodeStatus {
   const { facts, clockOffsetMs, liveness = 'up' } = report;
@@ -143,7 +143,7 @@ function edge(from: NodeReport, to: NodeReport, limits: StatusLimits, gatewayNow
       ...pair,
       ms: null,
       bytes: null,
-      // The target cannot say which slot it reads. Its name ends with both numbers (model/names.ts).
+      // The target is down and cannot name its slot. A slot's name ends with both node numbers (model/names.ts).
       kept: from.facts?.slots.find(({ name }) => name.endsWith(`_${from.number}_${to.number}`))?.kept ?? null,
       changes: null,
       parked: null,
@@ -176,8 +176,8 @@ type Progress = NodeFacts['progress'][number] | undefined;
 const heartbeatOverdueMs = 2000;
 
 /**
- * Heartbeats show whether something waits: they pass through the same log, in the order of the commits. A write after
- * the last heartbeat counts only from the next one on, so the result may be too low by one interval.
+ * The lag of an edge. It is measured with heartbeats, which pass through the same log as writes, in commit order. A
+ * write after the last heartbeat counts only from the next one on, so the result may be too low by one interval.
  *
  * If heartbeats are overdue or missing, the result is the age of the last applied commit. That uses the clock of the
  * origin, because it stamped the commits. If that clock was set back, the commit times are too late. Then the oldest
@@ -206,8 +206,9 @@ function lagMs(
 }
 
 /**
- * If a heartbeat was applied, everything that was committed before it was applied too. If the position is older than
- * all kept heartbeats, the result is a lower bound.
+ * The number of changes that the origin has made since the last heartbeat that the target has applied. Everything
+ * before that heartbeat is applied too. If the target's position is older than all kept heartbeats, the result is a
+ * lower bound.
  */
 function changesBehind(from: NodeFacts | null, progress: Progress): number | null {
   if (from === null || progress?.commitTimeMs == null) return null;
@@ -223,8 +224,8 @@ const bytesBehind = (from: NodeFacts | null, progress: Progress): number | null 
 type Source = NodeFacts['sources'][number] | undefined;
 
 /**
- * Returns how `to` follows `from`. With Kafka there are two parts: the capture at the origin sends its changes to the
- * topic, and `to` reads the topic.
+ * Returns the state of the change log through which `to` receives the changes of `from`. With Kafka there are two
+ * parts: the capture at the origin sends its changes to the topic, and `to` reads the topic.
  */
 function sourceOf(from: NodeReport, to: NodeReport): Source {
   const source = to.facts?.sources.find((one) => one.origin === from.number && one.log !== 'capture');
@@ -283,8 +284,9 @@ const slotOf = (from: NodeReport, name: string | null) =>
   from.facts?.slots.find((slot) => slot.name === name);
 
 /**
- * Somebody has dropped the slot, so changes that were committed since then do not arrive. The reader of the slot also
- * reports this, if it is running. A node that is prepared for pg_upgrade has no slots, and no changes for them.
+ * Whether somebody has dropped the slot of the edge. Changes that were committed since then do not arrive. The reader
+ * of the slot also reports this, if it is running. A node that is prepared for pg_upgrade is an exception: it has no
+ * slots, but no changes either.
  */
 const slotIsGone = (from: NodeReport, source: NonNullable<Source>): boolean =>
   source.log === 'wal' &&
@@ -294,8 +296,9 @@ const slotIsGone = (from: NodeReport, source: NonNullable<Source>): boolean =>
   slotOf(from, source.slot) === undefined;
 
 /**
- * Returns why a gateway that sees these reports cannot serve. Empty if it can: some node accepts its writes and has no
- * gap. The state of the other nodes does not count, because to take every gateway out of service would not repair them.
+ * Returns why a gateway that sees these reports cannot serve. Empty if it can, which needs one node that accepts writes
+ * and has missed no changes. The other nodes do not count, because taking every gateway out of service would not repair
+ * them.
  */
 export function notReadyReasons(reports: readonly NodeReport[]): string[] {
   const usable = reports.filter(
@@ -306,7 +309,9 @@ export function notReadyReasons(reports: readonly NodeReport[]): string[] {
   return gaps.length === usable.length ? gaps : [];
 }
 
-/** A node that only lags has no gap: its change logs will bring what it lacks. */
+/**
+ * Says why the node may have missed changes. Mere lag does not count: the change logs will bring what the node lacks.
+ */
 function gapOf(node: NodeReport, all: readonly NodeReport[]): string | undefined {
   const { identity } = node.facts!;
   if (identity !== null && !Object.values(unconfirmed).includes(identity))

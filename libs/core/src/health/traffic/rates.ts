@@ -3,14 +3,14 @@ import type { NodeFacts } from '../status/report.ts';
 import type { Edge } from '../status/status.ts';
 import type { Reading } from './samples.ts';
 
-/** Long enough that batches and heartbeats even out. */
+/** The time over which a rate is averaged. Long enough that batches and heartbeats even out. */
 const windowMs = 5000;
 const baseAgeMs = { min: 900, max: 30_000 };
 
 const perSecond = (count: number, ms: number): number | null =>
   count < 0 || !(ms > 0) ? null : Math.round((10_000 * count) / ms) / 10;
 
-/** The node has noted its counter at each heartbeat. Null if it has no recent one. */
+/** Computed from the write counter that the node stores at each heartbeat. Null if it has no recent heartbeat. */
 export function writesPerSecond(facts: NodeFacts | null): number | null {
   if (facts === null) return null;
   const { nowMs, pulses, dot } = facts;
@@ -19,7 +19,10 @@ export function writesPerSecond(facts: NodeFacts | null): number | null {
   return base === undefined ? null : perSecond(dot - base[1], nowMs - base[0]);
 }
 
-/** No database keeps past counts of applied changes, so this remembers the readings of the last seconds. */
+/**
+ * Computes the applied changes per second of each edge. No database keeps past counts, so this class remembers the
+ * readings of the last seconds.
+ */
 export class Flows {
   #earlier: Pick<Reading, 'edges' | 'readAtMs'>[] = [];
 

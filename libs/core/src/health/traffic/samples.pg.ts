@@ -10,8 +10,9 @@ const pointsMax = 360;
 const answerWithinMs = 5000;
 
 /**
- * Samples in the future exist if a clock was set back. A period may have been sampled by the replicator before. A crash
- * may lose the last sample.
+ * Stores a sample, and deletes those that are too old or in the future (after a clock was set back). An earlier
+ * replicator process may have stored the same period already. The commit is asynchronous, so a crash may lose the last
+ * sample.
  */
 const storeSql = `with later as materialized (select set_config('synchronous_commit', 'off', true)), forgotten as (
     delete from pgquorum.sample where at_ms < $1::bigint - ${samplesKeptMs} or at_ms > $1::bigint + 3600000
@@ -45,7 +46,7 @@ interface StoredSeries {
   readonly points: readonly (readonly [number, number, number])[];
 }
 
-/** $1 the start, $2 the length of a step, $3 the end. A node keeps its name when it takes a new number. */
+/** $1 the start, $2 the length of a step, $3 the end. Groups by name, because a node can get a new number. */
 const readSql = `select o.name as "from", t.name as "to",
     json_agg(json_build_array(p.step, p.value, p.samples)) as points
   from (
@@ -56,7 +57,9 @@ const readSql = `select o.name as "from", t.name as "to",
   ) p join pgquorum.member o on o.number = p.origin join pgquorum.member t on t.number = p.target
   group by o.name, t.name`;
 
-/** The steps begin at multiples of their length, so all gateways have the same ones. One statement for each node. */
+/**
+ * Sends one statement to each node. Steps begin at multiples of their length, so all gateways return the same steps.
+ */
 export async function readTraffic(nodes: Nodes, rangeMs: number, periodMs: number): Promise<Traffic> {
   const stepMs = Math.ceil(rangeMs / pointsMax / periodMs) * periodMs;
   const steps = Math.ceil(rangeMs / stepMs);

@@ -1,13 +1,13 @@
 /**
  * Makes the samples of throughput and lag that the nodes keep. A replicator reads the status of its peers anyway
- * (watch.pg.ts), and sums these readings up for each period. So each node has their figures too, and the past of a node
- * can be seen while that node is down. Pure.
+ * (watch.pg.ts), and sums these readings up for each period. So each node also stores the figures of its peers, and the
+ * history of a node can be seen while that node is down. Pure.
  */
 import type { Edge, NodeReport } from '../status/status.ts';
 
 export const samplesKeptMs = 24 * 3_600_000;
 
-/** Ten heartbeats, so that a sample has five readings. */
+/** The period of a sample is ten heartbeats, so that it contains five readings. */
 export const samplePeriodMs = (heartbeatIntervalMs: number): number =>
   Math.max(1000, 10 * heartbeatIntervalMs);
 
@@ -18,7 +18,7 @@ export interface Figure {
   readonly value: number;
 }
 
-/** Has no figure for what was not measured. */
+/** The figures of one period. What was not measured is left out. */
 export interface Sample {
   /** The start of its period. */
   readonly atMs: number;
@@ -38,12 +38,12 @@ export class Sampler {
   readonly #node: string;
   readonly #periodMs: number;
   #before: Reading | null = null;
-  /** By target: the time up to which it had the changes of this node, when it last answered. */
+  /** For each target: the time up to which it had applied the changes of this node when it last answered. */
   readonly #reachedMs = new Map<string, number>();
   readonly #lags = new Map<string, Figure>();
   readonly #writes = new Map<number, { count: number; ms: number }>();
 
-  /** `node` keeps the samples. */
+  /** `node` is the name of the node that stores the samples. */
   constructor(node: string, periodMs: number) {
     this.#node = node;
     this.#periodMs = periodMs;
@@ -56,7 +56,7 @@ export class Sampler {
     const atMs = this.#periodOf(before ?? reading);
     const sample = atMs === this.#periodOf(reading) ? null : { atMs, figures: this.#takeFigures() };
     this.#addLags(reading, downFor);
-    // The writes of a longer pause belong to periods that have no sample.
+    // Writes are not counted if the readings are more than a period apart. They would belong to earlier periods.
     if (before !== null && reading.readAtMs - before.readAtMs <= this.#periodMs)
       this.#addWrites(before, reading);
     return sample;
@@ -78,7 +78,10 @@ export class Sampler {
     return figures;
   }
 
-  /** Each write of a row draws a dot, also a write by SQL. A node that was restored takes a new number. */
+  /**
+   * Counts writes by the node's write counter (`dot`), which SQL writes advance too. Reports are matched by number,
+   * because a node that was restored gets a new one.
+   */
   #addWrites(before: Reading, { reports }: Reading): void {
     for (const { number, facts } of reports) {
       const was = before.reports.find((report) => report.number === number)?.facts;
@@ -94,7 +97,8 @@ export class Sampler {
       const [from, to] = [byName.get(edge.from)!, byName.get(edge.to)!];
       const isOwn = from.name === this.#node;
       if (isOwn && edge.ms !== null) this.#reachedMs.set(to.name, readAtMs - edge.ms);
-      // A target that does not answer falls behind. Only the origin counts this: other nodes may be cut off themselves.
+      // The lag to a target that does not answer keeps growing. Only the origin records that lag, because any other
+      // node might itself be the one that is cut off.
       const ms = isOwn && to.facts === null ? this.#awayMs(to, readAtMs, downFor) : edge.ms;
       if (from.facts === null || ms === null) continue;
       const key = `${from.number} ${to.number}`;

@@ -3,7 +3,7 @@
  * node, so each node gets the events about all nodes: its own replicator writes the events about its peers, and the
  * leader's replicator writes the others. A lock makes sure that only one process does this for a node. But the lock is
  * not what prevents duplicate events: the transaction that writes an event compares the state with the last reported
- * one. The same readings make the samples of throughput and lag.
+ * one. The same readings are used for the samples of throughput and lag.
  */
 import type pg from 'pg';
 import { guardiansOf } from '../../cluster/topology/door.ts';
@@ -30,7 +30,7 @@ export interface WatchOptions {
   /** The events are written to this node. */
   readonly node: ClusterNode;
   readonly board: StatusBoard;
-  /** All nodes while this one leads, otherwise none. */
+  /** Returns all nodes while `node` is the leader, otherwise none. */
   readonly led: () => readonly ClusterNode[];
   readonly lagExceededMs: number;
   readonly inDoubtMaxMs: number;
@@ -99,7 +99,10 @@ async function poll(
   return changed;
 }
 
-/** Skips nodes that are down. When such a node is back, its replicator reads all nodes for a while. */
+/**
+ * On the leader: writes the events to the other nodes that do not watch these replicas themselves. Skips nodes that are
+ * down, because the replicator of such a node reads all nodes for a while when the node is back.
+ */
 async function emitElsewhere(
   { node: own, led }: WatchOptions,
   { reports }: ClusterStatus,

@@ -62,8 +62,8 @@ export function observe({ replicas, edges, numberOf, lagExceededMs, emitted }: W
 }
 
 /**
- * Returns the states to report: those that are the same as the last time, but differ from what was reported last.
- * Updates `before` to the current states.
+ * Returns the states to report: those that are the same as in the previous poll (`before`), but differ from what was
+ * reported last. Updates `before` to the current states.
  */
 export function debounced(
   observations: readonly Observation[],

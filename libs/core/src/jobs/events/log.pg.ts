@@ -103,8 +103,8 @@ export async function readEvents(
   if (!reached) return null;
   const found = events ?? [];
   const last = found.at(-1);
-  // All events of these types below the horizon have been returned. So the position advances even without new
-  // events.
+  // If the page is not full, all events of these types below the horizon have been returned. So the position advances
+  // to the horizon, even without new events.
   const next =
     last !== undefined && found.length === limit ? last : furthest(after, { xid: horizon, arrival: '0' });
   return { events: found, next: { xid: next.xid, arrival: next.arrival } };

@@ -1,5 +1,5 @@
 /**
- * The nodes with which a process begins: those of PGQUORUM_NODES, or those that DNS names. It is called once, at the
+ * Finds the nodes with which a process begins: those of PGQUORUM_NODES, or those that DNS names. This runs once, at the
  * start. The topology has the addresses of all other nodes (startup/survey.pg.ts). This changes no database.
  */
 import type pg from 'pg';
@@ -14,7 +14,9 @@ import { findRecords } from './records.ts';
 
 const connection = { application: 'pgquorum discovery', answerWithinMs: 10_000 };
 
-/** All records have the same name of the database, so it is enough to tell the servers apart. */
+/**
+ * SQL: `key` identifies the server. That also identifies the database, because all DNS records use one database name.
+ */
 const serverSql = `select pg_is_in_recovery() as "isStandby",
   concat_ws(' ', pg_postmaster_start_time(), (select system_identifier from pg_control_system())) as key`;
 

@@ -3,7 +3,8 @@
  *
  * Invariant: DNS only gives addresses. If one of the databases is a node of a cluster, the list has nothing but its
  * nodes, with the name, zone and weight that they have. New databases are listed only to initialize a cluster, and only
- * if all records answer and there are exactly as many as were announced. An answer of DNS may be incomplete.
+ * if all records answer and there are exactly as many as PGQUORUM_DISCOVERY_INITIAL_NODES says. An answer of DNS may be
+ * incomplete.
  */
 import { type NodeAddress, nodeNamePattern } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
@@ -17,7 +18,7 @@ export interface DnsRecord {
 }
 
 export interface Database extends DnsRecord {
-  /** The same at all addresses of one database. */
+  /** Identifies the database. It is the same at all addresses of one database. */
   readonly key: string;
   /** Null if the database is not a node. */
   readonly identity: { readonly cluster: string; readonly name: string; readonly number: number } | null;
@@ -85,7 +86,10 @@ function failed(what: string, unusable: readonly Unusable[]): PgquorumError {
 const misfit = (what: string): PgquorumError =>
   new PgquorumError('node_misfit', `${what}: remove the wrong record from DNS`);
 
-/** Two clusters may have the same id. But then their topologies differ in the entry of a node that both list. */
+/**
+ * Throws if the database belongs to another cluster. Two clusters may have the same id, but then their topologies
+ * differ in the entry of a node that both list.
+ */
 function checkCluster(database: Database, newest: Database, cluster: string): void {
   const { identity, topology } = database;
   if (identity !== null && identity.cluster !== cluster)
@@ -123,7 +127,7 @@ function initialNodes(
   if (length !== wanted)
     throw failed(`DNS names ${length} databases, but PGQUORUM_DISCOVERY_INITIAL_NODES is ${wanted}`, []);
   return initialNames(databases).map((name, at) => ({
-    // An attempt that was interrupted may have named it.
+    // Keep the name that an interrupted initialization may have given to the database.
     name: databases[at]!.identity?.name ?? name,
     url: databases[at]!.url,
     zone: 'default',

@@ -24,7 +24,7 @@ async function answerTo<T>(name: string, question: Promise<T[]>): Promise<T[]> {
   }
 }
 
-/** In an order that does not depend on the order of the answer. Throws `discovery_failed` if there is none. */
+/** Returns the records sorted by host and port. Throws `discovery_failed` if there is none. */
 export async function findRecords(
   discovery: string,
   servers: readonly string[] | undefined,
@@ -55,7 +55,8 @@ export async function findRecords(
   const services = async (): Promise<DnsRecord[]> => {
     // The target "." says that there is no such service.
     const targets = (await answerTo(name, resolver.resolveSrv(name))).filter((one) => /[^.]/.test(one.name));
-    // Connections use the resolver of the system, which may not know the names of another DNS server.
+    // If DNS servers are set, resolve the targets here. Connections use the resolver of the system, which may not know
+    // the names of another DNS server.
     return Promise.all(
       targets.map(async (one) =>
         recordOf(one.name.toLowerCase(), one.port, servers && (await addressesOf(one.name))[0]),

@@ -1,5 +1,5 @@
 /**
- * Closes a node to writes of users. After that, only apply writes versions there.
+ * Closes a node to writes of users. After that, only replication can write there.
  *
  * This uses a trigger on each version table, because every write of a user also writes a version in the same
  * transaction. Creating the trigger waits for the transactions that have written versions. All later transactions run

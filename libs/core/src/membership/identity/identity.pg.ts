@@ -1,14 +1,17 @@
 /**
  * Checks regularly that the database of a node is the one that its peers remember. Each round asks the node and all
  * peers that can be reached, and judges the answers (identity.ts). If it is the same database, the round confirms the
- * start of its server and sends a new token to the peers. Otherwise the node changes its number (renumber.pg.ts).
- * In a large cluster, a confirmed node asks only its guardians (cluster/topology/edges.ts).
- * A node that is prepared for pg_upgrade stays unconfirmed until it is opened again (upgraded.pg.ts).
+ * start of its server and sends a new token to the peers. A token is a random value that the node stores too, so a
+ * restored database lacks the latest one. If it is not the same database, the node changes its number (renumber.pg.ts).
+ * In a large cluster, a confirmed node asks only its guardians, the few nodes that get its tokens
+ * (cluster/topology/edges.ts). A node that is prepared for pg_upgrade stays unconfirmed until it is opened again
+ * (upgraded.pg.ts).
  *
- * If a peer is far and the rounds have found nothing new, short rounds follow. The token then travels with a probe of
- * the process. A peer takes it only if it would answer as before. Otherwise a whole round follows at once. While nobody
- * writes to the node, each short round goes to half of the peers: an older token stands for the same writes, and one
- * peer with a recent token shows that the node is alive.
+ * If a peer is distant and the rounds have found nothing new, cheaper short rounds follow. They send the token along
+ * with the status probe that the process makes anyway. A peer stores the token only if its answer in a whole round
+ * would be unchanged. Otherwise a whole round follows at once. While nobody writes to the node, each short round goes
+ * to half of the peers: an older token stands for the same writes, and one peer with a recent token shows that the node
+ * is alive.
  */
 import { createHash } from 'node:crypto';
 import type pg from 'pg';
@@ -45,7 +48,7 @@ export interface IdentityOptions {
   /** A database that sent a token to the peers within this time counts as alive. */
   readonly aliveMs: number;
   readonly logger: Logger;
-  /** Without it, all rounds are whole rounds. */
+  /** Returns the session that probes a peer. Short rounds need it, so without it all rounds are whole rounds. */
   readonly statusOf?: (peer: string) => StatusSession | undefined;
   /**
    * Called if a node has another number than this process knows. The loops that use that number must
@@ -87,7 +90,7 @@ interface PeerFacts extends PeerIdentity {
   readonly index: number;
 }
 
-/** The last whole round has found this, and short rounds check that it still holds. */
+/** The result of the last whole round. Short rounds check that it still holds. */
 interface Stable {
   readonly own: string;
   readonly peers: readonly StablePeer[];
@@ -105,13 +108,13 @@ interface StablePeer {
 
 const answerWithinMs = 10_000;
 /**
- * For statements on the node itself. No peer reads from the node until it is confirmed, so a dead connection must not
- * delay the confirmation.
+ * The timeout for statements on the node itself. No peer reads from the node until it is confirmed, so a dead
+ * connection must not delay the confirmation.
  */
 const ownAnswerWithinMs = 5000;
 /**
- * Two steps take longer: changing the number of the node touches every collection, and adopting the new number of a
- * peer touches all its parked changes.
+ * The timeout for two slow steps: changing the number of the node touches every collection, and adopting the new number
+ * of a peer touches all its parked changes.
  */
 const renumberedWithinMs = 60_000;
 const application = 'pgquorum identity';
@@ -119,7 +122,7 @@ const peerConnection = { application, patience: 'brief', answerWithinMs } as con
 const forgetEveryMs = 10_000;
 /** The pause after the connection to the node or to a peer was lost. */
 const againMs = 200;
-/** This many whole rounds must find nothing new before short rounds begin. Each switch opens connections. */
+/** This many whole rounds must find nothing new before short rounds begin. Switching back opens connections. */
 const calmRounds = { first: 2, again: 20 };
 
 const isNotedSql =
@@ -159,8 +162,9 @@ const memorySql = `select n.name, n.number, n.spare, n.zone, r.number as remembe
   from pgquorum.node n left join pgquorum.remembered r on r.name = $1`;
 
 /**
- * A statement that was given up may still arrive late. Its token must not replace a newer one. A smaller LSN is older,
- * because the WAL of a node never goes back under one number.
+ * SQL: stores a token of the node on a peer. A statement that has timed out may still arrive late, and its token must
+ * not replace a newer one. A token with a smaller LSN is older, because the WAL of a node never goes back while the
+ * node keeps its number.
  */
 export const rememberSql = `insert into pgquorum.remembered as r (name, number, token, lsn)
     select $1, $2::smallint, $3::uuid, $4::bigint
@@ -170,7 +174,10 @@ export const rememberSql = `insert into pgquorum.remembered as r (name, number, 
   at = clock_timestamp()
     where r.number <> excluded.number or r.lsn <= excluded.lsn`;
 
-/** $5 is the result of `checkOf` for the token that the peer must have and the fingerprint of its last answer. */
+/**
+ * SQL: replaces the token in a short round. $5 is the result of `checkOf` for the token that the peer must have and the
+ * fingerprint of its last answer.
+ */
 const renewSql = `update pgquorum.remembered r set token = $3::uuid, lsn = $4::bigint, at = clock_timestamp()
   from pgquorum.node n where substr(sha256(uuid_send(r.token) || convert_to(${fingerprintSql}, 'UTF8')), 1, 8) = $5
     and ${unwritableSql} is distinct from 'commits_hang'`;
@@ -256,7 +263,7 @@ class IdentityWatch {
     const memories = [...known].map(([peer, facts]) => memoryOf(peer, facts, this.#guardians));
     const local = await localOf(client, own, memories);
     const verdict = judge(local, memories, { guardians: this.#guardians.length, aliveMs });
-    // A new number needs the answers of all nodes.
+    // Before the node takes a new number, repeat the round and ask all nodes, not only the guardians.
     this.#isDoubted = verdict.kind === 'changed';
     if (this.#isDoubted && !asksAll) return this.round(signal);
     switch (verdict.kind) {
@@ -277,7 +284,7 @@ class IdentityWatch {
     }
   }
 
-  /** A restored node has an old topology, so a newer topology from any other node is used too. */
+  /** Updates the guardians from the topology of any node that has a newer one. A restored node has an old topology. */
   async #learnGuardians(client: pg.Client, index: number): Promise<void> {
     if (index <= this.#topology.index) return;
     const read = await readTopology(client);
@@ -347,7 +354,7 @@ class IdentityWatch {
       return this.#options
         .statusOf?.(peer.name)
         ?.probeWith({ name: 'renew', text: renewSql, values })
-        .catch(() => false); // the whole round meets the cause, and handles it
+        .catch(() => false); // a whole round follows, and handles the error
     });
     if (!(await Promise.all(renewing)).every(Boolean)) return false;
     await this.#forgetBefore(client, stable.peers.find((peer) => !due.includes(peer))?.token ?? token);
@@ -355,7 +362,7 @@ class IdentityWatch {
     return true;
   }
 
-  /** For a node whose spare number was used. This needs a majority of the voters. */
+  /** Gets a new number from the cluster, if the node's spare number was used. This needs a majority of the voters. */
   async #drawNumber(): Promise<number> {
     const { node, peers } = this.#options;
     await using store = new TopologyStore([node, ...peers]);
@@ -365,8 +372,8 @@ class IdentityWatch {
   }
 
   /**
-   * The other nodes have removed this node. Another number would not make it a member again, whether or not a new node
-   * has its name now.
+   * Handles a node that the other nodes have removed. Another number would not make it a member again, whether or not a
+   * new node has its name now.
    */
   async #removed(client: pg.Client, own: PeerIdentity, peers: readonly PeerFacts[]): Promise<void> {
     const { node, onRenumbered } = this.#options;
@@ -374,7 +381,7 @@ class IdentityWatch {
     const isNode = own.number === (node.number as number);
     // If no peer has retired this number, the database may be a new node of which these peers have not heard yet.
     const isOld = peers.some(({ retired }) => retired);
-    // A new node has the name of this one, so only this loop still reaches the old database.
+    // Close the old database to writes here. A new node has taken its name, so only this loop still reaches it.
     if (!isNode && isOld && this.#problem !== problem)
       await this.#patiently((patient) => closeReturned(patient, node.name));
     await this.#trouble(client, problem);
@@ -399,7 +406,7 @@ class IdentityWatch {
     if (this.#isOutdated(own)) this.#options.onRenumbered();
   }
 
-  /** This process knows the node or a peer by a number that is retired. */
+  /** Whether this process knows the node or a peer by a number that is retired. */
   #isOutdated(own: OwnFacts): boolean {
     const { node, peers } = this.#options;
     return own.number !== (node.number as number) || peers.some(({ number }) => own.left.includes(number));
@@ -507,8 +514,8 @@ class IdentityWatch {
   }
 
   /**
-   * Deletes old tokens. That must wait until no peer has an older one, because a peer that cannot be reached may
-   * remember any old token. Those of the last minute stay, because another replicator may be about to send its own.
+   * Deletes old tokens. Call this only when all peers have `token` or a newer one: a peer that cannot be reached may
+   * remember any old token. The tokens of the last minute stay, because another replicator may be about to send one.
    */
   async #forgetBefore(client: pg.Client, token: string): Promise<void> {
     if (monotonicMs() - this.#forgotMs > forgetEveryMs) {
@@ -612,7 +619,8 @@ async function localOf(
     number: own.number,
     confirmed: own.confirmed,
     timeline: own.timeline,
-    // pg_upgrade begins with the first timeline again. The node has taken no writes since it was prepared.
+    // Ignore the change of timeline after pg_upgrade, which starts at timeline 1 again. The node has taken no writes
+    // since it was prepared.
     timelineNow: own.preparation === 'upgraded' ? own.timeline : own.timeline_now,
     sinceLsn: BigInt(own.since),
     tokens: new Set(tokens),

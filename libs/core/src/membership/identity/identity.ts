@@ -1,10 +1,11 @@
 /**
  * Decides whether a database is the one that the other nodes remember. Pure.
  *
- * Invariant: no two writes have the same dot. Counters only grow within one history of a database. A database has lost
- * the end of its history if it was restored from a backup, cloned, or promoted from a standby that was behind. It would
- * draw counters again that other nodes already know from other writes. So it must continue under another number. What a
- * server writes after its start leaves the node only after this check has asked the peers that can be reached.
+ * Invariant: no two writes have the same dot (node number and counter). Counters only grow within one history of a
+ * database. A database has lost the end of its history if it was restored from a backup, cloned, or promoted from a
+ * standby that was behind. It would draw counters again that other nodes already know from other writes. So it must
+ * continue under another number. What a server writes after its start leaves the node only after this check has asked
+ * the peers that can be reached.
  *
  * Signs of another history:
  * - a peer remembers a token that the database lacks;
@@ -24,7 +25,7 @@ export interface LocalIdentity {
   readonly timelineNow: string;
   /** The WAL position where unconfirmed writes began. The end of the WAL if there are none. */
   readonly sinceLsn: bigint;
-  /** Those of the tokens that peers remember which the database has too. */
+  /** The tokens that peers remember and that the database has too. */
   readonly tokens: ReadonlySet<string>;
   /**
    * The age of the oldest token that the database still has; null if it has none. It deletes old tokens after all peers
@@ -33,7 +34,7 @@ export interface LocalIdentity {
   readonly keptForMs: number | null;
 }
 
-/** The memory that a peer has of the node. */
+/** What a peer remembers of the node. */
 export interface Memory {
   readonly peer: string;
   /** Null if the peer has never received a token. */
@@ -46,7 +47,7 @@ export interface Memory {
   /** How far the peer has read the WAL of the node. */
   readonly readLsn: bigint | null;
   readonly retired: boolean;
-  /** Whether it gets the tokens of the node now. The memory of any other node may be older than a backup. */
+  /** Whether the peer gets the node's tokens now. What any other node remembers may be older than a backup. */
   readonly isGuardian: boolean;
 }
 
@@ -99,7 +100,8 @@ export function judge(
 function lacking(local: LocalIdentity, { peer, remembered, readLsn, retired }: Memory): string | null {
   if (retired)
     return `on ${peer}, its number ${local.number} belongs to the earlier history of another database`;
-  // If the peer remembers another number, that belongs to a history which this database has already left.
+  // Ignore a token that the peer remembers under another number. It belongs to a history which this database has
+  // already left.
   const known = remembered?.number === local.number ? remembered : null;
   // The database deletes a token only after all peers have a newer one. If a peer still remembers a deleted token, the
   // peer itself was restored.

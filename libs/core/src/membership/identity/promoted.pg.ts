@@ -1,10 +1,10 @@
 /**
  * Decides whether a promoted standby needs a resync. It takes its spare number in any case. It needs no resync if all
  * of this holds:
- * - Its primary let commits wait for a synchronous standby. Gateways and copies pass on only what they can see, so
- *   every write that has left the node in this way is on the standby. It had no second standby, because with two it is
- *   unknown which one a commit waited for.
- * - Its primary let the readers of failover slots wait for a standby, and no peer has read beyond the point at which
+ * - On its primary, commits waited for a synchronous standby. Gateways and copies pass on only what they can see, so
+ *   every write that has left the node in this way is on the standby. The primary had no second standby, because with
+ *   two it is unknown which one a commit waited for.
+ * - On its primary, the readers of failover slots waited for a standby, and no peer has read beyond the point at which
  *   the timeline forked. So every position of a peer means the same in the new history.
  * - It has no unconfirmed writes under the old number, which would have to get new dots.
  * - All peers answer.
@@ -19,7 +19,7 @@ import { withConnection } from '../../postgres/connect.pg.ts';
 import { standbysSql } from '../../postgres/expressions.ts';
 import { hasReachedSql, reachedSql } from '../../replication/apply/reached.ts';
 
-/** SQL: the value of pgquorum.token.mirrored. Before Postgres 17, the second setting does not exist. */
+/** SQL: the value of pgquorum.token.mirrored. Before Postgres 17, synchronized_standby_slots does not exist. */
 export const mirroredSql = `current_setting('synchronous_standby_names') <> ''
   and coalesce(current_setting('synchronized_standby_slots', true), '') <> ''
   and (${standbysSql} ->> 'count')::integer <= 1`;
@@ -53,8 +53,8 @@ interface PeerPositions {
 }
 
 /**
- * Returns why a resync is needed. Otherwise returns null, and the peers have adopted the spare number without one. If
- * the node then fails to take that number, it finds its old one retired, and is resynced like a restored node.
+ * Returns why a resync is needed. Otherwise returns null, and the peers have adopted the spare number without a resync.
+ * If the node then fails to take that number, it finds its old one retired, and is resynced like a restored node.
  */
 export async function continueAfterPromotion(promoted: Promoted): Promise<string | null> {
   const { client, own } = promoted;
@@ -91,7 +91,7 @@ async function forkOf({ address, own }: Promoted): Promise<bigint | null> {
   return lsn === undefined ? null : lsnFromText(lsn);
 }
 
-/** Lets the node count for reads again, when it has applied what its peers had at the failover. */
+/** Lets the node count for reads again, once it has applied all that its peers had written until the failover. */
 export async function forgetAwaited(client: pg.Client): Promise<void> {
   await client.query(`update pgquorum.source s set awaited = null where ${hasReachedSql('s', 's.awaited')}`);
 }

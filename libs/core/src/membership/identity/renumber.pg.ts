@@ -8,8 +8,9 @@
  *   node, and can get dots of the new number. Before that, this waits for transactions that drew the old number. All
  *   other writes keep their dots, because other nodes have them: writes of a confirmed server, and writes that reached
  *   a standby before its promotion. The counters show which writes are unconfirmed.
- * - The clocks of the unconfirmed writes also contain the old number. What it referred to is not known any more, so it
- *   is removed. Then a version that such a write replaced becomes a conflict record and is not lost.
+ * - The clocks of the unconfirmed writes also contain the old number. These entries are removed, because it is no
+ *   longer known which writes they refer to. Then a version that such a write replaced becomes a conflict record and is
+ *   not lost.
  * - All edges into the node begin with a resync, so that the node gets back from the others what it has lost. Only a
  *   promoted standby that has lost nothing needs none (promoted.pg.ts).
  *
@@ -54,11 +55,11 @@ export async function startRenumbering(
       [own.number],
     );
     if (rows.length === 0) throw new PgquorumError('not_ready', 'the node is already taking a new number');
-    // The database may be a copy that was made while the node was prepared for pg_upgrade. The resync creates its
-    // slots.
+    // Clear the preparation for pg_upgrade: the database may be a copy that was made while the node was prepared. The
+    // resync creates the slots that the preparation has dropped.
     await client.query('update pgquorum.node set pg_upgrade = null');
-    // A write may already have stored where the unconfirmed writes begin. If not, they begin here. A confirmed server
-    // has none.
+    // Record the counter at which the unconfirmed writes begin, unless a write has already recorded it. A confirmed
+    // server has no unconfirmed writes.
     await client.query(
       rows[0]!.confirmed
         ? `select setval('pgquorum.unconfirmed_dot', 9223372036854775807),
@@ -129,11 +130,12 @@ async function recoverHistory(client: pg.Client, adoptFromPeers: () => Promise<v
   const { log, problem, since_ms: sinceMs, dot, numbers } = rows[0]!;
   for (const { table } of await listCollections(client))
     await client.query(restampSql(table), [numbers, sinceMs, dot]);
-  // This is safe only now: the unconfirmed writes have new dots, which no purge horizon covers.
+  // Deleting the rows that the peers have purged is safe only now: the unconfirmed writes have new dots, which no purge
+  // horizon covers.
   await adoptFromPeers();
   const reason = problem ?? 'the node has a new number';
   await transaction(client, async () => {
-    // An edge that was opened after the backup must bring back what was lost too.
+    // Edges that were opened after the backup are resynced too, because they must also bring back lost writes.
     const fresh = await client.query<{ origin: number }>(
       `update pgquorum.source set state = 'ready' where log <> 'capture' and state = 'creating' returning origin`,
     );
@@ -175,7 +177,7 @@ async function endRenumbering(client: pg.Client, continues: boolean): Promise<vo
   });
 }
 
-/** Waits for the transactions that are running now. Meanwhile health says which ones these are. */
+/** Waits for the transactions that are running now. Meanwhile the health report names them. */
 async function waitForTransactions(client: pg.Client, signal: AbortSignal): Promise<void> {
   const [node] = (await client.query<{ name: string }>('select name from pgquorum.node')).rows;
   const onWaiting = async (what: string | null): Promise<void> => {
@@ -189,7 +191,7 @@ async function waitForTransactions(client: pg.Client, signal: AbortSignal): Prom
 }
 
 /**
- * Parameters:
+ * SQL: gives the unconfirmed writes dots of the new number. Parameters:
  * - $1: all other numbers of the node. A promoted standby has written under its spare number, which may have been used
  *   before.
  * - $2: the start time of the server that made the unconfirmed writes, in ms.

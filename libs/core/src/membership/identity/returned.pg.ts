@@ -6,7 +6,8 @@
  * This checks the address in the settings, and the address that the members used when the node was declared lost.
  *
  * A new node may have the name and the address of one that has left, and this process may not have heard of it yet. So
- * the number in the database decides. Only the name of a lost node is never used again.
+ * a removed node is recognized by the number in its database. For a lost node the name is enough, because that name is
+ * never used again.
  */
 import type pg from 'pg';
 import type { NodeAddress } from '../../platform/config/settings.ts';
@@ -53,7 +54,7 @@ export async function watchReturned(options: ReturnedOptions, schedule: Schedule
             '(docs/operating/nodes.md)',
         );
       }
-    // Only for lost nodes. The removal of a leaving node still needs the address.
+    // Forget the addresses of lost nodes only. The removal of a leaving node still needs the address.
     for (const { name } of lost)
       if (notified.has(name)) await decideOn(members, { kind: 'forget-address', name });
   });
@@ -67,9 +68,9 @@ const lostPlaces = ({ nodes }: NodeTopology, members: readonly Place[]): Place[]
   );
 
 /**
- * After the first statement nobody reads from the node any more. A long transaction may delay the rest. The reason is
- * stored in the transaction that closes the node, so whoever reads it can rely on it that no write is accepted. May be
- * repeated.
+ * Closes a removed node that has come back. The first statement stops all replication from the node. Closing it to
+ * writes may have to wait for a long transaction. The reason is stored in the transaction that closes the node, so once
+ * the reason is visible, no write is accepted. May be repeated.
  */
 export async function closeReturned(client: pg.Client, name: string): Promise<void> {
   await client.query('update pgquorum.node set started = null where started is not null');

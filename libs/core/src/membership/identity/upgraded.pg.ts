@@ -6,8 +6,9 @@
  * It changes the timeline and all other oids. So this creates the slots again, and moves each reader from the position
  * at which its old slot was drained to the beginning of the new one.
  *
- * Invariant: a reader is moved only if nothing was written between these positions. The node refuses writes, and the
- * counters prove it. A reader that is not moved finds its slot missing, and begins a resync. May be repeated.
+ * Invariant: a reader is moved only if nothing was written between these positions. The node refuses writes, and its
+ * unchanged counters prove that none happened. A reader that is not moved finds its slot missing, and begins a resync.
+ * May be repeated.
  */
 import type pg from 'pg';
 import type { NewSlot } from '../../changelog/door.pg.ts';
@@ -19,7 +20,7 @@ import { recreateSlot } from '../../replication/door.pg.ts';
 
 /** The value of pgquorum.node.pg_upgrade. */
 export interface Preparation {
-  /** The result of `serverSql` at that time. */
+  /** The result of `serverSql` when the node was prepared. */
   readonly server: string;
   /** Set when all peers have all writes of the node. Only then are its slots dropped. */
   readonly drained?: Drained;
@@ -31,13 +32,13 @@ export interface Drained {
   readonly position: string;
   /** The result of `writesSql`. */
   readonly writes: string;
-  /** All transactions before this one are in that WAL. */
+  /** All transactions with a lower id are in the WAL before `position`. */
   readonly xid: string;
-  /** The collections whose versions had yet to follow their partitions. */
+  /** The collections whose partitions had changed, and whose versions were not yet updated for that change. */
   readonly repartitioned: readonly string[];
 }
 
-/** SQL: a text that pg_upgrade changes. */
+/** SQL: the major version and the system identifier. pg_upgrade changes this text. */
 export const serverSql = `concat(current_setting('server_version_num')::integer / 10000, '/',
   (select system_identifier from pg_control_system()))`;
 
@@ -59,7 +60,7 @@ interface Prepared {
   readonly writes: string;
 }
 
-/** Call this only for the database that the peers remember. It confirms the start of the server. */
+/** Opens the node, and confirms the start of its server. So call this only for the database that the peers remember. */
 export async function reopen(options: ReopenOptions): Promise<void> {
   const { node, peers, logger, signal } = options;
   const lock = await NodeLock.take(node.address, 'reopen', signal);
@@ -83,8 +84,8 @@ export async function reopen(options: ReopenOptions): Promise<void> {
 }
 
 /**
- * For a node that reaches no peer. Only a cancel opens it, because the peers may be gone for good. Its start stays
- * unconfirmed, as after any restart, and a peer that returns finds its slot missing.
+ * Opens a node that reaches no peer, but only if its preparation was cancelled. The peers may be gone for good. Its
+ * start stays unconfirmed, as after any restart, and a peer that returns finds its slot missing.
  */
 export async function openAloneIfCancelled(client: pg.Client, logger: Logger): Promise<void> {
   const { rowCount } = await client.query(
@@ -95,13 +96,19 @@ export async function openAloneIfCancelled(client: pg.Client, logger: Logger): P
   if (rowCount === 1) logger.warn('the node is open again, but reaches no peer: its peers need a resync');
 }
 
-/** pg_upgrade attaches all partitions again. Without this, their rows would be compared with their versions. */
+/**
+ * SQL: records the partitions as unchanged. pg_upgrade attaches all partitions again, so they would look new, and all
+ * their rows would be compared with their versions.
+ */
 const notePartitionsSql = `update pgquorum.collection c set partitions = now.partitions
   from pgquorum.repartitioned() r, pgquorum.partitions_of(r.relation) now (partitions)
   where c.name = r.name and c.name <> all($1::text[])
     and array(select jsonb_object_keys(c.partitions)) = array(select jsonb_object_keys(now.partitions))`;
 
-/** A conflict can be closed without drawing a counter. Writing its record again sends it through the new slots. */
+/**
+ * SQL: rewrites the conflict records that have changed since the drain, so that the new slots send them. Closing a
+ * conflict draws no counter, so `writesSql` does not show such a change.
+ */
 const republishSql = `update pgquorum.conflict c set applied = false
   where not c.applied and age(c.xmin) between 0 and age($1::xid8::xid)`;
 
@@ -114,7 +121,10 @@ const confirmSql = `update pgquorum.node set pg_upgrade = null, identity_problem
     started = pg_postmaster_start_time(), timeline = ${timelineSql}, system_identifier = ${identifierSql}
   where setval('pgquorum.unconfirmed_us', pgquorum.server_start_us()) > 0`;
 
-/** `reader` is the node that stores the position: a peer, or with Kafka the node itself, for its feed. */
+/**
+ * Creates a slot again, and moves its reader to it. `reader` is the node that stores the position: a peer, or with
+ * Kafka the node itself, whose feed writes the topic.
+ */
 async function moveReader(
   client: pg.Client,
   reader: pg.Client,
@@ -127,7 +137,8 @@ async function moveReader(
     logger.warn({ err: cause }, 'a peer cannot store its new position, and needs a resync');
     return null;
   };
-  // The feed stores its position late. The peers have all changes, so it has sent them.
+  // Do not check the position of the Kafka feed, which is stored late. The peers have all changes, so the feed has sent
+  // them.
   const found = await reader
     .query<{ slot: string; log: string }>(
       `select s.slot, s.log from pgquorum.source s join pgquorum.progress p using (origin, log)
@@ -142,7 +153,8 @@ async function moveReader(
   signal.throwIfAborted();
   // A transaction with an old snapshot may have written while the slot was being created.
   const { rows } = await client.query<Prepared>(`select ${writesSql} as writes from pgquorum.node n`);
-  // An edge may have just found its old position lost. It begins a resync only if `synced` has not changed since.
+  // Raise `synced`. An edge may have just found its old position lost, and would begin a resync if `synced` were
+  // unchanged.
   const moveSql = `with moved as (update pgquorum.progress set position = $4 where origin = $1 and log = $2)
     update pgquorum.source set publication = $3, synced = synced + 1 where origin = $1 and log = $2`;
   const values = [node.number, log, made.publication, String(made.position)];
@@ -152,7 +164,10 @@ async function moveReader(
   else if (log === 'capture') await moveSent(client, made);
 }
 
-/** The new slot cannot send old changes again if the topic loses its end. Keep the last row, so the feed notices. */
+/**
+ * Deletes the old rows of pgquorum.sent, because the new slot cannot send old changes again. Keeps the last row, so
+ * that the feed still notices if the Kafka topic loses its end.
+ */
 async function moveSent(client: pg.Client, { position }: NewSlot): Promise<void> {
   await client.query(
     'delete from pgquorum.sent where position < (select max(s.position) from pgquorum.sent s)',

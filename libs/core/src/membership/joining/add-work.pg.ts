@@ -5,7 +5,8 @@
  * replicator that serves the node copies the data.
  *
  * Each step may be repeated. Until the checkpoint is stored, the registration runs again and finds what already exists.
- * A cancelled job registers no node any more. One that it has registered stays, until an operator removes it.
+ * A cancelled job registers no node any more. A node that the job has already registered stays, until an operator
+ * removes it.
  */
 import type pg from 'pg';
 import type { NodeAddress } from '../../platform/config/settings.ts';
@@ -24,7 +25,7 @@ import { schemaChangesResumed, withoutSchemaChanges } from './schema-pause.pg.ts
 
 const connection = { application: 'pgquorum joining', answerWithinMs: 30_000 };
 const pollEveryMs = 500;
-/** Processes poll for new members about once a second. After that, a replicator begins to serve the node. */
+/** How long to wait until a replicator serves the new node. Processes poll for new nodes about once a second. */
 const servedWithinMs = 30_000;
 
 export const addReplicaWork =
@@ -34,7 +35,8 @@ export const addReplicaWork =
     const known = nodes.filter((node) => node.name !== name);
     const others = known.map(({ address }) => address);
     if (job.isRollback) {
-      // A proposal of an earlier run may still be on its way, or its runner may be frozen.
+      // Cancel the join by a decision of the cluster. An earlier run may be frozen, or its proposal to add the node may
+      // still be on its way.
       await using store = new TopologyStore(known);
       await store.propose({ kind: 'cancel-join', name, attempt: job.id }, added.by);
       return null;
@@ -66,7 +68,9 @@ export const addReplicaWork =
     return { node: name, number };
   };
 
-/** Reads the row of the job, because its signal aborts only a moment after a cancellation. */
+/**
+ * Throws if the job was cancelled. Reads the job's row, because its signal aborts only a moment after a cancellation.
+ */
 async function refuseCancelled({ address }: JobNode, { id }: JobHandle<AddReplicaJob>): Promise<void> {
   const found = await withConnection(address, connection, (client) => readJob(client, id));
   if (found?.cancelRequested !== false) throw new PgquorumError('job_cancelled', `job ${id}`);
@@ -101,7 +105,7 @@ async function joined(
         `no replicator serves node ${node.name}: start one with PGQUORUM_REPLICATOR_NODES=${node.name}, or one ` +
           'that serves all nodes',
       );
-    // Edges that are finished are no longer in the sums.
+    // Keep the highest values, because the sums no longer include edges that have finished their copy.
     most.done = Math.max(most.done, done);
     most.total = Math.max(most.total, total, most.done);
     await job.report({ ...most, unit: 'keys' });

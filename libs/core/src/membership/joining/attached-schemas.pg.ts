@@ -1,4 +1,4 @@
-/** Gives a database that is to join the objects of the attached schemas, as an active node has them. */
+/** Copies the objects of the attached schemas from an active node to a database that is about to join. */
 import type pg from 'pg';
 import { readTopology } from '../../cluster/control/door.pg.ts';
 import { schemaChangesOf } from '../../cluster/topology/door.ts';

@@ -1,8 +1,8 @@
 /**
- * Watches a node that joins, and finishes the join. When all edges into the node are complete, its ANN indexes are
- * built, which is much faster than adding row by row to an index. When the node also has what was written in the
- * meantime, it becomes a node like the others. After a kill, this continues with what is missing. If there are several
- * processes, only one builds.
+ * Watches a node that joins, and finishes the join. When the node has copied the data of all its peers, its vector
+ * indexes are built, which is much faster than adding row by row to an index. When the node also has what was written
+ * in the meantime, it becomes a node like the others. After a kill, this continues with what is missing. If there are
+ * several processes, only one builds.
  *
  * The indexes are built concurrently, although that takes longer. A plain build locks the table, so the node could not
  * apply changes for all that time, and the other nodes would have to keep them.
@@ -73,7 +73,10 @@ export async function runFinishJoin(
   }
 }
 
-/** After the join there is nothing left to do: an active node does not join again while a process serves it. */
+/**
+ * Waits until the signal aborts. After the join there is nothing left to do: an active node does not join again while a
+ * process serves it.
+ */
 const untilAborted = (signal: AbortSignal): Promise<void> =>
   new Promise((resolve) => {
     if (signal.aborted) resolve();
@@ -82,7 +85,7 @@ const untilAborted = (signal: AbortSignal): Promise<void> =>
 
 /**
  * A condition on pgquorum.node n: the node is still copying data. While another node is being removed as lost, this
- * node must still copy what is left of it.
+ * node must still copy the writes of the lost node that the others have.
  */
 const copyingSql = `(n.edges_index < 0
   or exists (select from pgquorum.source s where s.log = n.log and s.state <> 'ready')
@@ -138,8 +141,8 @@ async function finishAlone(
 }
 
 /**
- * Copies the records of requests from another node. A majority of all nodes must have them, and edges bring only the
- * records of peers.
+ * Waits until the node has applied the changes of `other`, and copies the request records of `other`. Each record must
+ * be on a majority of all nodes, and edges bring only the records of direct peers.
  */
 async function takeRest(other: ClusterNode, node: ClusterNode, signal: AbortSignal): Promise<void> {
   await hasApplied(other, [node], signal);
@@ -152,7 +155,7 @@ async function takeRest(other: ClusterNode, node: ClusterNode, signal: AbortSign
 
 const graphsWithinMs = 3_600_000;
 
-/** Searches are right without the graphs, but slow. So the node does not wait for them for ever. */
+/** Waits a limited time for the asynchronous vector indexes. Without them, searches are slow but still correct. */
 async function awaitVectorIndexes(client: pg.Client, signal: AbortSignal): Promise<void> {
   const deadline = { atMs: monotonicMs() + graphsWithinMs };
   for (const { name, definition } of await listCollections(client)) {
@@ -186,8 +189,9 @@ async function endJoining(client: pg.Client, name: string): Promise<pg.QueryResu
 }
 
 /**
- * A horizon is stored on every member before it is decided, and nothing below it is purged before that. This node is a
- * member, so it already has the horizons that were raised since its registration. The topology has the older ones.
+ * Copies the purge horizons from the topology. A horizon is stored on every member before it is decided, and nothing
+ * below it is purged before that. This node is a member, so it already has the horizons that were raised since its
+ * registration. The topology has the older ones.
  */
 async function takeHorizons(client: pg.Client, nodes: readonly ClusterNode[]): Promise<void> {
   await storeTopology(client, await newestTopology(nodes));

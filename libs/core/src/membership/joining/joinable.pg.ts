@@ -42,7 +42,7 @@ export async function checkJoinable(options: JoinableOptions): Promise<void> {
     throw new PgquorumError('preflight_failed', found.join('; and '), { extra: { found } });
 }
 
-/** Ignores problems that all nodes have, because the cluster runs with them. */
+/** Runs the preflight. Ignores problems that all existing nodes have too, because the cluster runs with them. */
 async function serverProblems({ joiner, nodes, needs }: JoinableOptions): Promise<string[]> {
   const report = await preflight({ ...needs, nodes: [...nodes.map(({ address }) => address), joiner] });
   const errors = report.findings.filter(({ severity }) => severity === 'error');
@@ -147,7 +147,7 @@ interface Place {
   readonly client: pg.Client;
 }
 
-/** The node may be far away, so the tables share their round trips. */
+/** Inspects all tables at once, which saves round trips to a distant node. */
 const inspectAll = ({ name, client }: Place, collections: readonly CollectionRow[]): Promise<NodeTable[]> =>
   dryRun(client, () =>
     awaitAll(collections.map(({ table }) => inspectTable(client, name, tableNameOf(table)))),

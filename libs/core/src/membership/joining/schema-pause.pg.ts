@@ -1,7 +1,7 @@
 /**
  * A joining node gets the schema of one moment, and takes over the history of schema changes a little later. So no
- * schema change may run while it joins. pgquorum.check_statement refuses one while its topology has a joining node, and
- * before that while the lock of this file is held.
+ * schema change may run while it joins. pgquorum.check_statement refuses schema changes while the topology has a
+ * joining node. Until the node is registered, the advisory lock that this file takes has the same effect.
  */
 import type pg from 'pg';
 import { newestTopology, readTopology } from '../../cluster/control/door.pg.ts';
@@ -41,7 +41,8 @@ export async function withoutSchemaChanges<T>(
   };
   await using sessions = new Sessions(nodes, connection);
   const origin = await sessions.on(changes.node);
-  // A request that waits for the lock would make the next statement of a running migration fail.
+  // Poll for the lock instead of waiting for it. A waiting lock request would make the next statement of a running
+  // migration fail.
   const lockSql = `select where pg_try_advisory_lock(${locks.joining})`;
   await wait(
     'a migration or another join is running',

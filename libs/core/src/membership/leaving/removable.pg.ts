@@ -1,4 +1,4 @@
-/** Checks that a node is silent before it is declared lost. */
+/** Checks that a node does not answer before it is declared lost. */
 import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import { isUnreachable } from '../../postgres/classify.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
@@ -22,7 +22,7 @@ async function answerOf({ name, address }: Pick<ClusterNode, 'name' | 'address'>
     answerWithinMs: reachWithinMs,
   };
   try {
-    // Without the expected identity, so that any database is accepted.
+    // Connect without the expected identity, so that any database is accepted.
     return await withConnection({ name, url: address.url }, options, async (client) => {
       const { rows } = await client.query<{ initialized: boolean }>(
         `select to_regclass('pgquorum.node') is not null as initialized`,

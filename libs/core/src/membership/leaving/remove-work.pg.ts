@@ -6,7 +6,7 @@
  * written there, and the replicas of each shard have all that the node had of it. The steps are:
  * - Its shards move to other nodes.
  * - Its removal is decided. Gateways stop using it, and it gives up its vote.
- * - It hands over the leases of its shards, when their transactions have ended (shards/writers).
+ * - It hands over the leases of its shards, when the transactions on them have ended (shards/writers).
  * - The others apply its log while it still accepts writes.
  * - It is closed to writes, and every other node applies its log to the end.
  * - What it still has of shards that other nodes hold is deleted there. A key is deleted only when all replicas have
@@ -21,17 +21,17 @@
  *
  * A node that joins or leaves may wait for the lost node. So a lost node is removed even while another node joins or
  * leaves. Invariant: the members that count for a majority change by one node at a time, and the lost node goes first
- * (model/consistency.ts). A leaving node keeps its numbers while another node is marked as lost. A joining node
- * cannot finish joining during that time. It copies again from all remaining nodes, because only together they have all
- * that is left of the lost node. It does so twice: when the numbers are retired, and after the remaining nodes have
+ * (model/consistency.ts). A leaving node keeps its numbers while another node is marked as lost. A joining node cannot
+ * finish joining during that time. It copies again from all remaining nodes, because no single node may have all the
+ * surviving writes of the lost node. It does so twice: when the numbers are retired, and after the remaining nodes have
  * compared their data.
  *
  * Until the numbers are retired, a cancelled job undoes what it did. After that, the job cannot be cancelled. If
  * there are several jobs for one node, the last one that marked the node continues, and the others end.
  *
  * In both cases the numbers are then retired on all nodes. After that, the slots and rows that concern the node are
- * deleted, and on a node that left also the schema. The address of the node stays in the topology until the end. That
- * of a lost node stays until that node was notified of its removal.
+ * deleted, and on a node that left also the schema. The address of the node stays in the topology until the end. The
+ * address of a lost node stays until that node was notified of its removal.
  */
 import type pg from 'pg';
 import { cutover, lastingFence } from '../../cluster/edges/door.ts';
@@ -105,7 +105,7 @@ export interface RemoveWorkOptions extends MoverSettings {
   readonly deleteTopics?: (node: string) => Promise<readonly string[]>;
 }
 
-/** Decides nothing if no node would change. */
+/** Records in the topology whether nodes may hold shards. Proposes nothing if no node would change. */
 export async function placeNodes(
   nodes: readonly ClusterNode[],
   change: Omit<PlaceCommand, 'kind'>,
@@ -147,7 +147,9 @@ class Removal implements AsyncDisposable {
   readonly #job: JobHandle<RemoveReplicaJob>;
   readonly #given: RemoveArguments;
   readonly #nodes: readonly ClusterNode[];
-  /** For a node that leaves. It keeps its lease until the node is marked, so that no shard moves back. */
+  /**
+   * Moves the shards off a node that leaves. Keeps its lease until the removal is decided, so that no shard moves back.
+   */
   readonly #mover: Mover;
   #topics: readonly string[] = [];
   #step: RemovalStep = 'move shards';
@@ -175,7 +177,7 @@ class Removal implements AsyncDisposable {
     try {
       await this.#run(step);
     } catch (cause) {
-      // Clear the mark `leaving`. Otherwise the removal of another node would assume that this one leaves too.
+      // Clear the flag `leaving`. Otherwise the removal of another node would assume that this one leaves too.
       if (step === 'move shards' && endsJob(cause, this.#job))
         await placeNodes(this.#nodes, { names: [this.#given.node], from: 'leaving', to: null });
       if (hasCondition(cause, 'undefined_table', 'invalid_schema_name'))
@@ -244,8 +246,8 @@ class Removal implements AsyncDisposable {
   }
 
   /**
-   * Runs while the node is still a member like the others. If it is the only one that holds a shard, it must accept
-   * writes during the move.
+   * Moves the shards away while the node is still a full member. If only this node holds a shard, it must accept writes
+   * during the move.
    */
   async #moveShards(): Promise<void> {
     this.#known(); // throws if it is not a member
@@ -254,7 +256,7 @@ class Removal implements AsyncDisposable {
     await this.#giveShards(this.#mover, staying);
   }
 
-  /** Nodes that join, or are to be removed as well, get no shards. */
+  /** Moves the node's shards to the nodes that stay. Nodes that join, or are to be removed as well, get none. */
   async #giveShards(mover: Mover, staying: readonly Seen[]): Promise<void> {
     const leaving = staying.flatMap(({ removals }) => removals.map(({ node }) => node));
     const successors = staying
@@ -280,7 +282,7 @@ class Removal implements AsyncDisposable {
     await using store = new TopologyStore(lost ? survivors : [...survivors, leaver]);
     const command = { kind: 'begin-removal', name: node, lost, job: this.#job.id } as const;
     try {
-      // A node may have finished joining a moment ago.
+      // Update the topology first: a node may have finished joining a moment ago.
       for (const one of survivors)
         await on(one, async (client) => proposeOwnState(store, client, await store.read()));
       await store.decide(command, this.#given.by);
@@ -296,7 +298,7 @@ class Removal implements AsyncDisposable {
     await this.#mover.release();
   }
 
-  /** It is possible that no job has marked the node yet. */
+  /** Cancels the removal. This also works if no job has marked the node for removal yet. */
   async rollBack(): Promise<void> {
     const { lost, node: name } = this.#given;
     const leaver = this.#leaver;
@@ -306,7 +308,8 @@ class Removal implements AsyncDisposable {
     if (!lost) await placeNodes(this.#nodes, { names: [name], from: 'leaving', to: null });
     await using store = new TopologyStore(this.#nodes);
     const known = nodeNamed(await store.read(), name);
-    // A lost node is not closed before its numbers are retired. If it was never marked, there may be no majority.
+    // If the lost node was never marked, there is nothing to undo: it is not closed before its numbers are retired.
+    // Propose nothing then, because there may be no majority.
     if (known === undefined || (lost && known.change === null)) return;
     const topology = await store.decide({ kind: 'cancel-removal', name, job: this.#job.id });
     if (lost) return;
@@ -320,7 +323,8 @@ class Removal implements AsyncDisposable {
     const leaver = this.#known();
     const survivors = await this.#survivors();
     const { signal } = this.#job;
-    // If this takes too long, another node takes the leases over later, as after a failure.
+    // Wait until the node holds no shard lease. If that takes too long, another node takes the leases over later, as
+    // after a failure.
     await on(survivors[0]!, (client) =>
       until(async () => (await client.query(shardLeasesSql, [leaver.name])).rows.length === 0, {
         ...handOverPatience,
@@ -347,7 +351,8 @@ class Removal implements AsyncDisposable {
         await emptyNode(leaver, survivors, options.signal);
         await compareAll(options);
       },
-      // The next step retires its numbers. Until then a rollback opens the node again.
+      // Nothing is committed here. The next step retires the node's numbers. Until then a rollback opens the node
+      // again.
       commit: () => Promise.resolve(),
     });
   }
@@ -362,12 +367,15 @@ class Removal implements AsyncDisposable {
     failpoint('removal-closed');
   }
 
-  /** A joining node is left out, because it copies everything again from the others. */
+  /**
+   * Lets the remaining nodes apply what is left of the lost node's writes. A joining node is left out, because it
+   * copies everything again from the others.
+   */
   async #readToEnd(): Promise<void> {
     const nodes = (await this.#staying()).filter(({ joins }) => !joins).map(({ node }) => node);
     const { signal } = this.#job;
     await this.#options.readToEnd?.(this.#known(), nodes, signal);
-    // Once the node is marked as lost, the log commits no more of its transaction parts.
+    // Settle the lost node's transactions in doubt. Now that it is marked as lost, the cluster commits no more of them.
     await settleTransactions(nodes, { gone: this.#given.node, on: nodes.map(({ name }) => name), signal });
   }
 
@@ -376,7 +384,8 @@ class Removal implements AsyncDisposable {
     const survivors = await this.#survivors();
     await using store = new TopologyStore(survivors);
     const leaver = nodeNamed(await store.read(), name);
-    // A removed node has no running Raft member. If it stayed one of two voters, the other could never decide again.
+    // Wait until the node has given up its vote. A removed node has no running Raft member. If it stayed one of two
+    // voters, the other could never decide again.
     if (leaver !== undefined) await store.untilNoVoter(leaver.member);
     const topology = await store.propose({ kind: 'remove-node', name, job: this.#job.id }, this.#given.by);
     for (const node of survivors) {
@@ -399,13 +408,13 @@ class Removal implements AsyncDisposable {
     if (lost) {
       const { id: owner, signal } = this.#job;
       await using mover = new Mover({ ...this.#options, task: 'lost-node', owner, nodes: survivors, signal });
-      // The comparison skips a shard that moves in the meantime.
+      // Take the lease for moving shards first, because the comparison would skip a shard that moves in the meantime.
       if (shardMaps(await newestTopology(survivors)).size > 0) await mover.acquire();
       if (survivors.length > 1) {
         await waitForNoParkedChanges(name, survivors, signal);
         await compareAll(this.#handing(survivors));
       }
-      // Copy the shards that it held to other nodes, from the remaining replicas.
+      // Copy the shards that the lost node held to other nodes, from the remaining replicas.
       await this.#giveShards(mover, staying);
       // A joining node was not compared, so it copies again.
       for (const { node, joins } of staying)
@@ -416,7 +425,7 @@ class Removal implements AsyncDisposable {
       failpoint('removal-left');
     }
     if (topics === 'delete') this.#topics = (await this.#options.deleteTopics?.(name)) ?? [];
-    // A process that still knew the node may have written something in the meantime.
+    // Delete the rows about the node again: a process that still knew the node may have written new ones.
     for (const node of survivors) await on(node, (client) => forgetNode(client, cluster, name));
     // Keep the address of a lost node. If the node comes back, it must be notified (returned.pg.ts).
     if (!lost) await decideOn(survivors, { kind: 'forget-address', name });
@@ -429,8 +438,8 @@ class Removal implements AsyncDisposable {
 }
 
 /**
- * The node as its own database knows it. Whoever closes or opens a node has this lock, so a runner that was frozen
- * cannot close a node after its removal was cancelled.
+ * Locks pgquorum.member_lock, and returns the node's entry in its own topology. Whoever closes or opens a node holds
+ * this lock, so a job that was frozen cannot close a node after its removal was cancelled.
  */
 async function lockOwnEntry(client: pg.Client, name: string): Promise<TopologyNode> {
   await client.query('lock table pgquorum.member_lock in exclusive mode');
@@ -480,7 +489,7 @@ async function askPeer(node: ClusterNode): Promise<PeerAnswer> {
   }
 }
 
-/** Returns null after the cleanup. */
+/** Returns the address of the removed node, or null if the topology has already forgotten it. */
 async function urlOf(name: string, survivors: readonly ClusterNode[]): Promise<string | null> {
   const topology = newestOf(await Promise.all(survivors.map((node) => on(node, readTopology))));
   const url = nodesEverNamed(topology, name).at(-1)?.url ?? null;

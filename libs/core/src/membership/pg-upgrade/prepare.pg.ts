@@ -4,7 +4,7 @@
  *
  * 1. It is closed to writes, and counts as read-only.
  * 2. All peers apply what it has written.
- * 3. Its start is no longer confirmed, so that no edge reads from it, and none takes the missing slot for a loss.
+ * 3. Its identity is marked as unconfirmed, so that no edge reads from it, and none takes the missing slot for a loss.
  * 4. Its slots are dropped.
  *
  * Its replicator opens it again (membership/identity/upgraded.pg.ts). Each step may be repeated.
@@ -108,7 +108,7 @@ const readPreparation = async (client: pg.Client): Promise<Preparation | null> =
   (await client.query<{ found: Preparation | null }>('select n.pg_upgrade as found from pgquorum.node n'))
     .rows[0]!.found;
 
-/** Steps 1 to 3. If one fails, the node is opened again. */
+/** Steps 1 to 3 at the top of this file. If one fails, the node is opened again. */
 async function closeAndDrain(
   own: Open,
   peers: readonly Open[],
@@ -123,7 +123,7 @@ async function closeAndDrain(
   await reconcilePublication(client);
   await cutover({
     origins: logsOf([own]),
-    // Changes that a peer has parked are stored there, so no collection is waited for.
+    // Do not wait for parked changes: the peer has stored them, and needs no slot to apply them.
     targets: logsOf(peers),
     catchUpMs: options.waitMs,
     drainMs: options.waitMs,
@@ -148,7 +148,7 @@ async function closeAndDrain(
 
 type Closed = Omit<Drained, 'position'>;
 
-/** The node stays closed, unless `inside` throws. */
+/** Closes the node to writes, and runs `inside`. The node stays closed afterwards, unless `inside` throws. */
 async function whileClosed(
   own: Open,
   options: PrepareOptions & Pick<Preparation, 'server'>,
@@ -163,7 +163,8 @@ async function whileClosed(
       `select ${writesSql} as writes, pg_snapshot_xmin(pg_current_snapshot())::text as xid,
         array(select r.name from pgquorum.repartitioned() r) as repartitioned from pgquorum.node n`,
     );
-    // A transaction with an old snapshot does not see that the node is closed, and may have drawn a counter since.
+    // Wait again: a transaction with an old snapshot does not see that the node is closed, and may have drawn a counter
+    // since.
     await waitForWriters(own, options);
     await inside(rows[0]!);
   } catch (cause) {
@@ -183,7 +184,10 @@ async function waitForWriters({ node, client }: Open, { waitMs, onStep }: Prepar
   }
 }
 
-/** A reader may have passed the check of the confirmation, and not yet have its slot. */
+/**
+ * SQL: ends pgquorum's WAL senders. One of them may have started while the node was still confirmed, and not yet have
+ * acquired its slot.
+ */
 const endReadersSql = `select pg_terminate_backend(a.pid, 5000) from pg_stat_activity a
   where a.backend_type = 'walsender' and a.datname = current_database() and a.usename = current_user
     and starts_with(a.application_name, 'pgquorum ')`;

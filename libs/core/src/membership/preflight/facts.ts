@@ -54,7 +54,10 @@ export interface CollectionFact {
   readonly metadata: string | null;
   readonly isAttached: boolean;
   readonly isMetadataIndexed: boolean;
-  /** The collection is leased or held in parts, or transactions with locking reads may have used it. */
+  /**
+   * Whether two-phase commit may be needed: the collection is leased or has a shard map, or transactions with locking
+   * reads may have used it.
+   */
   readonly hasTwoPhases: boolean;
 }
 
@@ -116,7 +119,7 @@ export interface ServerFacts {
   readonly foreignTables: readonly {
     readonly name: string;
     readonly owner: string;
-    /** False if it can become a superuser, or is itself a member of the role, as the creator of a role is. */
+    /** False if the owner can become a superuser, or is a member of pgquorum's role, as the creator of that role is. */
     readonly isOwnerGrantable: boolean;
   }[];
   readonly vector: {
@@ -127,14 +130,14 @@ export interface ServerFacts {
   };
   /** The schema of the extension, if it is created. */
   readonly vectorSchema: string | null;
-  /** Counted on the whole server. `ours` belong to this cluster, and count as free. */
+  /** The slots of the whole server. `ours` belong to this cluster, and count as available to it. */
   readonly slots: { readonly used: number; readonly ours: number };
   readonly walSenders: { readonly used: number; readonly ours: number };
   readonly standbys: StandbyFacts;
   readonly origins: {
     /** The replication origins of the server that are not pgquorum's. */
     readonly others: number;
-    /** Whether one of them may tag writes in this database. */
+    /** Whether one of these origins may tag writes in this database. */
     readonly areForeign: boolean;
   };
   /** Connections that do not belong to pgquorum. */

@@ -10,7 +10,8 @@ const advice = (check: string, seen: string, remedy: string): Found => ({
   severity: 'advice',
   seen,
   why: `${needsResync}. ${remedy} (docs/operating/postgres-upgrades.md)`,
-  // The settings name standbys or belong on them, and whoever manages the standbys has to change them.
+  // No SQL is offered: the settings name standbys or are set on them, so whoever manages the standbys has to change
+  // them.
   fix: null,
 });
 
@@ -42,7 +43,10 @@ export function failoverFindings({ version, settings, standbys }: ServerFacts): 
   ];
 }
 
-/** The primary sees the effects of these standby settings. Each one works only if the one before it is set. */
+/**
+ * Checks three settings of the standby by their effects on the primary. Each setting works only if the one before it is
+ * set.
+ */
 function onStandby({ withSlot, withFeedback, synchronizing }: StandbyFacts): Found[] {
   if (withSlot === 0)
     return [

@@ -115,7 +115,7 @@ async function inspect(node: NodeAddress, needs: PreflightNeeds): Promise<Inspec
   }
 }
 
-/** With SCRAM the driver gives up by itself. With other methods the server refuses. */
+/** Whether the login failed for lack of a password. With SCRAM the driver reports that, and otherwise the server. */
 const isPasswordMissing = (node: NodeAddress, failure: unknown): boolean =>
   (failure instanceof Error && failure.message.includes('client password must be')) ||
   (isCondition(sqlStateOf(failure), 'invalid_password') && libpqVariables(node)['PGPASSWORD'] === undefined);
@@ -224,7 +224,7 @@ const tableOf = ({ schema, table }: CollectionFact): string => quoteTable({ sche
 async function readFacts(client: pg.Client, node: NodeAddress, needs: PreflightNeeds): Promise<ServerFacts> {
   const ours = `pgquorum_${needs.cluster.replaceAll('-', '_')}_`;
   const facts = (await client.query<Catalog>(catalogSql, [ours, inspectedSettings])).rows[0]!;
-  // In a read-only transaction the server would not check the rights.
+  // Ask for a read-write transaction. In a read-only one, the trials would fail before the server checks the rights.
   const access = facts.inRecovery ? undefined : 'read write';
   const tried = await transactionWith(client, { access }, async () => ({
     may: await tryRights(client, facts),
@@ -280,7 +280,7 @@ async function readObjects(client: pg.Client, { hasSchema }: Catalog): Promise<O
     foreignTablesSql,
     collections.map(tableOf),
   );
-  // The schema may be older than this program.
+  // The view may be missing, because the schema pgquorum may be older than this program.
   const hasView = `select where to_regclass('pgquorum.transaction_in_doubt') is not null`;
   const showsDoubts = isReadable && (await rowsOf(hasView)).length > 0 && (await mayRun(client, inDoubtSql));
   return {

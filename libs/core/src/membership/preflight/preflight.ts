@@ -67,7 +67,10 @@ export function preflightReport(inspections: readonly Inspection[], needs: Prefl
   };
 }
 
-/** The most peers that a node has. While shards move, two sets are joined, with the nodes that are left over. */
+/**
+ * The most peers that a node has. While shards move, it replicates with two replica sets, plus the nodes that are left
+ * over when the nodes are divided into sets.
+ */
 export const peersWith = (nodes: number, factor: number | 'all'): number =>
   Math.min(nodes, factor === 'all' ? nodes : 2 * factor + (nodes % factor)) - 1;
 
@@ -159,7 +162,7 @@ function neededRights({ role, may, provider, foreignObjects }: ServerFacts): Rig
   ];
 }
 
-/** The owner of a database has these rights. If that is another role, it has to grant them. */
+/** Rights that the owner of the database has. If pgquorum's role is not the owner, the owner has to grant them. */
 function databaseRights({ role, may, database, databaseOwner, publicOwner }: ServerFacts): Right[] {
   const name = quoteName(role.name);
   const where = `in database ${database}, which belongs to role ${databaseOwner}`;
@@ -195,7 +198,10 @@ function databaseRights({ role, may, database, databaseOwner, publicOwner }: Ser
   ];
 }
 
-/** A role that may act as a superuser could damage the whole server, so the tables of a superuser change owner. */
+/**
+ * Finds tables with vectors that other roles own. The fix grants the owner's role to pgquorum. If the owner can act as
+ * a superuser, that would endanger the whole server, so the fix changes the owner of the tables instead.
+ */
 function foreignTables(inspection: Reached): Finding[] {
   const { role, foreignTables: all } = inspection.facts;
   const name = quoteName(role.name);
@@ -288,8 +294,8 @@ const manyRows = 10_000;
 const manyScans = 100;
 
 /**
- * A search reads the whole table if few rows pass its filter and no index finds them. Other statements may have read
- * the table too, so this is only advice.
+ * Advises an index on the metadata of a large table that is often scanned. A search reads the whole table if few rows
+ * pass its filter and no index finds them. Other statements may have read the table too, so this is only advice.
  */
 const filters = (inspection: Reached): Finding[] =>
   inspection.facts.collections.flatMap(
@@ -396,8 +402,8 @@ export const isPgvectorTooOld = (installed: string, available: string | null): b
   compareVersions(installed, extensionMin) < 0 || compareVersions(available ?? installed, pgvectorMin) < 0;
 
 /**
- * The version of the library counts, not that of the extension in the database. The index `async` is not exposed: its
- * graphs are never vacuumed, nor built in parallel.
+ * Warns of known HNSW bugs in pgvector. The version of the library counts, not that of the extension in the database.
+ * The index type `async` is not affected: its graphs are never vacuumed, nor built in parallel.
  */
 function vectorFaults(inspection: Reached): Finding[] {
   const { installed, available, hnswIndex } = inspection.facts.vector;
@@ -665,7 +671,7 @@ const settingRules: readonly Rule[] = [
 /** A node needs one slot and one WAL sender for each process that reads from it. */
 const readersOf = (peers: number, { log }: PreflightNeeds): number => (log === 'kafka' ? 1 : peers);
 
-/** The archive of a backup needs one more. It overlaps with that of the next backup. */
+/** The slots that backups need. Each backup archives changes from its own slot, and overlaps with the next backup. */
 const ofArchives = 2;
 
 const room =
@@ -711,7 +717,7 @@ const connections: Rule = (inspection, needs, peers) => {
     facts.connections;
   const { forReplicators, forTransactions } = nodeNeeds(peers, needs);
   const want = needs.connectionsPerNode + forReplicators + forTransactions;
-  // Many users run no transactions.
+  // If only the connections for transactions are lacking, that is just advice: many users run no transactions.
   const severityOf = (free: number): Severity => (free < want - forTransactions ? 'warning' : 'advice');
   const why =
     `replicators use up to ${forReplicators}, and each gateway up to ${needs.connectionsPerNode} ` +
@@ -822,7 +828,7 @@ const server: Rule = (inspection) => {
   return found;
 };
 
-/** Besides the appliers, these need an origin each: parked changes, a copy, and deliveries of gateways. */
+/** Besides the appliers, these need replication origins too: parked changes, a copy, and deliveries of gateways. */
 const otherOrigins = 2 + briefOriginsMax;
 
 /** The slots, origins and connections that each node needs. A test compares docs/operating/footprint.md with this. */
@@ -834,7 +840,10 @@ export const nodeNeeds = (peers: number, needs: PreflightNeeds) => ({
   forTransactions: transactionsAtOnce(needs) + 1,
 });
 
-/** Finds the reasons, other than the role's rights, why a node cannot leave out the rows that it has applied. */
+/**
+ * Finds the reasons, other than the role's rights, why a node cannot use replication origins. Without them, it sends
+ * the rows that it has applied to its peers again.
+ */
 const origins: Rule = (inspection, needs, peers) => {
   const { version, settings, origins: found } = inspection.facts;
   if (peers === 0) return [];
@@ -851,7 +860,7 @@ const origins: Rule = (inspection, needs, peers) => {
   const max = Number(settings[setting]?.value ?? Infinity);
   const need = nodeNeeds(peers, needs).origins;
   if (max - found.others >= need) return [];
-  // The value must not undo the fix for too few slots.
+  // Before Postgres 18 this setting also limits the slots, so the value must leave room for them too.
   const enough = Math.max(found.others, inspection.facts.slots.used) + need + 5;
   return [
     finding(inspection, 'max_replication_origins', 'advice', {

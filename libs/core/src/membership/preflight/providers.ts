@@ -11,7 +11,7 @@ interface Provider {
   readonly name: string;
   /** SQL that is true on its servers. */
   readonly sign: string;
-  /** Its members have the rights that replace those of a superuser. */
+  /** The role that the provider gives out instead of a superuser. */
   readonly adminRole: string;
   /** Where the settings of the server are changed. */
   readonly settings: string;
@@ -75,7 +75,8 @@ const providers: Readonly<Record<ProviderId, Provider>> = {
   },
   neon: {
     name: 'Neon',
-    // A dump can copy Neon's role to a server that needs fsync, but not this setting. So the setting is the sign.
+    // Recognize Neon by a setting, and not by its role. A dump can copy the role to an ordinary server, where preflight
+    // must still demand fsync.
     sign: `current_setting('neon.timeline_id', true) <> ''`,
     adminRole: 'neon_superuser',
     settings: 'the settings of the project',

@@ -24,8 +24,8 @@ export interface Setup {
 }
 
 /**
- * The script corrects all errors, and these checks. The fixes of other warnings take something away from other users
- * of the server, such as a timeout or a privilege. Nobody should run those as a part of a longer script.
+ * The script fixes all errors, and the findings of these checks. The fixes of other warnings take something away from
+ * other users of the server, such as a timeout or a privilege. Nobody should run those as a part of a longer script.
  */
 const alsoFixed = new Set([
   'max_slot_wal_keep_size',
@@ -85,7 +85,10 @@ export function setupOf(node: NodeAddress, inspection: Inspection, findings: rea
   };
 }
 
-/** It can be run repeatedly, and never changes the password of a role that exists. */
+/**
+ * The script for a server on which the role cannot log in yet. It can be run repeatedly, and never changes the password
+ * of a role that exists.
+ */
 function forPlainServer(node: NodeAddress): string {
   const { PGUSER = '', PGDATABASE = '', PGPASSWORD = '' } = libpqVariables(node);
   const [role, database] = [quoteName(PGUSER), quoteName(PGDATABASE)];

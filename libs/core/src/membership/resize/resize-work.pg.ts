@@ -83,7 +83,7 @@ function stepsOf(
     return works.takeShards({ ...inner, arguments: { nodes: takers }, secret: undefined }, place);
   };
   const removing = remove.map((node) => async (inner: Inner) => {
-    // It may have been declared lost meanwhile.
+    // Skip a node that is already gone. It may have been declared lost meanwhile.
     if (inner.checkpoint === null && !nodes.some(({ name }) => name === node)) return null;
     if (!inner.isRollback) await placeNodes(nodes, { names: remove, from: null, to: 'leaving' }, by);
     const given = { node, lost: false, despite: null, topics: 'keep', by } as const;
@@ -95,7 +95,10 @@ function stepsOf(
 const namesOf = (topology: Topology): string[] =>
   presentNodes(topology).flatMap(({ name, role }) => (role === 'witness' ? [] : name));
 
-/** The runner starts the job again when its process has learned of the node that has just come or gone. */
+/**
+ * Makes the job wait if its list of nodes is outdated. The job starts again when its process has learned of the node
+ * that has just joined or left.
+ */
 async function requireCurrent({ nodes }: Place): Promise<void> {
   const topology = await newestTopology(nodes);
   const isKnown = (name: string): boolean =>

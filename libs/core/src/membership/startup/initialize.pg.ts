@@ -4,9 +4,9 @@
  * nodes. Any number of processes may run it at once, and it finishes what a killed process began.
  *
  * Invariant: the initial nodes have the slots of their first edges before a collection can exist. Later edges follow
- * the topology (cluster/control/sources.pg.ts). A source is `creating` until its slot exists and its first position is
- * stored. If a slot exists while its source is still `creating`, nobody knows who created it. Then the slot is dropped
- * and created again.
+ * the topology (cluster/control/sources.pg.ts). A source (the row of pgquorum.source for an incoming edge) is
+ * `creating` until its slot exists and its first position is stored. If a slot exists while its source is still
+ * `creating`, nobody knows who created it. Then the slot is dropped and created again.
  */
 import type pg from 'pg';
 import { createSlot, readPublicationsId, type SlotWait } from '../../changelog/door.pg.ts';
@@ -98,7 +98,10 @@ export async function initCluster(options: InitOptions): Promise<ClusterNode[]> 
 }
 
 const answerWithinMs = 10_000;
-/** Without this, the server would keep the lock for hours after the machine of the process has died. */
+/**
+ * Turns on TCP keepalives. Without them, the server would keep the lock for hours after the machine of the process has
+ * died.
+ */
 const keepAlive = (node: NodeAddress) => ({
   text: keepAliveSql,
   query_timeout: answerTimeoutMs(node, answerWithinMs),
@@ -106,7 +109,10 @@ const keepAlive = (node: NodeAddress) => ({
 
 type Open = Session<NodeAddress>;
 
-/** Only one process at a time can set up nodes or begin a Raft group. */
+/**
+ * Runs `work` with the membership lock of each node, so that only one process at a time can set up nodes or begin a
+ * Raft group.
+ */
 export async function withMembershipLocks<T>(
   nodes: readonly NodeAddress[],
   work: (open: readonly Open[]) => Promise<T>,
@@ -123,7 +129,7 @@ export async function withMembershipLocks<T>(
 }
 
 /**
- * Decides a command that gives up a voter. If the remaining nodes all answer and yet cannot decide, even under the
+ * Decides a command that removes a voter. If the remaining nodes all answer and yet cannot decide, even under the
  * locks, the majority is lost. They then begin a new Raft group.
  */
 export async function decideOrRegroup(
@@ -146,8 +152,8 @@ export async function decideOrRegroup(
 }
 
 /**
- * Setting up writes on every node, and waits as long as that takes. So this first tries a commit itself: there may be
- * no replicator whose heartbeat would show that commits hang.
+ * Throws if commits hang on the node. The setup writes on every node without a timeout, so this tries a commit first.
+ * There may be no replicator whose heartbeat would show the problem.
  */
 function requireCommits(node: NodeAddress): Promise<void> {
   return withConnection(node, { application: 'pgquorum control', answerWithinMs }, async (client) => {
@@ -196,7 +202,10 @@ const describe = ({ address }: Place, all: readonly Place[]) => ({
   role: 'voter' as const,
 });
 
-/** The topology is written last. So wherever there is one, all initial nodes have their slots. */
+/**
+ * Initializes a new cluster. The topology is written last, so if any node has a topology, all initial nodes have their
+ * slots.
+ */
 async function initFirstNodes(options: InitOptions, places: readonly Place[]): Promise<ClusterNode[]> {
   const numbers = assignNumbers(places.map(({ identity }) => identity));
   const initialNodes = places.map((place, at) => newNode(describe(place, places), numbers[at]!));
@@ -208,7 +217,7 @@ async function initFirstNodes(options: InitOptions, places: readonly Place[]): P
   const voters = wantedVoters(named).toSorted((a, b) => a - b);
   const topology = withEdges(withVersion(withVoters(named, voters), programVersions.newest), 0);
   return withWatchdog(places, async () => {
-    // An attempt that was interrupted may have had another list.
+    // Forget the members that an interrupted attempt has stored, because it may have had another list of nodes.
     for (const { client, identity } of places)
       if (identity !== null)
         await client.query(
@@ -238,7 +247,7 @@ async function admit(
   const places = listed.filter(({ name }) => nodeNamed(topology, name) !== undefined);
   const nodes = await withWatchdog(places, async () => {
     const found: ClusterNode[] = [];
-    // New nodes first: the others must not name a node whose database cannot say that it is joining.
+    // Set up new nodes first. A new node's database must say that it is joining before the other nodes know of it.
     for (const place of places.toSorted((a, b) => Number(a.isSetUp) - Number(b.isSetUp))) {
       const { client, name } = place;
       found[places.indexOf(place)] = await writeIdentity(place, options, topology);
@@ -273,7 +282,7 @@ async function register(
   const fresh = places.filter(({ name }) => nodeNamed(topology, name) === undefined);
   if (fresh.length === 0) return { topology, refusal: null };
   const members = places.filter(({ isSetUp }) => isSetUp);
-  // A node may have finished joining a moment ago.
+  // Update the topology first: a node may have finished joining a moment ago.
   for (const { client } of members) await proposeOwnState(store, client, topology);
   // Take the lock that joining needs before the new node is registered. Otherwise the node could be registered and then
   // be unable to join, and every process that starts would wait for it.
@@ -370,7 +379,8 @@ async function makeSources(
   for (const [index, { number, address }] of numbered.entries()) {
     const origin = clients[index]!;
     if (!rows.some((row) => row.origin === number) || (await hasCollections(origin))) continue;
-    // The lock ends with this connection. If a replicator holds it, that replicator opens the edge.
+    // Take the lock of the edge, which lasts until this connection closes. If a replicator holds the lock, that
+    // replicator opens the edge.
     if (!(await NodeLock.tryOn(client, `edge ${options.log} ${number}`))) continue;
     const slot = edgeSlot(options.cluster, number, target.number);
     const wait = { ...options, node: address };

@@ -34,7 +34,8 @@ export interface JoinOptions {
 
 export async function joinNode({ like, ...options }: JoinOptions): Promise<void> {
   const { client, joiner } = options;
-  // All steps are in one transaction. If they are done, every later change of the collections includes this node.
+  // Steps 2 and 3 are one transaction. If it has committed, nothing is left to do: every later change of the
+  // collections includes this node.
   if (await takesCollections(client)) return;
   if (like === undefined)
     throw new PgquorumError(

@@ -81,7 +81,7 @@ function openWithout(found: Survey, failure: unknown, options: InitOptions): Ope
     address,
     problem: connectionProblem(problem ?? failure),
   }));
-  // A node that cannot write, or is lost again and again, is used like any other. The probes find that out.
+  // Do not fail because a node cannot write or keeps losing its connection. The status probes find that out later.
   if (problems.length === 0 && waiting.length === 0 && !isOutOfService(failure)) throw failure;
   const nodes = entries
     .filter((entry) => !waits(entry))

@@ -48,13 +48,13 @@ export interface SurveyEntry {
   readonly problem: unknown;
   /** Null for a database that was never a node. */
   readonly identity: Identity | null;
-  /** It has its topology and receives the changes of the others. */
+  /** Whether the node has its topology and receives the changes of the others. */
   readonly isSetUp: boolean;
   readonly topology: Topology;
 }
 
 export interface Survey {
-  /** The newest one. It has no nodes if the cluster is not initialized yet. */
+  /** The newest topology that was found. It has no nodes if the cluster is not initialized yet. */
   readonly topology: Topology;
   /** The listed nodes without those that were removed, and the other nodes of the topology. */
   readonly entries: readonly SurveyEntry[];
@@ -109,7 +109,7 @@ export async function readIdentity(client: pg.Client): Promise<Identity | null> 
   return rows[0] ?? null;
 }
 
-/** A node gets its identity before its topology. */
+/** A database with a topology but no identity is a witness, because a node gets its identity before its topology. */
 const isWitness = async (client: pg.Client): Promise<boolean> =>
   (await hasTopologyTables(client)) &&
   (await client.query('select from pgquorum.topology where not exists (select from pgquorum.node)'))
@@ -152,7 +152,8 @@ export function judged(entry: SurveyEntry, topology: Topology, { cluster, log }:
         `its change log: ${step}`,
     );
   }
-  // Nobody would send the changes that only the old database had. Without collections there never were any.
+  // A new database cannot replace that of a node: nobody would send the changes that only the old database had. It is
+  // allowed in a cluster without collections, where there never were any changes.
   const isReplaced =
     identity === null && nodeNamed(topology, name)?.joining === null && topology.collections.size > 0;
   const isRemoved = identity !== null && isRemovedNumber(topology, identity.number);
@@ -167,14 +168,18 @@ async function migrated(entry: SurveyEntry): Promise<SurveyEntry> {
     await reaching(entry.address, (client) => updateSchema(client, entry.address));
     return entry;
   } catch (problem) {
-    // A process that started now would use the node with its old schema. A node that cannot write counts as down.
+    // Do not start after a failed migration, because the process would use the node with its old schema. But a node
+    // that cannot write only counts as down.
     const hasFailed = hasCode(problem, 'migration_failed');
     if (hasFailed && !isKind(problem.cause, 'unwritable')) throw problem;
     return { ...entry, problem };
   }
 }
 
-/** For a node that was down when the processes of a new release started. Another database is not touched. */
+/**
+ * Runs the missing migrations on a node that was down when the processes of a new release started. Does nothing if
+ * another database is at its address.
+ */
 export async function catchUpSchema(node: NodeAddress, cluster: string): Promise<void> {
   await reaching(node, async (client) => {
     const identity = await readIdentity(client);

@@ -75,7 +75,7 @@ const dependentsSql = String.raw`with own as (
     and not exists (select from pgquorum.collection c where r.relname = ('version_' || c.name)::name)
   order by 1`;
 
-/** Dropping the schema would drop these objects of users, too. No option overrides this. */
+/** Throws if dropping the schema pgquorum would also drop objects of users. No option overrides this check. */
 export async function refuseDependents({ name, client }: Session): Promise<void> {
   const ownTables = (await loadMigrations()).flatMap(({ sql }) =>
     [...sql.matchAll(/^create (?:unlogged )?table pgquorum\.(\w+)/gm)].map(([, table]) => table!),

@@ -1,4 +1,4 @@
-/** Finds the databases of a cluster for an uninstall, and how far an earlier one has come. Changes nothing. */
+/** Finds the databases of a cluster for an uninstall, and how far an earlier uninstall has come. Changes nothing. */
 import type pg from 'pg';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { hasCode, PgquorumError } from '../../platform/errors/error.ts';
@@ -38,8 +38,8 @@ export interface Database {
 export interface Databases {
   readonly topology: Topology;
   /**
-   * The databases in the settings come last. As long as one of them has its schema, it knows the addresses of the
-   * others.
+   * In the order in which they are uninstalled. The databases in the settings come last, because a repeated uninstall
+   * reads the addresses of the others from their schema.
    */
   readonly all: readonly Database[];
   /** Databases that stay as they are, each with the reason. */
@@ -89,7 +89,7 @@ export async function findDatabases(options: FindOptions): Promise<Databases> {
       'unreachable',
       `${down.why}; it may have rows that the other nodes lack: start it, or remove it from the cluster`,
     );
-  // A node that was removed may have come back with writes that no other node has.
+  // Leave removed nodes alone. Such a node may have come back with writes that no other node has.
   const isForeign = (one: Database): boolean => !isMember(one) && one.kind !== 'plain';
   skipped.push(...listed.filter(isForeign).map(({ name }) => ({ name, why: 'it is not a member' })));
   return { topology, all: [...added, ...listed.filter(isMember)], skipped };

@@ -28,7 +28,7 @@ export interface KeptTable {
   readonly table: string;
 }
 
-/** Must run in a transaction. Returns the tables that it has created. */
+/** Saves the users' values in plain tables, and returns these tables. Must run in a transaction. */
 export async function keepValues(client: pg.Client): Promise<KeptTable[]> {
   const kept: KeptTable[] = [];
   for (const collection of await listCollections(client)) {
@@ -57,11 +57,11 @@ export async function keepValues(client: pg.Client): Promise<KeptTable[]> {
   return kept;
 }
 
-/** A key column may have the name that is wanted. */
+/** Returns the wanted column name, with a prefix if a key column already has that name. */
 const freeColumn = ({ key }: CollectionRow['table'], wanted: string): string =>
   key.some(({ name }) => name === wanted) ? `__${wanted}` : wanted;
 
-/** `<table>_<suffix>`, with a number if that name is taken. The name of the table is cut to leave room for both. */
+/** `<table>_<suffix>`, with a number if that name is taken. A long table name is cut, so that the result fits. */
 async function freeName(client: pg.Client, { table }: CollectionRow, suffix: string): Promise<TableName> {
   let stem = table.table;
   while (Buffer.byteLength(stem) > 50) stem = stem.replace(/.$/su, '');
@@ -136,7 +136,7 @@ async function withPrecedence(
  * repeated. Returns the origins that this role may not drop.
  */
 export async function sweep(client: pg.Client, cluster: string, node: string): Promise<string[]> {
-  // A session that has seen the schema may be about to create a slot.
+  // End pgquorum's other sessions first. One that has still seen the schema may be about to create a slot.
   const ended = await client.query<{ pid: number }>(
     `select a.pid, pg_terminate_backend(a.pid) ${ownSessionsSql}`,
   );

@@ -7,8 +7,9 @@
  * 4. One database after the other loses its schema, and then its slots. It takes writes again.
  *
  * Invariant: a node has the flag only while it is closed, and no schema is dropped before all nodes have the flag. So
- * every write that commits under pgquorum is on all nodes, and a run that finds all flags continues with step 4. A
- * detach closes its table by locks. These would end with a killed process, while some nodes no longer replicate.
+ * every write that commits under pgquorum is on all nodes, and a run that finds all flags continues with step 4. Unlike
+ * a detach, this closes the nodes by triggers and not by locks. Locks would be released if the process were killed,
+ * even when some nodes no longer replicate.
  */
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { hasCode, isPgquorumError } from '../../platform/errors/error.ts';
@@ -68,13 +69,13 @@ export interface UninstallReport {
   readonly losingIndex: readonly { readonly collection: string; readonly isAttached: boolean }[];
   readonly databases: readonly UninstalledDatabase[];
   readonly skipped: Databases['skipped'];
-  /** The nodes on which rows were written while this ran. Further writes of their applications stay there. */
+  /** The nodes on which rows were written while this ran. From now on, writes there reach no other node. */
   readonly written: readonly string[];
 }
 
 type Open = Session<NodeAddress>;
 
-/** Writers get this reason. */
+/** The reason in the error that writers get on a closed node. */
 const closedBecause =
   'pgquorum is being uninstalled; if that was interrupted, run pgquorum uninstall again, or with --cancel';
 
@@ -174,7 +175,7 @@ class Uninstall {
     this.#isDecided = found.all.every(({ kind, isFlagged }) => kind !== 'node' || isFlagged);
   }
 
-  /** Step 1. */
+  /** Step 1 at the top of this file: checks and compares the nodes, and changes nothing. */
   async plan(): Promise<UninstallReport> {
     const { all, skipped } = this.#found;
     await using sessions = new Sessions(addressesOf(all), { application: 'pgquorum uninstall' });
@@ -230,7 +231,7 @@ class Uninstall {
         ({ table }) => `exists (select from ${versionTable(table)} v, pgquorum.node n
           where v.origin = n.number and v.counter > $1 and not v.applied)`,
       );
-      // The sequence saves reading the version tables of an idle node.
+      // Check the sequence first, which saves reading the version tables of an idle node.
       const { rowCount } = await client.query(
         `select where case when pg_sequence_last_value('pgquorum.dot') > $1
           then ${versions.join(' or ') || 'false'} end`,
@@ -246,7 +247,7 @@ class Uninstall {
     );
   }
 
-  /** Steps 2 to 4. */
+  /** Steps 2 to 4 at the top of this file: closes the nodes, flags them, and removes pgquorum. */
   async execute(open: readonly Open[]): Promise<Partial<UninstallReport>> {
     const { cluster, onStep } = this.#options;
     const written = this.#isDecided ? [] : await this.#decide(nodesAmong(open, this.#found));
@@ -258,13 +259,16 @@ class Uninstall {
       await sweep(one.client, cluster, one.name);
       databases.push({ name: one.name, wasInstalled, kept, originsLeft: [] });
     }
-    // Only now is it certain that no process has work left on any node.
+    // Drop slots and origins a second time. Only now is it certain that no process has work left on any node.
     for (const [at, { client, name }] of open.entries())
       databases[at] = { ...databases[at]!, originsLeft: await sweep(client, cluster, name) };
     return { databases, written };
   }
 
-  /** Steps 2 and 3. Opens the nodes again if it fails. Returns the nodes that were being written. */
+  /**
+   * Closes and flags the nodes (steps 2 and 3), and opens them again after a failure. Returns the nodes that were being
+   * written.
+   */
   async #decide(nodes: readonly Open[]): Promise<string[]> {
     try {
       // Without force, the comparison has already settled the transactions in doubt.
@@ -302,7 +306,9 @@ class Uninstall {
     return written;
   }
 
-  /** A session that reads for long, such as that of pg_dump, would keep its node closed until it ends. */
+  /**
+   * Throws if a session holds a table for long, as pg_dump does. Its node would stay closed until that session ends.
+   */
   async #requireNoLongReaders(nodes: readonly Open[]): Promise<void> {
     for (const { name, client } of nodes) {
       const { rows } = await client.query<{ target: string }>(

@@ -80,7 +80,7 @@ export async function addWitness(witness: NodeAddress, options: WitnessOptions):
     if (wantedVoters(topology, voters).includes(member)) await store.untilVoter(member);
     return topology;
   } catch (cause) {
-    // With `node_exists`, another request has added it meanwhile.
+    // Roll back only what this request has begun. `node_exists` means that another request has added the witness.
     if (there !== undefined || !isPrepared || hasCode(cause, 'node_exists')) throw cause;
     await store.release();
     await rollBack(witness, attempt, options).catch((undoing: unknown) => {
@@ -100,13 +100,14 @@ async function rollBack(witness: NodeAddress, attempt: string, options: WitnessO
   const { name } = witness;
   const topology = await decideOn(options.nodes, { kind: 'cancel-join', name, attempt }, options.by);
   if (nodeNamed(topology, name)?.role === 'witness') await removeWitness(name, options);
-  // Without a topology, the schema belongs to nobody.
+  // Drop the schema only if it has no topology, because then no witness or node uses it.
   await dropSchema(witness, options, (status) => status === null);
 }
 
 /**
  * For the replicator that serves a witness: brings its schema up to date, and sets it up again if its database is new.
- * That is safe, because the member then asks the others what it may have promised. Returns its address.
+ * That is safe, because its Raft member then asks the other members what it may have promised before. Returns the
+ * address of the witness.
  */
 export async function openWitness(
   { member, name }: Pick<TopologyNode, 'member' | 'name'>,
@@ -160,7 +161,10 @@ async function prepare(
   await migrate(client);
 }
 
-/** The witness does not have to be reachable. If it is, the schema pgquorum is dropped from its database. */
+/**
+ * Removes a witness, which does not have to be reachable. If it is reachable, the schema pgquorum is dropped from its
+ * database.
+ */
 export async function removeWitness(name: string, options: WitnessOptions): Promise<void> {
   const witness = await retire(name, options);
   const isOwn = (status: MemberStatus | null): boolean =>
@@ -181,7 +185,7 @@ async function dropSchema(
       await leaveTables(client, cluster, witness.name);
     });
   } catch (cause) {
-    // The schema does no harm, and is replaced if the database becomes a witness again.
+    // Ignore the failure. A schema that stays does no harm, and is replaced if the database becomes a witness again.
     if (!hasCode(cause, 'table_busy') && !isDatabaseError(cause)) throw cause;
   }
 }
@@ -209,7 +213,7 @@ async function retire(name: string, { nodes, by }: WitnessOptions): Promise<Topo
   const job = randomId();
   const begin = { kind: 'begin-removal', name, lost: false, job } as const;
   try {
-    // A node that has restarted may wait for the answer of this very witness.
+    // A node that has restarted may be waiting for an answer from the unreachable witness. Let it go on without one.
     if (mayRegroup) await store.resume(by);
     await store.propose(begin, by);
   } catch (cause) {

@@ -32,18 +32,21 @@ export interface RowImage {
   readonly values: readonly (Buffer | null)[];
 }
 
-/** A row in which some columns may be left out. A value that is left out is undefined, and equals that of the base. */
+/**
+ * A row in which some columns may be left out. A value that is left out is undefined, and is the same as in the row of
+ * the `Base`.
+ */
 export interface RowDelta {
   readonly table: TableImage;
   readonly values: readonly (Buffer | null | undefined)[];
 }
 
-/** The winner of a key on the origin, before the transaction of a change. */
+/** The version on which a change builds: the key's current version on the origin, before the change's transaction. */
 export interface Base {
   readonly dot: Dot;
   /**
-   * Set only for an operation on CRDT fields, which keeps the winner and the losers and carries no row. A node that has
-   * seen this clock knows them all.
+   * Set only for an operation on CRDT fields, which carries no row and changes neither the winning nor the losing
+   * versions. A node that has seen this clock already knows all these versions.
    */
   readonly seen?: Clock;
 }
@@ -52,8 +55,8 @@ export interface Base {
 export type KeyTexts = readonly string[];
 
 /**
- * The position of a scan of whole states, which goes shard by shard in key order. It continues with the keys of `shard`
- * after `after`, and then with the later shards.
+ * The position of a scan that reads the states of all keys, shard by shard in key order. The scan continues with the
+ * keys of `shard` after `after`, and then with the later shards.
  */
 export interface StatePlace {
   readonly shard: number;
@@ -90,7 +93,7 @@ export interface ConflictRecord {
    */
   readonly stateHlc: HlcValue;
   readonly stateOrigin: NodeNumber;
-  /** What decided, for example `lww`, and why. */
+  /** The rule that chose the winner, for example `lww`. `reason` explains the choice. */
   readonly decidedBy: string;
   readonly reason: string;
 }
@@ -111,21 +114,25 @@ export interface WriteChange {
    */
   readonly shown?: RowImage;
   /**
-   * If the row of a delta or an operation is gone, consumers get the later delete. This is then the original change.
-   * Nodes apply it instead of the delete.
+   * If the row of a delta or an operation was deleted later, consumers outside the cluster get that delete instead.
+   * This field then holds the original change, and nodes apply it instead of the delete.
    */
   readonly original?: WriteChange;
   /** Null if the key had no version on the origin. Absent if it is unknown, as for whole states. */
   readonly base?: Base | null;
-  /** Null if equal to the version's clock. Operations on CRDT fields and whole states may have seen more. */
+  /**
+   * Everything that the origin had seen of the key. Null if that equals the version's clock. It can be more for an
+   * operation on CRDT fields, and for a change that carries the key's whole state.
+   */
   readonly seen: Clock | null;
-  /** The open losers of a whole state. Empty for single writes. */
+  /** The key's open conflict records, if the change carries the key's whole state. Empty for single writes. */
   readonly losers: readonly ConflictRecord[];
   /**
-   * For whole states: the gateway requests of writes that have been overwritten since. A state that capture read again
-   * has the request of the write that caused the read. A copied state has all requests that its source remembers, and
-   * one that a gateway sends has the latest. Without them, a node that only received the state would not recognize a
-   * repetition of the request. It would keep an open conflict, or do the write again. Empty for single writes.
+   * If the change carries the key's whole state: the gateway requests whose writes have been overwritten since. Without
+   * them, a node that only received the state would not recognize a retry of such a request, and would keep an open
+   * conflict or do the write again. A state that capture read again from the table has the request of the write that
+   * caused the read. A copied state has all requests that its source remembers. A state that a gateway sends has the
+   * latest request. Empty for single writes.
    */
   readonly requests: readonly RememberedRequest[];
 }
@@ -138,7 +145,7 @@ export interface ConflictChange {
   readonly record: ConflictRecord;
 }
 
-/** Shows that the origin is alive, so that an idle edge can report its true lag. */
+/** Shows that the origin is alive, so that replication from an idle origin can report its true lag. */
 export interface HeartbeatChange {
   readonly kind: 'heartbeat';
 }
@@ -155,8 +162,9 @@ export interface GapChange {
 }
 
 /**
- * A row of pgquorum.schema_change. The changes before it were written under the schema before it, and those after it
- * under the new one. It is in the log of the node where its statement was run, and of every node that has repeated it.
+ * A row of pgquorum.schema_change. Earlier changes in the log were written under the old schema, and later ones under
+ * the new schema. The row is in the log of the node that first ran the DDL statement, and of every node that has
+ * repeated the statement.
  */
 export interface SchemaChange {
   readonly kind: 'schema';
@@ -173,7 +181,7 @@ export interface RequestRecord {
   readonly name: string;
   readonly bodyHash: string;
   readonly content: string | null;
-  /** When it was stored first, in ms since 1970. Null before that. */
+  /** When the record was first stored, in ms since 1970. Null if it is not stored yet. */
   readonly atMs: number | null;
 }
 
@@ -232,11 +240,11 @@ export interface LogBatch {
   readonly commitLsn: bigint;
   /** Size of the rows in memory, for limits. */
   readonly bytes: number;
-  /** If set, the transaction is not guaranteed to arrive whole. This also applies to its later batches. */
+  /** If set, the rows of the transaction may become visible one by one, also those in its later batches. */
   readonly rowByRow?: RowByRow;
   /**
-   * With Kafka: names the latest gap of the topic before this batch, if there has been one. The slot that feeds the
-   * topic was created again, or the topic has lost changes that the slot no longer had.
+   * With Kafka: names the latest gap in the topic before this batch, if there was one. A gap arises if the slot that
+   * feeds the topic was created again, or if the topic has lost changes that the slot no longer had.
    */
   readonly afterGap?: string;
 }

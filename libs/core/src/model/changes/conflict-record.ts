@@ -75,7 +75,7 @@ export const conflictJsonSql = (alias: string): string =>
   ].join(', ')})`;
 
 /**
- * Like `conflictJsonSql`, but the losing row also has the columns that were added to its table since
+ * Like `conflictJsonSql`, but the losing row also has the columns that were added to its table after the conflict
  * (complete-records.pg.ts). For callers that write the row back.
  */
 export const completedRecordSql = (alias: string): string =>
@@ -86,15 +86,19 @@ export const completedRecordSql = (alias: string): string =>
 export const mergesSql = (definition: string): string => `${definition} -> 'conflicts' ?| '{counters,merge}'`;
 
 /**
- * SQL: whether the collection keeps siblings. Siblings stay open until a call resolves them, even if the key is written
- * again. So a node that never had them cannot find them itself, and the node that adds one publishes it. With merged
- * columns, the records stay open after a merge, and a write of a user closes them.
+ * SQL: whether the collection keeps siblings. Siblings are losing versions that stay open until an API call resolves
+ * them, even if the key is written again. A node that never received a sibling cannot detect the conflict itself, so
+ * the node that records a sibling publishes it. With merged columns, conflict records stay open after a merge, and a
+ * user's write closes them.
  */
 export const keepsSiblingsSql = (collection: string): string =>
   `exists (select from pgquorum.collection s where s.name = ${collection}
     and (s.definition -> 'conflicts' ->> 'strategy' = 'vector-clock' or ${mergesSql('s.definition')}))`;
 
-/** SQL: whether a record stays open although a write has seen its loser. Records of clashes also stay open. */
+/**
+ * SQL: whether a conflict record stays open after a later write has seen its loser. This holds for siblings, and for
+ * clashes (two rows with the same unique value).
+ */
 export const outlastsWritesSql = (alias: string): string =>
   `(${alias}.kind = 'clash' or ${keepsSiblingsSql(`${alias}.collection`)})`;
 
@@ -113,8 +117,8 @@ const stateRank: Readonly<Record<ConflictState, number>> = {
 };
 
 /**
- * SQL condition: the row `new` advances the row `old`. The state decides. If both have a final state, the greater (hlc,
- * origin) wins.
+ * SQL condition: the conflict record `next` is newer than its copy `old`. The later state wins (open, then superseded,
+ * then resolved or restored). If both are resolved or restored, the greater (hlc, origin) wins.
  */
 export const advancesSql = (next: string, old: string): string => {
   const rank = (alias: string) =>
@@ -164,7 +168,10 @@ export function recordFromJson(json: ConflictJson): ConflictRecord {
   };
 }
 
-/** Why a write has lost against this winner. If its other changes were merged, `lost` lists the columns that lost. */
+/**
+ * Why a write has lost against this winner. If only some columns lost and the others were merged, `lost` lists the
+ * columns that lost.
+ */
 export const decisionOf = (
   winner: Dot,
   lost: readonly string[] | undefined,
@@ -178,7 +185,7 @@ export const decisionOf = (
           'updates of the rest are merged',
       };
 
-/** A record on its way to other nodes. */
+/** Wraps a conflict record in a change, to send it to other nodes. */
 export function conflictChange(record: ConflictRecord): ConflictChange {
   const { collection, key, shard } = record;
   return { kind: 'conflict', collection, key, shard, record };
@@ -214,8 +221,8 @@ export function recordToJson(record: ConflictRecord): ConflictJson {
 }
 
 /**
- * Closes open records, as a write on this node does, and publishes their new state. `which` is a further condition, and
- * `collection` is an SQL expression.
+ * SQL: sets open conflict records to `superseded`, as a local write does, and publishes their new state. `which` is a
+ * further condition, and `collection` is an SQL expression.
  */
 export const supersedeOpenSql = (which: string, collection = '$1'): string =>
   `update pgquorum.conflict c set state = 'superseded', state_hlc = pgquorum.now_hlc(), state_origin = n.number,

@@ -1,11 +1,12 @@
 /**
  * Decides what a node does with a change that came without its whole row. Pure.
  *
- * There are two such changes. A delta leaves out the columns that still have the values of its base. An operation on
- * CRDT fields has no row and no losers, because it changed neither.
+ * There are two such changes. A delta leaves out the columns that are unchanged since its base, which is the version
+ * that it replaced. An operation on CRDT fields has no row and no losers, because it changed neither.
  *
- * Invariant: a value that was left out is taken only from the row of the base itself. A clock cannot replace the base:
- * it also covers writes that this node has not received, and one of them may have changed the value.
+ * Invariant: a value that was left out is taken only from the row of the base itself. It is not enough to compare
+ * clocks, because a clock also covers writes that this node has not received, and one of them may have changed the
+ * value.
  */
 import { covers, includes, join, type Clock } from '../clocks/clock.ts';
 import { sameDot, type Dot } from '../clocks/dot.ts';
@@ -20,8 +21,8 @@ export const isWholeRow = (row: RowDelta): row is RowImage => !row.values.includ
 export const shownRow = ({ row, shown }: WriteChange): RowImage | null => row ?? shown ?? null;
 
 /**
- * Gives a delta or an operation a whole row from the state that its key has now. `isLater` says whether the key has
- * changed since. Returns null if that state has no values for it.
+ * Completes a delta or an operation to a whole row, with values from `state`, the current state of its key. `isLater`
+ * says whether the key was written again after the change. Returns null if `state` lacks the missing values.
  */
 export function withWholeRow(change: WriteChange, state: WriteChange, isLater: boolean): WriteChange | null {
   if (state.row === null) return null;
@@ -32,19 +33,22 @@ export function withWholeRow(change: WriteChange, state: WriteChange, isLater: b
   return isLater ? { ...change, shown: row } : { ...rest, row };
 }
 
-/** The columns of the shown row that were read from a later state. */
+/** The columns of `shown` whose values come from a later state of the row, not from the change itself. */
 export function laterColumns({ row, delta, shown }: WriteChange): string[] {
   if (row !== null || shown === undefined) return [];
   const { columns } = shown.table;
   return columns.filter(({ isKey }, at) => !isKey && delta?.values[at] === undefined).map(({ name }) => name);
 }
 
-/** The state of a key on the target, as far as the rule needs it. */
+/** The state of a key on the target, as far as `deltaStep` needs it. */
 export interface DeltaTarget {
   /** The dot of the winner. Null if the key is absent or deleted, or if its row has vanished. */
   readonly live: Dot | null;
   readonly seen: Clock;
-  /** The clock of the purge horizon. The node has merged everything under it, even if the key is gone. */
+  /**
+   * The purge horizon (versioning/purge.ts). The node has merged every write that this clock covers, even if the key's
+   * tombstone is gone.
+   */
   readonly purged: Clock;
   /** Whether the shard is being copied to this node. The copy may take hours to reach the key. */
   readonly copying: boolean;
@@ -53,7 +57,7 @@ export interface DeltaTarget {
 /**
  * - `skip`: the node has seen the change.
  * - `keep`: the node has all that the change left out.
- * - `wait`: the node has not seen the base, which may still come by another edge.
+ * - `wait`: the node has not seen the base, which may still arrive from another node.
  * - `fetch`: only the whole state from another node can help.
  */
 export type DeltaStep = 'skip' | 'keep' | 'wait' | 'fetch';

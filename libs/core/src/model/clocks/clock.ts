@@ -1,7 +1,7 @@
 /**
- * Clocks as plain maps: node number -> counter. A clock covers a dot if its counter for the origin is at least the
- * counter of the dot. Joining takes the greater counter for each node, so it is commutative, associative and
- * idempotent. Pure; no function changes its arguments.
+ * Clocks as plain maps: node number -> counter. A dot (origin node and counter) identifies one write. A clock covers a
+ * dot if its counter for the origin is at least the counter of the dot. Joining takes the greater counter for each
+ * node, so it is commutative, associative and idempotent. Pure; no function changes its arguments.
  */
 import type { Dot } from './dot.ts';
 

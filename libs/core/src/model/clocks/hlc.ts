@@ -48,7 +48,8 @@ export class Hlc {
   }
 
   /**
-   * The milliseconds. They may be ahead of the wall clock, if that was set back or if the logical part has overflowed.
+   * The time part, in ms. It may be ahead of the wall clock, if the wall clock was set back or if the logical part has
+   * overflowed.
    */
   get ms(): number {
     return hlcMs(this.value);
@@ -84,7 +85,7 @@ export class Hlc {
     return this.value.toString();
   }
 
-  /** A text, because a JSON number cannot hold all its digits. */
+  /** Returns a string, because a JSON number cannot hold all digits of the value. */
   toJSON(): string {
     return this.toString();
   }

@@ -3,9 +3,10 @@
  * each node has added to each counter. This state is stored under the key `columns` in the column `crdt` of the version
  * table. pgquorum.columns_after writes it, and `afterUpdate` is the same rule in TypeScript. Pure.
  *
- * The state holds no values. The start of a counter is the row's value minus its cells, so a row and its state cannot
- * disagree. A state names its version. Any other kind of write leaves a state that names an older version, and
- * therefore counts as a write of the whole row, like an insert.
+ * The state holds no column values. The initial value of a counter is computed as the row's value minus the sums that
+ * nodes have added (`Cell`), so a row and its state cannot disagree. A state names the version that it describes. A
+ * write that does not update the state leaves one that names an older version. Such a write counts as a write of the
+ * whole row, like an insert.
  */
 import { covers, type Clock } from '../clocks/clock.ts';
 import { dotText, type Dot, type HlcValue, type NodeNumber } from '../clocks/dot.ts';
@@ -16,9 +17,10 @@ import { addDecimals } from './decimal.ts';
 export type Stamp = string;
 
 /**
- * A cell has the sum that one node has added to one column, and the counter of the dot of its last addition. Until the
- * start of its server is confirmed, the node also keeps the earlier cell. If the node then takes a new number, it moves
- * the difference to a cell of the new number.
+ * A cell has the sum that one node has added to one column, and the counter of the dot of its last addition. After its
+ * server starts, a node may have to take a new node number, for example if it was restored. Until that is decided, the
+ * node also keeps the earlier cell (`before`). If it takes a new number, it moves the difference to a cell of that
+ * number.
  */
 export type Cell = readonly [counter: number, sum: string, ...before: (number | string)[]];
 
@@ -31,7 +33,7 @@ export interface ColumnState {
   readonly rivals?: readonly Stamp[];
   /** The columns that were changed since the base. */
   readonly set: Readonly<Record<string, Stamp>>;
-  /** By `<dot of the base at that time> <node> <column>`. */
+  /** What the nodes have added to counters. The key is `<dot of the base at that time> <node> <column>`. */
   readonly cells: Readonly<Record<string, Cell>>;
   /** The dot of the last merge on which this row is based. */
   readonly merged?: string;
@@ -62,7 +64,7 @@ export function parseCellName(name: string): { origin: NodeNumber; column: strin
 export const storedColumns = (crdt: unknown): ColumnState | undefined =>
   (crdt as { readonly columns?: ColumnState } | null)?.columns;
 
-/** Undefined if the version has written the whole row. */
+/** The column state that describes this very version. Undefined if the version has written the whole row. */
 export function ownColumns({ crdt, dot }: Pick<Written, 'dot' | 'crdt'>): ColumnState | undefined {
   const state = storedColumns(crdt);
   return state !== undefined && state.of === dotText(dot) ? state : undefined;
@@ -71,12 +73,12 @@ export function ownColumns({ crdt, dot }: Pick<Written, 'dot' | 'crdt'>): Column
 export const columnsOf = (version: Written): ColumnState =>
   ownColumns(version) ?? { of: dotText(version.dot), base: stampOf(version), set: {}, cells: {} };
 
-/** Whether replication has made this version out of concurrent ones. */
+/** Whether replication made this version by merging concurrent versions. */
 export const isMerge = (version: Written): boolean => ownColumns(version)?.merged === dotText(version.dot);
 
 /**
  * Whether the version contains a merge that `clock` does not cover, and may have a value from a write that `clock` does
- * not cover either. Such a version has seen a write without having replaced it on purpose.
+ * not cover either. Such a version counts as having seen a write, although no user has overwritten that write.
  */
 export function hasMergedBeyond(version: Pick<Written, 'dot' | 'crdt'>, clock: Clock): boolean {
   const state = ownColumns(version);
@@ -85,11 +87,11 @@ export function hasMergedBeyond(version: Pick<Written, 'dot' | 'crdt'>, clock: C
   return !covers(clock, dotOf(state.merged)) && stamps.some((stamp) => !covers(clock, parseStamp(stamp)));
 }
 
-/** Undefined if the column is unchanged since the base. */
+/** The write that last changed the column. Undefined if the column is unchanged since the base. */
 export const changeOf = ({ set }: Pick<ColumnState, 'set'>, column: string): Stamp | undefined =>
   Object.hasOwn(set, column) ? set[column] : undefined;
 
-/** The write that gave the column its value. A counter also has what its cells add. */
+/** The write that gave the column its value. For a counter, the sums in its cells are added to that value. */
 export const stampIn = (state: Pick<ColumnState, 'set' | 'base'>, column: string): Stamp =>
   changeOf(state, column) ?? state.base;
 

@@ -18,7 +18,7 @@ export interface ApplyOperations {
   readonly state: CrdtState;
   readonly fields: CrdtFields;
   readonly operations: Operations;
-  /** The dot that was drawn for these operations. The key's `seen` must cover it from now on. */
+  /** The new dot that identifies these operations. The key's clock `seen` must cover it from now on. */
   readonly dot: Dot;
   readonly hlc: HlcValue;
   /**

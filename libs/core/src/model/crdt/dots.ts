@@ -1,8 +1,8 @@
 /**
- * Dots that keep something alive (an element of a set, an executed request). There is at most one for each origin:
- * origin -> counter. Pure.
+ * The dots of the operations that added an entry, such as an element of a set or an executed request. The entry exists
+ * as long as it has a dot. There is at most one dot for each origin: origin -> counter. Pure.
  *
- * If an origin does the same thing again, the new dot replaces its earlier one, so the greatest counter is enough.
+ * If an origin adds the same entry again, the new dot replaces its earlier one, so the greatest counter is enough.
  * There are no tombstones. If one side of a merge has seen a dot but does not have it, the dot was removed. A dot that
  * the other side has not seen survives. So if an addition and a removal are concurrent, the addition wins.
  */

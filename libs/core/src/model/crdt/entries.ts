@@ -33,7 +33,7 @@ export function mergeEntries<T>(
   return merged === undefined ? a : unlessEmpty(merged);
 }
 
-/** CRDT states leave out empty values, so that equal states are equal JSON. */
+/** Returns undefined for an empty object. CRDT states leave out empty values, so that equal states are equal JSON. */
 export function unlessEmpty<T extends object>(value: T): T | undefined {
   // Every merge calls this, and the loop is faster than counting the keys.
   for (const key in value) if (Object.hasOwn(value, key)) return value;

@@ -2,9 +2,9 @@
  * Folding: when nobody can repeat a request any more, its increments move from the map of requests into the cell of one
  * node. Pure.
  *
- * Other nodes learn of this through a normal merge. They still have the entry, but the folded state has seen its dots
- * and no longer has it. So the merge removes the entry, and takes the greater cell. Only the node with the lowest
- * number among those that executed the request folds it, so that this happens once.
+ * Other nodes learn of this through a normal merge. They still have the request's entry. The folded state has seen the
+ * dots of that entry but no longer has it, so the merge removes the entry and takes the greater cell. Only the node
+ * with the lowest number among those that executed the request folds it, so that this happens once.
  */
 import type { NodeNumber } from '../clocks/dot.ts';
 import { addToOwn } from './apply-operations.ts';
@@ -16,14 +16,14 @@ import { incarnationsOf, stateOf, type CrdtState, type Incarnations } from './st
 export interface Fold {
   readonly state: CrdtState;
   /**
-   * The type decides which cell counts. Amounts for fields that are not declared are kept, in case the fields are
-   * declared later.
+   * The type of a field decides to which kind of cell an amount is added. Amounts for fields that are not declared are
+   * kept, in case the fields are declared later.
    */
   readonly fields: CrdtFields;
   readonly me: NodeNumber;
   /**
    * Returns true if every replica has seen these dots, and will refuse the request if it comes again (pgquorum.request
-   * remembers it, or it is too old to be accepted). If a request is folded earlier, it may count twice.
+   * remembers it, or it is too old to be accepted). A request that is folded before then may be counted twice.
    */
   readonly stable: (request: string, at: Dots) => boolean;
 }
@@ -55,7 +55,7 @@ export interface PendingRequest {
 }
 
 /**
- * Requests that are still stored by id. A request that nodes executed in different incarnations is left out. It is not
+ * The requests that are not folded yet. A request that nodes executed in different incarnations is left out. It is not
  * known yet which of these incarnations will survive. If the request were folded into one of them, it could be lost
  * with that incarnation.
  */

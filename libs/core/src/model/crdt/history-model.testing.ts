@@ -22,7 +22,10 @@ export function modelValues(history: CrdtHistory, known: ReadonlySet<number>): R
   };
 }
 
-/** The operations on incarnations that are not replaced. An insert replaces all incarnations that its node had seen. */
+/**
+ * The operations whose incarnation of the row is still current. An insert replaces all incarnations that its node had
+ * seen.
+ */
 function inIncarnations(events: readonly Event[]): Operated[] {
   const inserts = events.filter(({ what }) => what.kind === 'insert');
   const incarnations = new Set(

@@ -33,7 +33,7 @@ export type CrdtStep =
       readonly hlc: bigint;
       readonly request: null;
     }
-  /** The number of a request alone determines what it does. */
+  /** A request that can be repeated. Its operations follow from its number (`requestOperations`). */
   | {
       readonly kind: 'operate';
       readonly node: number;

@@ -44,7 +44,10 @@ export function mergeIncarnations(a: Incarnation, b: Incarnation, seen: SeenBy):
   return merged;
 }
 
-/** If one side has seen an entry but does not have it any more, the entry was folded into a cell. */
+/**
+ * If one side has seen an entry but does not have it any more, that side has added its amounts to a counter's cell
+ * (fold.ts).
+ */
 function mergeKeyed(a: Keyed | undefined, b: Keyed | undefined, seen: SeenBy): Keyed | undefined {
   const at = mergeDots(a?.at, b?.at, seen);
   if (at === undefined) return undefined;
@@ -53,7 +56,8 @@ function mergeKeyed(a: Keyed | undefined, b: Keyed | undefined, seen: SeenBy): K
 }
 
 /**
- * Normally both are equal. They only differ if two requests have the same id. Even then, all nodes get the same result.
+ * Merges two copies of a request's amounts. They differ only if two requests have the same id. The greater amount then
+ * wins, so all nodes get the same result.
  */
 export function mergeAmounts(a: Amounts, b: Amounts): Amounts {
   let merged: Record<string, number> | undefined;

@@ -47,7 +47,8 @@ export class LwwRegister<T extends Json = Json> {
   }
 
   set(value: T, wallMs: number): LwwRegister<T> {
-    // The hlc grows each time a node replaces a value that it has seen. So it also orders the node's own values.
+    // The hlc grows each time a node replaces a value that it has seen. So the hlc alone orders the node's own values,
+    // whatever this counter is.
     const dot: Dot = { origin: this.node, counter: (this.#register?.[3] ?? 0) + 1 };
     return new LwwRegister<T>(this.node, setRegister(this.#register, { value, hlc: hlcFromMs(wallMs), dot }));
   }

@@ -71,8 +71,9 @@ export function operationProblem(field: string, operation: unknown, fields: Crdt
 }
 
 /**
- * The problem with values that a request wants to give to fields, or null. The values have the form in which they are
- * read. Whether a field can still reach its value depends on its state, so that is not checked here.
+ * Checks the values that a request wants to assign to CRDT fields, and returns the first problem or null. The values
+ * have the form that a read returns. Whether a field can still reach its value depends on its state, so that is not
+ * checked here.
  */
 export function valuesProblem(values: unknown, fields: CrdtFields): CrdtProblem | null {
   if (!isObject(values) || isRawNumber(values))

@@ -1,6 +1,7 @@
 /**
- * Sets with additions and removals, without tombstones. An element is in the set as long as one of its additions is
- * there. A removal removes all additions that it has seen. An addition that it has not seen survives. Pure.
+ * Sets with additions and removals, without tombstones. An element is in the set as long as at least one of its
+ * additions has not been removed. A removal removes all additions that it has seen. An addition that it has not seen
+ * survives. Pure.
  */
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { emptyClock, join, type Clock } from '../clocks/clock.ts';

@@ -4,9 +4,10 @@
  * The state consists of incarnations. An incarnation begins when the row is inserted, and has the dot of that insert as
  * its name. It contains all operations on the CRDT fields since then.
  *
- * Operations draw their dots from the same sequence as writes of rows. So the key's `seen` is also the causal context
- * of this state: if one side has seen an incarnation, an addition or a request but does not have it, it was removed.
- * This only works if a state is always sent and merged as a whole, together with a `seen` that covers all its dots.
+ * Operations get their dots from the same sequence as writes of rows. So the key's clock `seen` is also the causal
+ * context of this state: if one side of a merge has seen an incarnation, an addition or a request but does not have it,
+ * that side has removed it. This only works if a state is always sent and merged as a whole, together with a `seen`
+ * that covers all its dots.
  *
  * A key has several incarnations after nodes have inserted it concurrently. All of them count until an insert that has
  * seen them replaces them. A deleted row keeps its incarnations, so that concurrent operations are not lost if the
@@ -53,8 +54,8 @@ export const stateOf = (incarnations: Incarnations): CrdtState => {
 export const newIncarnation = (insert: Dot): CrdtState => ({ [dotText(insert)]: emptyIncarnation });
 
 /**
- * Commutative, associative and idempotent for all states that nodes can reach. Returns `a.crdt` itself if `b` adds
- * nothing.
+ * Merges two CRDT states. The merge is commutative, associative and idempotent for all states that nodes can reach.
+ * Returns `a.crdt` itself if `b` adds nothing.
  */
 export function mergeCrdt(a: SeenCrdt, b: SeenCrdt): CrdtState {
   if (a.crdt === b.crdt) return a.crdt;
@@ -107,8 +108,8 @@ export function currentIncarnation(incarnations: Incarnations): string {
 }
 
 /**
- * Operations that a clock does not cover, only the last one of each origin. If the clock of a deletion does not cover
- * them, the deletion was made without knowing them. That is a conflict, which must be recorded.
+ * For each origin, the last operation, if `clock` does not cover it. If `clock` belongs to a delete, the row was
+ * deleted without knowledge of these operations. That is a conflict, which must be recorded.
  */
 export function uncovered(state: CrdtState, clock: Clock): Dot[] {
   const last = new Map<number, number>();

@@ -45,8 +45,8 @@ function valueIn(incarnations: Incarnations, keyed: readonly Amounts[], field: s
 }
 
 /**
- * The cells of all incarnations, and each request once, because nodes may have executed a request in different
- * incarnations.
+ * The numbers whose sum is the counter's value: the cells of all incarnations, and the amount of each request. A
+ * request counts once, even if nodes have executed it in different incarnations.
  */
 export function counterParts(
   incarnations: Incarnations,

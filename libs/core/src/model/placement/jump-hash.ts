@@ -15,8 +15,8 @@ import { checkNodes, type Placement, type PlacementNode } from './placement.ts';
 
 const bucketsOfWeightOne = 10;
 /**
- * After this many attempts, the remaining nodes follow in their own order. Otherwise it could take very long until a
- * node of small weight is hit.
+ * Limits the hash attempts in `preference`, because it could take very long to hit a node of small weight. Nodes that
+ * were not hit by then are appended in the order in which they joined.
  */
 const attemptsPerNode = 20;
 
@@ -48,7 +48,7 @@ export class JumpHash implements Placement {
 
 const bucketsOf = (weight: number): number => Math.max(1, Math.round(weight * bucketsOfWeightOne));
 
-/** 64 bits. Each attempt uses another key. */
+/** The 64-bit input for `jump`. It differs for each attempt. */
 const keyOf = (shardKey: string, attempt: number): bigint =>
   (BigInt(keyHash(`${attempt}#${shardKey}`)) << 32n) | BigInt(keyHash(`${shardKey}#${attempt}`));
 

@@ -5,5 +5,5 @@
  */
 import { hash } from 'node:crypto';
 
-/** Parses the hexadecimal text, which takes a fifth of the time that a Hash object needs. */
+/** Uses the one-shot `hash` and parses its hexadecimal result. That is five times as fast as a Hash object. */
 export const keyHash = (key: string): number => Number.parseInt(hash('sha256', key).slice(0, 8), 16);

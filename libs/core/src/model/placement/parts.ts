@@ -9,7 +9,10 @@ export interface WeightedNode {
 export const sum = <T>(items: Iterable<T>, of: (item: T) => number): number =>
   [...items].reduce((total, item) => total + of(item), 0);
 
-/** With an even spread, every zone has this many replicas of each shard, or one more, if it has enough nodes. */
+/**
+ * How many replicas of a shard each zone gets if they are spread evenly. Some zones get one more, and a zone with too
+ * few nodes gets fewer.
+ */
 export function zoneLevel(zones: readonly (readonly unknown[])[], replicas: number): number {
   let level = 0;
   while (level < replicas && sum(zones, ({ length }) => Math.min(level + 1, length)) <= replicas) level += 1;
@@ -23,9 +26,9 @@ interface Claim {
 }
 
 /**
- * Computes which part of the shards each node should hold: a number from 0 to 1. Together they are `replicas`, if there
- * are that many nodes. The parts follow the weights, as far as two rules allow: a node holds at most one replica of a
- * shard, and the replicas of a shard are spread evenly over the zones.
+ * Computes the fraction of all shards that each node should hold, from 0 to 1. The fractions add up to `replicas`, if
+ * there are at least that many nodes. The fractions follow the weights, as far as two rules allow: a node holds at most
+ * one replica of a shard, and the replicas of a shard are spread evenly over the zones.
  */
 export function nodeParts(nodes: readonly WeightedNode[], replicas: number): Map<string, number> {
   const zones = [...Map.groupBy(nodes, ({ zone }) => zone).values()];

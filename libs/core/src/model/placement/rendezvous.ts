@@ -39,6 +39,9 @@ export class Rendezvous implements Placement {
   }
 }
 
-/** The length of the name separates the name from the key. Adding 0.5 keeps u away from 0 and 1. */
+/**
+ * The hashed text begins with the length of the name, so that different pairs of name and key never give the same text.
+ * Adding 0.5 keeps u away from 0 and 1.
+ */
 const score = (name: string, shardKey: string, weight: number): number =>
   -weight / Math.log((keyHash(`${name.length}:${name}${shardKey}`) + 0.5) / hashes);

@@ -1,5 +1,5 @@
 /**
- * Chooses the nodes that hold a shard: the first nodes of its preference, spread over zones. Pure.
+ * Chooses the nodes that hold a shard: the first nodes in its order of preference, spread over zones. Pure.
  *
  * The most preferred node is always chosen, and comes first. Each further replica is the most preferred node in a zone
  * that has the fewest replicas so far. So the loss of a zone costs as few replicas as possible. If there are more

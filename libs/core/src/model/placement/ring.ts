@@ -71,6 +71,6 @@ export class HashRing implements Placement {
   }
 }
 
-/** At least one point, so that every node occurs in each preference. */
+/** Every node gets at least one point, so that it occurs in each shard's order of preference. */
 const pointsOf = (weight: number, virtualNodes: number): number =>
   Math.max(1, Math.round(weight * virtualNodes));

@@ -7,7 +7,8 @@
  * borrow a node of the next set until a new node takes the place. So no other shard moves while the cluster is
  * degraded.
  *
- * Zones come first: there are only as many sets as can each be spread like the whole cluster.
+ * Spreading over zones has priority: the number of sets is limited so that each set can be spread over the zones as
+ * evenly as the whole cluster.
  */
 import { nodeParts, sum, zoneLevel, type WeightedNode } from './parts.ts';
 
@@ -16,7 +17,7 @@ export interface ReplicaSet {
   readonly name: string;
   /** Names of nodes, the oldest first. */
   readonly nodes: readonly string[];
-  /** Its share of the shards, relative to the other sets. */
+  /** The set's share of the shards, relative to the other sets. */
   readonly weight: number;
 }
 
@@ -47,7 +48,8 @@ export function arrangeSets(
   let number = Math.max(0, ...before.map(({ name }) => Number(name.slice(1))));
   while (drafts.length < complete) drafts.push({ name: `s${(number += 1)}`, nodes: [] });
 
-  // The smallest weight limits a set, so nodes of the same weight should be in the same set.
+  // The node with the smallest weight limits the weight of its set, so nodes of the same weight should be in the same
+  // set.
   const free = nodes
     .filter((node) => !drafts.some((set) => set.nodes.includes(node)))
     .toSorted((a, b) => b.weight - a.weight);
@@ -66,7 +68,10 @@ export function arrangeSets(
 
 type Vacancies = (set: readonly WeightedNode[]) => number;
 
-/** `complete` is the number of sets that can have no vacant place. A node fills a place only in the right zone. */
+/**
+ * `complete` is the number of sets that the nodes can fill completely. `vacancies` counts the vacant places of a set. A
+ * node fills a place only if the set still needs a node of its zone.
+ */
 function spreadOf(
   nodes: readonly WeightedNode[],
   factor: number,
@@ -94,7 +99,10 @@ function spreadOf(
   return { complete, vacancies };
 }
 
-/** Takes a node that another set can spare, or else exchanges one. Returns whether a place was filled. */
+/**
+ * Fills a vacant place with a node that another set can spare, or else swaps a node with another set. Returns whether a
+ * place was filled.
+ */
 function fillFromOthers(set: Draft, all: readonly Draft[], vacancies: Vacancies): boolean {
   if (vacancies(set.nodes) === 0) return false;
   for (const given of [undefined, ...set.nodes.toReversed()])

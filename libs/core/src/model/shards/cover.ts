@@ -10,7 +10,8 @@ export interface Cover {
 }
 
 /**
- * Up to this number of nodes, all sets are tried. With more nodes, the node that adds the most shards is taken first.
+ * Up to this number of nodes, all subsets of the nodes are tried. With more nodes, a greedy search takes the node that
+ * adds the most shards first.
  */
 const exactMax = 10;
 
@@ -35,7 +36,7 @@ export function coverShards(
   const chosen = new Set(useful.length <= exactMax ? smallest(wanted, useful) : greedy(wanted, useful));
   const nodes = new Map<string, ShardNumber[]>();
   for (const { shard, by } of wanted) {
-    // Prefers the primary if it is asked anyway, because it has the latest writes first.
+    // Prefers the shard's primary if it is among the chosen nodes, because new writes reach the primary first.
     const node = by.find((name) => chosen.has(name))!;
     nodes.set(node, [...(nodes.get(node) ?? []), shard]);
   }

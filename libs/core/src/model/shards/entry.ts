@@ -9,12 +9,13 @@
  * (pgquorum.shard_role). A copy may be behind the log at any time. The rules hold nevertheless:
  * - The epoch of a changed entry is its index in the Raft log, so the epoch only grows.
  * - Every change is in the log of its origin, and every holder of the shard reads that log. A node skips a change only
- *   in a transaction that holds a shared lock on its role `none`. So from the commit of the role `joining` on, the node
- *   applies everything. All changes that it skipped are before the positions of its edges at that commit. An edge that
- *   opens later than that records what it has missed (replication/resync/prepare-edge.ts).
- * - A state is deleted from a node only when every replica of its entry, old and next, has seen all of it, each under
- * the same epoch (cleaner.pg.ts). So everything that was ever committed is on all replicas of some entry, or still
- *   where it was written.
+ *   in a transaction that holds a shared lock on its role `none`. So once the role `joining` is committed, the node
+ *   applies every change. All changes that it skipped lie before the positions that its edges (its incoming replication
+ *   streams) had at that commit. An edge that opens after that commit records what it has missed
+ *   (replication/resync/prepare-edge.ts).
+ * - A state is deleted from a node only when every replica in the shard's entry (`replicas` and `next`) has seen the
+ *   whole state, and all have the same epoch (cleaner.pg.ts). So everything that was ever committed is on all replicas
+ *   of some entry, or still on the node where it was written.
  *
  * What could break these rules, and how it is handled:
  * - A node that was away writes under an old map. This is a write like any other, and it is in the node's log. If the
@@ -34,11 +35,11 @@ export interface ShardEntry {
   /** The replicas after the current move. Null if the shard does not move. */
   readonly next: readonly string[] | null;
   /**
-   * Only in the topology: nodes that have held the shard, and may have writes that the replicas lack. They keep their
-   * edges to the replicas until a decision releases them (shards/moves/holders.ts).
+   * Only in the topology: nodes that have held the shard, and may have writes that the replicas lack. They keep
+   * replicating with the replicas until a Raft decision releases them (shards/moves/holders.ts).
    */
   readonly former?: readonly string[];
-  /** Set by the end of a move: this node has copied the shard under that epoch, and was verified. */
+  /** Set when a move ends: `node` has copied the shard under `epoch`, and the copy was verified. */
   readonly copied?: { readonly node: string; readonly epoch: number };
 }
 

@@ -1,11 +1,13 @@
 /**
  * A derived write only adds a value that is computed from the row: the embedding of its text. It must never make the
- * write of a user lose, or conflict with such a write. So it stands in for its source, the version that a user wrote:
+ * write of a user lose, or conflict with such a write. Its source is the user's version from which it was computed. In
+ * conflicts, the derived write is treated like its source:
  *
  * - It comes right after its source in the version order. Every other write that has seen the source is greater,
  *   because it adds `writeStep` to the hlc.
- * - It has seen what its source had seen, and not the open losers of the key. So those stay open. A clock covers all
- *   earlier writes of its own node, so a node with an open loser of its own must not make a derived write.
+ * - It has seen only what its source had seen, so the key's open conflicts stay open. But a clock always covers all
+ *   earlier writes of its own node. So a node must not make a derived write while one of its own writes is an open
+ *   loser.
  * - A write that has seen the source replaces the derived write too (merge.ts).
  *
  * The request id of a derived write names its source. The update trigger has the same rule (collections/trigger.ts),
@@ -26,7 +28,10 @@ const derivedVersion = 'e';
 const hex = (value: number, digits: number): string =>
   value.toString(16).padStart(digits, '0').slice(-digits);
 
-/** The id ends with the counter of the write. So a version that got a new dot, and kept the id, is not derived. */
+/**
+ * The request id of a derived write. It ends with the counter of the write's dot. So a version that got a new dot but
+ * kept the id does not count as derived.
+ */
 function requestOf(source: Dot, counter: number): string {
   const dot = hex(source.origin, 4) + hex(source.counter, 14);
   const digits = dot.slice(0, 12) + derivedVersion + dot.slice(12) + hex(counter, 13);

@@ -1,6 +1,7 @@
 /**
- * Histories of one key on several nodes, for property tests. The laws hold only for states that a system can reach, so
- * the states are made by running steps with the production code. The generators of the steps are in the tests.
+ * Histories of one key on several nodes, for property tests. The laws of merging hold only for states that a cluster
+ * can reach, so the states are made by running steps with the production code. The generators of the steps are in the
+ * tests.
  */
 import { hlcFromMs } from '../clocks/hlc.ts';
 import type { CrdtFields } from '../crdt/field.ts';

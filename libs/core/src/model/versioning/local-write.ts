@@ -36,8 +36,8 @@ export interface LocalWrite<R> {
    */
   readonly incarnations?: 'new' | 'kept';
   /**
-   * The purge horizon of the key's shard on this node. An absent key may have been purged under it, so a write to it
-   * must be greater.
+   * The purge horizon of the key's shard on this node. The tombstone of an absent key may have been purged, so a write
+   * to that key must be greater than the horizon.
    */
   readonly purgeHorizon: PurgeHorizon;
 }
@@ -47,8 +47,8 @@ export interface LocallyWritten<R> {
   /** Dots of the losers that were open. Their records advance to `superseded`, and this is published. */
   readonly superseded: readonly Dot[];
   /**
-   * The node's sequence must reach this value before it is used again. It is greater than `drawn` if the sequence was
-   * behind.
+   * The node's sequence must reach this value before it is used again. The value is greater than `drawn` if the
+   * sequence was behind.
    */
   readonly sequence: number;
 }
@@ -62,7 +62,8 @@ export function writeLocally<R>(state: KeyState<R>, write: LocalWrite<R>): Local
   const counter = Math.max(write.drawn, (seen[write.node] ?? 0) + 1);
   const clock = { ...seen, [write.node]: counter };
   const version: Version = {
-    // Inherited and never lowered, because the version order compares rank and epoch first.
+    // Rank and epoch are inherited from the old version and never lowered, because the version order compares them
+    // first.
     rank: Math.max(write.rank ?? 0, old?.rank ?? 0),
     epoch: old?.epoch ?? noEpoch,
     hlc: old !== null && hlcAfter(old.hlc) > floor ? hlcAfter(old.hlc) : floor,
@@ -100,7 +101,10 @@ function crdtAfter<R>(old: Version | null, { deleted, incarnations }: LocalWrite
   return old.deleted && !deleted && incarnations === 'new' ? newIncarnation(dot) : old.crdt;
 }
 
-/** A derived write (derived.ts). Returns null if there is no row, or if this node must leave it to another one. */
+/**
+ * A derived write (derived.ts). Returns null if there is no row, or if another node must make the write, because this
+ * node has an open loser of its own.
+ */
 export function deriveLocally<R>(
   state: KeyState<R>,
   { node, drawn, row }: Pick<LocalWrite<R>, 'node' | 'drawn' | 'row'>,

@@ -1,11 +1,11 @@
 /**
- * Merges concurrent versions of a row column by column. Apply writes the result as an ordinary write of its node, which
- * has seen all of them. So a version still names exactly one row, and the nodes converge as they do for any writes.
- * Restores merge their dumps with the same function. It never reads the values of columns. Pure.
+ * Merges concurrent versions of a row column by column. The applier stores the result as an ordinary local write that
+ * has seen all these versions. So a version still names exactly one row, and the nodes converge as they do for any
+ * writes. Restores merge their dumps with the same function. The function never reads the values of columns. Pure.
  *
  * Every node that receives the versions merges them, so merged versions are concurrent too. Merging still terminates,
- * because a merge is written only if a version has news: a write of a user that the other one does not contain. A merge
- * adds no news.
+ * because a merge is written only if one version contains a user's write that the other does not contain. The code
+ * calls such writes "news". A merge itself adds no news.
  */
 import { covers, join, type Clock } from '../clocks/clock.ts';
 import { sameDot, type Dot } from '../clocks/dot.ts';
@@ -24,22 +24,25 @@ import {
 
 export interface MergeRules {
   readonly counters: readonly string[];
-  /** Columns that change as one. Groups may overlap. */
+  /** Groups of columns that are taken together from one version. Groups may overlap. */
   readonly groups: readonly (readonly string[])[];
-  /** All columns change together, except for increments of counters and the time of the last write. */
+  /**
+   * If true, all columns are taken from the same version, except for increments of counters and the time of the last
+   * write.
+   */
   readonly mergesRows: boolean;
   /** The column that the user has named as the time of the last write. See `isTime`. */
   readonly updatedAt: string | null;
 }
 
 export interface Merge {
-  /** False if the first version has everything already. Then nothing is written, except for the conflicts. */
+  /** False if the first version already contains the result. Then only the conflict records are written. */
   readonly isNew: boolean;
   /** The index of the version on which the row is based. If that version is a delete, the result is a delete too. */
   readonly from: number;
   /** The index of the version that has the value of a column. For a column that is not listed, it is `from`. */
   readonly sources: ReadonlyMap<string, number>;
-  /** For counters: what to add to the value of their source. */
+  /** By counter column: the amount to add to the value that is taken from `sources`. */
   readonly amounts: ReadonlyMap<string, string>;
   readonly state: Omit<ColumnState, 'of'>;
   /** By the index of the version: the columns that it has lost, or null if it has lost as a whole. */
@@ -62,7 +65,7 @@ export function mergeColumns(
     const before = conflicts.get(at);
     conflicts.set(at, lost === null || before === null ? null : [...new Set([...(before ?? []), ...lost])]);
   };
-  // Two attempts of one request count as one write. So a value that only the lesser attempt wrote is no conflict.
+  // Two attempts of one request count as one write. So a value that only the losing attempt wrote causes no conflict.
   const tries = versions.filter(
     ({ request }, at) => request !== null && versions.findIndex((one) => one.request === request) < at,
   );
@@ -75,7 +78,7 @@ export function mergeColumns(
   for (const other of others)
     if (areRelated(merged, other, rules)) merged = mergePair(merged, other, { columns, rules, lose, isTry });
     else if (newsOf(other, merged.clock).every(isTry)) continue;
-    // The greater version only repeats what the other one has seen and replaced.
+    // `merged` is greater, but contains only writes that `other` has already seen, so `other` is taken.
     else if (newsOf(merged, other.clock).length === 0 && isSameRank(merged, other)) merged = other;
     else lose(other.from, null);
   const { from, sources, state } = merged;
@@ -91,7 +94,10 @@ export const sourceIn = ({ sources, from }: Pick<Merge, 'sources' | 'from'>, col
 
 const basesOf = ({ state }: Side): Stamp[] => [state.base, ...(state.rivals ?? [])];
 
-/** A later embedding model, lease or row lock wins with all columns. The increments of the other side still count. */
+/**
+ * A version with a greater rank (a later embedding model) or epoch (a later lease or row lock) wins in all columns. The
+ * increments of the other version still count.
+ */
 const isSameRank = (a: Side, b: Side): boolean => a.rank === b.rank && a.epoch === b.epoch;
 
 /** Whether both rows come from the same insert, or from concurrent inserts whose increments add up. */
@@ -135,7 +141,7 @@ interface Pairing {
   readonly isTry: (dot: Dot) => boolean;
 }
 
-/** Returns `ours` itself if `theirs` has no news. */
+/** Merges two sides. Returns `ours` itself if `theirs` has no user's write that `ours` lacks. */
 function mergePair(ours: Side, theirs: Side, { columns, rules, lose, isTry }: Pairing): Side {
   const isSameBase = ours.state.base === theirs.state.base;
   const isPeer = isSameRank(ours, theirs);
@@ -150,7 +156,8 @@ function mergePair(ours: Side, theirs: Side, { columns, rules, lose, isTry }: Pa
     const lost = newsIn(group, loser, winner).find(
       (column) => !isTime(column, rules) && !isTry(parseStamp(stampIn(loser.state, column))),
     );
-    // The record does not list a counter that was only incremented. Otherwise restoring it would undo later increments.
+    // The conflict record leaves out a counter that was only incremented. If it listed the counter, restoring the
+    // record would undo later increments.
     const isCounted = (column: string): boolean =>
       rules.counters.includes(column) && changeOf(loser.state, column) === undefined;
     if (lost !== undefined)
@@ -181,7 +188,10 @@ function mergePair(ours: Side, theirs: Side, { columns, rules, lose, isTry }: Pa
 
 const timeName = /^((last_?)?(updated|modified)_?(at|on)|last_?(updated|modified))$/i;
 
-/** Many applications write the time into each row that they update. The later time wins, and that is no conflict. */
+/**
+ * Whether the column holds the time of the last update, which many applications set in every update. In such a column
+ * the later time wins, and no conflict is recorded.
+ */
 const isTime = (column: string, { updatedAt }: MergeRules): boolean =>
   column === updatedAt || timeName.test(column);
 
@@ -196,14 +206,18 @@ function groupsOf(columns: readonly string[], rules: MergeRules): (readonly stri
   return joined;
 }
 
-/** Only its node writes a cell, so the later one includes the earlier one. Returns `ours` if nothing is added. */
+/**
+ * Only one node writes each cell, so a later state of a cell includes the earlier one. Returns `ours` if nothing is
+ * added.
+ */
 function mergeCells(ours: ColumnState['cells'], theirs: ColumnState['cells']): ColumnState['cells'] {
   const later = Object.entries(theirs).filter(([name, [counter]]) => counter > (ours[name]?.[0] ?? 0));
   return later.length === 0 ? ours : { ...ours, ...Object.fromEntries(later) };
 }
 
 /**
- * The value of a counter in its source version includes only the cells of that version. Returns what the others add.
+ * The value of a counter in its source version includes only the cells of that version. Returns, by column, the
+ * increments that the other versions add.
  */
 function amountsOf(merged: Side, versions: readonly Version[]): Map<string, string> {
   const amounts = new Map<string, string>();

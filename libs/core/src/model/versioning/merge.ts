@@ -4,7 +4,8 @@
  * A state has a winner, a clock of everything that was seen, and the open losers: concurrent writes that lost, and that
  * no later version has seen. It is a dotted version vector set: if `seen` covers a dot that no version of the state
  * has, this side knows that the version is gone. So a version survives a merge if the other side has it too, or has not
- * seen it. Only a repeated request and a derived write (derived.ts) are dropped otherwise.
+ * seen it. There are two exceptions: the write of a repeated request and a derived write (derived.ts) may be dropped
+ * even then.
  *
  * This makes merging commutative, associative and idempotent (merge.property.test.ts), so every order and repetition
  * of delivery leads to the same state.
@@ -62,7 +63,8 @@ export interface RequestWrite {
 }
 
 /**
- * One write of a request, with the id of the request. A state uses it for writes that it has seen but does not contain.
+ * One write of a request, with the id of the request. It stands for a write that a key's state has seen but no longer
+ * contains.
  */
 export interface RememberedRequest extends RequestWrite {
   readonly request: string;
@@ -75,17 +77,18 @@ export interface RememberedRequest extends RequestWrite {
  * Of the writes of one request, only the greatest can be an open loser. The hlc must be remembered, because the
  * greatest write may be overwritten, and so forgotten by the state, before a smaller one arrives.
  *
- * A third write that has seen only one of them is concurrent with the other, and leaves a conflict record. It would be
- * nicer to treat the third write as if it had seen both, but that is not safe. If two requests are each repeated on the
- * node of the other, each has then seen the other, and nodes that learn this in different orders drop different rows.
+ * Suppose that a request was written twice, and a third write has seen only one of the two. The third write is then
+ * concurrent with the other one, and leaves a conflict record. It is not safe to treat it as if it had seen both. If
+ * two requests were each repeated on the node of the other, each request would then count as having seen the other.
+ * Nodes that learn this in different orders would drop different rows.
  */
 export type KnownRequests = ReadonlyMap<string, readonly RequestWrite[]>;
 export const noRequests: KnownRequests = new Map();
 
 /**
- * Merges two states of one key. If both have a version, the one in `a` is used. `requests` must include the requests of
- * both sides. With the same `requests`, the result does not depend on the order of merging. If some are missing, a node
- * may keep an open loser that others do not have, but it never has another winner.
+ * Merges two states of one key. If both have the same version, the copy in `a` is used. `requests` must include the
+ * requests of both sides. With the same `requests`, the result does not depend on the order of merging. If some
+ * requests are missing, a node may keep an open loser that others do not have, but it never has another winner.
  */
 export function mergeStates<R>(
   a: KeyState<R>,
@@ -168,9 +171,9 @@ function incarnationOf({ crdt, dot }: Version): string | undefined {
  * inserted again since. Operations are not versions of the row, so without a record they would disappear without a
  * trace. The last operation of each origin becomes a loser, with the row on which it was executed.
  *
- * Unlike a lost write, such a loser is open only as long as no write has seen the operation, and no living row contains
- * it. A side that has the operation in its fields has no loser for it. The row of the loser may differ between nodes:
- * it is the row that existed where the conflict was found.
+ * Unlike a lost write, such a loser is open only as long as no write has seen the operation, and no live row contains
+ * it. A side of the merge whose CRDT fields contain the operation has no loser for it. The row of the loser may differ
+ * between nodes: it is the row that existed where the conflict was found.
  */
 function undoneOperations<R>(a: KeyState<R>, b: KeyState<R>, merged: Merged<R>): Stamped<R>[] {
   const found = new Map<string, Stamped<R>>();
@@ -201,9 +204,9 @@ function undoneOperations<R>(a: KeyState<R>, b: KeyState<R>, merged: Merged<R>):
 }
 
 /**
- * Whether an operation needs no record. A write has seen it, which is final, or a living row contains it at the moment.
- * A write that was dropped as a repetition counts too, even after it is forgotten, because its clock is remembered with
- * its request.
+ * Whether an operation needs no conflict record: either a write has seen the operation, which is final, or a live row
+ * contains it at the moment. A write that was dropped as the repetition of a request counts too, because its clock is
+ * remembered with that request.
  */
 function needsNoRecord<R>(operation: Version, merged: Merged<R>): boolean {
   if (merged.writes.some(({ version }) => hasSeen(version, operation.dot))) return true;
@@ -219,7 +222,7 @@ function needsNoRecord<R>(operation: Version, merged: Merged<R>): boolean {
   );
 }
 
-/** A derived write is no decision of a user, so what its clock covers does not count as seen. */
+/** Whether a user's write has seen the dot. A derived write (derived.ts) does not count, because no user made it. */
 const hasSeen = (write: Pick<Version, 'request' | 'dot' | 'clock'>, dot: Dot): boolean =>
   covers(write.clock, dot) && !isDerived(write);
 
@@ -240,7 +243,8 @@ function repeated<R>(
   theirs: readonly Stamped<R>[],
   requests: KnownRequests,
 ): boolean {
-  // A version with merged columns may also contain earlier writes, which the other attempt has not seen.
+  // A version with merged columns is never dropped as a repetition: it may also contain earlier writes, which the other
+  // attempt of the request has not seen.
   if (one.request === null || ownColumns(one) !== undefined) return false;
   const greater = (other: Stamped<R>): boolean =>
     other.version.request === one.request && compareWrites(other.version, one) > 0;

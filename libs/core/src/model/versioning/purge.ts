@@ -6,24 +6,24 @@
  * tombstone still exists or not. Deleting the tombstone only frees space.
  *
  * Invariant: when the horizon of any node is raised to a clock,
- * 1. every holder of the shard has merged every write under that clock, and
- * 2. every write that not all holders have merged was made by a node that had merged everything under that clock.
+ * 1. every node that holds the shard (a holder) has merged every write that the clock covers, and
+ * 2. every write that not all holders have merged was made by a node that had merged all that the clock covers.
  *
- * Rule 1 means: if a version arrives that is under the horizon, but that its key has not seen, then it was merged here
- * before, lost to a tombstone, and was purged with it. It is not applied, because that would bring a deleted row back.
- * Its row is kept as a conflict record of the kind `returned`, which a call can restore.
+ * Rule 1 means: if a version arrives that the horizon covers, but the key's clock `seen` does not, then the version was
+ * merged here before, lost to a tombstone, and was purged with it. It is not applied, because that would bring a
+ * deleted row back. Its row is kept as a conflict record of the kind `returned`, which an API call can restore.
  *
- * Rule 2 means: no write that is concurrent with the tombstone can still arrive. It would be in conflict with the
- * tombstone on one node, and find nothing on another.
+ * Rule 2 means: no write that is concurrent with the tombstone can still arrive. Such a write would conflict with the
+ * tombstone on one node, and find no tombstone on another.
  *
  * A tombstone is deleted only after the horizon was raised on every holder. Otherwise a node without the tombstone
- * could make a write that has not seen it. That write would be in conflict with the tombstone on nodes where it still
- * counts.
+ * could make a write that has not seen it. That write would be in conflict with the tombstone on nodes whose horizon is
+ * not raised yet.
  *
- * Rounds ensure both rules (`nextRound`). They fail if a holder is left out (even one that is down, joining, leaving or
- * not cleaned), if parked changes or dead letters count as merged, or if a holder has forgotten what it had merged. So
- * a node that was restored, or that copies its data from others, takes over their horizon only when it is complete.
- * States that are copied to it are merged without `admit`.
+ * The rounds of `nextRound` ensure both rules. The rules would break if a holder is left out (even one that is down,
+ * joining, leaving or not cleaned), if changes that were set aside (parked changes, dead letters) count as merged, or
+ * if a holder has forgotten what it had merged. So a node that was restored, or that copies its data from others, takes
+ * over their horizon only when it has all their data. States that are copied to it are merged without `admit`.
  */
 import { covers, includes, join, type Clock } from '../clocks/clock.ts';
 import { versionsOf, type KeyState, type Stamped } from './merge.ts';
@@ -78,8 +78,8 @@ export interface HolderReport {
 
 export interface PurgeRounds {
   /**
-   * The counters of all holders. Each was read after that holder had merged everything in `done`. The next round begins
-   * when all holders have merged these.
+   * The write counter of each holder, read after that holder had merged everything in `done`. The next round begins
+   * when every holder has merged the writes up to these counters.
    */
   readonly asked: Clock;
   readonly askedAtMs: number;
@@ -121,7 +121,7 @@ const sameHolders = (a: Clock, b: Clock): boolean =>
   Object.keys(a).every((holder) => Object.hasOwn(b, holder));
 
 export interface Admitted<R> {
-  /** The state into which the rest is merged: the local state, or an empty one if the key is purged. */
+  /** The state into which `states` are merged: the local state, or an empty one if the key is purged. */
   readonly local: KeyState<R>;
   /** The states that may be merged. */
   readonly states: readonly KeyState<R>[];
@@ -131,9 +131,9 @@ export interface Admitted<R> {
 
 /**
  * Decides which of the states that arrive for a key may be merged. They come from a log, or from a node that was away.
- * Everything under the horizon was merged here before. Either the key has seen it, or the key was purged since. In the
- * second case it must not count as new, even if the key has been written again. Do not use this for states that are
- * copied to a new node: that node has merged nothing yet.
+ * Every version that the horizon covers was merged here before. Either the key's clock `seen` still covers it, or the
+ * key was purged since. In the second case the version must not count as new, even if the key has been written again.
+ * Do not use this for states that are copied to a new node: that node has merged nothing yet.
  */
 export function admit<R>(
   local: KeyState<R>,
@@ -150,8 +150,8 @@ export function admit<R>(
       states.push(state);
       seen = join(seen, state.seen);
     } else if (covers(seen, dot)) {
-      // The key has seen this version. Ignore it if the key is purged or the state has only old dots. Otherwise the
-      // state contains a new operation.
+      // The key has seen this version. Ignore the state if the key is purged, or if all its dots are known. Otherwise
+      // it contains a new operation on CRDT fields, and must be merged.
       if (purged || includes(join(horizon.clock, seen), state.seen)) continue;
       states.push(state);
       seen = join(seen, state.seen);

@@ -3,7 +3,7 @@
  * Pure.
  */
 
-/** For requests with an idempotency key. The ids of all others are random (version 4). */
+/** The UUID version for requests with an idempotency key. The ids of all other requests are random (version 4). */
 const keyedVersion = '8';
 
 /** Makes an id for a request with an idempotency key from at least 16 bytes. */

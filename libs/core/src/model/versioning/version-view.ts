@@ -1,6 +1,6 @@
 /**
  * A version as the API shows it. 64-bit numbers are texts. The origin is shown by the name of the node, but the clock
- * uses numbers, because a node may have had several. Pure.
+ * uses numbers, because a node may have had several numbers. Pure.
  */
 import type { Clock } from '../clocks/clock.ts';
 import { dotText, type Dot, type NodeNumber } from '../clocks/dot.ts';
@@ -37,7 +37,7 @@ export const dotOf = ({ origin, counter }: Pick<VersionColumns, 'origin' | 'coun
   counter: Number(counter),
 });
 
-/** A version that has been replaced has only its dot. */
+/** Of a version that has been replaced, only the dot (origin and counter) is still known. */
 export type KnownVersion = Pick<VersionColumns, 'origin' | 'counter'> & {
   readonly hlc?: string | null;
   readonly clock?: Clock | null;

@@ -60,7 +60,7 @@ export function compareVersions(a: Version, b: Version): number {
 
 /**
  * The same order as a text, for systems that compare one column: decimal digits of a fixed length, which every
- * collation sorts alike. The rank has a sign, so it is shifted.
+ * collation sorts alike. The rank may be negative, so 2^31 is added to it.
  */
 export const versionOrder = ([rank, epoch, hlc, origin, counter]: VersionFields): string =>
   [

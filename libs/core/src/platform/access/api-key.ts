@@ -8,8 +8,8 @@ import { GrantMistake, parseRights, Rights } from './rights.ts';
 
 export interface ApiKey {
   /**
-   * `key:<name>`, or `key:sha256:<beginning of the digest>` for a key without a name. Shown in logs. Idempotency keys
-   * belong to it.
+   * `key:<name>`, or `key:sha256:<beginning of the digest>` for a key without a name. Shown in logs. Each principal has
+   * its own idempotency keys.
    */
   readonly principal: string;
   readonly digest: Buffer;

@@ -6,7 +6,7 @@
  * `*` means every capability. A collection name that ends with `*` means every collection whose name begins with that
  * text. Example: `vectors:read+vectors:write@docs+notes_*;cluster:read`
  *
- * `tenant=<name>` in the place of a grant binds all of them to a tenant.
+ * `tenant=<name>` in the place of a grant limits all grants to that tenant.
  */
 import { isObject } from '../requests/fields.ts';
 
@@ -48,7 +48,10 @@ const tenantCapabilities: readonly Capability[] = [
   'topology:read',
 ];
 
-/** A name has no slash and needs no quoting, because it is the beginning of keys. Postgres reads this pattern too. */
+/**
+ * A tenant's name is the prefix of its row keys, so it must have no slash and need no quoting. This pattern is also
+ * used in SQL.
+ */
 export const tenantNameSource = '[A-Za-z0-9][A-Za-z0-9_.:@-]*';
 export const tenantLengthMax = 128;
 export const tenantNameRule =
@@ -132,8 +135,8 @@ export class Rights {
   }
 
   /**
-   * Whether the caller may see keys of the collection, which are a part of its rows. `collection` is the value from an
-   * answer.
+   * Whether the caller may see the row keys of the collection, which count as row data. `collection` is taken from a
+   * field of a response, so it may have any type.
    */
   seesKeysOf(collection: unknown): boolean {
     return this.hasAny(seesKeys, typeof collection === 'string' ? collection : null);

@@ -1,4 +1,7 @@
-/** Waits until more may be read. The limit is the bandwidth of an edge, or a number of items per second. */
+/**
+ * Waits until more may be read. The limit is the bandwidth of an edge (the replication from one node to another), or a
+ * number of items per second.
+ */
 import { monotonicMs, sleep } from '../runtime.ts';
 import type { Limiter } from './limiter.ts';
 
@@ -11,7 +14,10 @@ export async function applyBackpressure(limiter: Limiter, signal: AbortSignal): 
     await sleep(Math.min(waitMs, askAgainMs), signal);
 }
 
-/** Waits until `done` items since `startedMs` (`monotonicMs`) are within the rate. Rejects if the signal aborts. */
+/**
+ * Sleeps until the average rate, `done` items since `startedMs` (a value of `monotonicMs`), has fallen to `perSecond`.
+ * Rejects if the signal aborts.
+ */
 export async function keepRate(
   {
     done,

@@ -1,6 +1,6 @@
 /**
- * How fast the edges into nodes may read. Each edge has its own token bucket, and shares another one with all edges
- * into the same node. Pure: the caller passes in the clock.
+ * Limits how fast each edge (the replication from one node to another) may read. Each edge has its own token bucket,
+ * and shares another one with all edges into the same node. Pure: the caller passes in the clock.
  */
 import type { Limits } from './limits.ts';
 import { TokenBucket } from './token-bucket.ts';
@@ -9,13 +9,16 @@ import { TokenBucket } from './token-bucket.ts';
 export interface Limiter {
   /** Counts bytes that were read. */
   spend(bytes: number): void;
-  /** How long to wait before reading more. The limit may change during the wait, so ask again after a part of it. */
+  /**
+   * How long to wait before reading more. The limit may change during the wait, so wait only a part of this time, and
+   * then call again.
+   */
   waitMs(): number;
   /** How many bytes to request at once, so that the data arrives evenly. Null if there is no limit. */
   readonly askBytesMax: number | null;
 }
 
-/** One request reads what the limit allows in this time. */
+/** One read asks for as many bytes as the limit allows in this time. */
 const askMs = 250;
 
 export class EdgeLimiter implements Limiter {

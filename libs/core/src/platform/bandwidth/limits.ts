@@ -1,4 +1,7 @@
-/** The limits on what edges read. Limits that were set while the cluster runs override the settings. Pure. */
+/**
+ * The bandwidth limits of edges (the replication from one node to another). Limits that were set while the cluster runs
+ * override the settings. Pure.
+ */
 
 /** Null means no limit. */
 export interface Limits {
@@ -13,7 +16,7 @@ export interface StoredLimits extends Limits {
 }
 
 export interface LimitsView extends Limits {
-  /** Number of changes, for `If-Match`. "0" means that no limit was ever set, so the settings apply. */
+  /** How often the limits were changed, for `If-Match`. "0" means that no limit was ever set, so the settings apply. */
   readonly revision: string;
 }
 

@@ -23,7 +23,7 @@ export class TokenBucket {
     return this.#perMs === null ? null : this.#perMs * 1000;
   }
 
-  /** A debt remains, and is paid back at the new rate. */
+  /** Changes the rate. Bytes that were spent in advance remain a debt, which is paid back at the new rate. */
   limit(bytesPerSecond: number | null, nowMs: number): void {
     this.#refill(nowMs);
     this.#perMs = bytesPerSecond === null ? null : bytesPerSecond / 1000;

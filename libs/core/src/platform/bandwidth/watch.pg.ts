@@ -8,7 +8,7 @@ import type { Limiters } from './limiter.ts';
 
 /** An edge counts as slowed down if it waited for more than this part of the time. */
 const heldPart = 0.1;
-/** How many measurements in a row must agree. */
+/** An event is published only after this many measurements in a row have the same result. */
 const samplesToAgree = 2;
 
 interface Seen {
@@ -50,7 +50,9 @@ export class BandwidthWatch {
     }
   }
 
-  /** Returns null if the state is not clear yet, or was reported before. */
+  /**
+   * Returns whether the edge is slowed down. Null if the measurements do not agree yet, or if this was reported before.
+   */
   #sample(key: string, heldMs: number): boolean | null {
     const nowMs = monotonicMs();
     const before = this.#seen.get(key);

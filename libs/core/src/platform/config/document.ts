@@ -1,4 +1,4 @@
-/** Generates docs/reference/settings.md from the table. Pure. */
+/** Generates docs/reference/settings.md from the table in settings.ts. Pure. */
 import { z } from 'zod';
 import { wrapped } from '../wrapped.ts';
 import {

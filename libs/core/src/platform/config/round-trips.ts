@@ -1,4 +1,4 @@
-/** Reads PGQUORUM_ROUND_TRIP_MS: the distances between the three embedded nodes. Pure. */
+/** Reads PGQUORUM_ROUND_TRIP_MS: the simulated round-trip times between the three embedded nodes. Pure. */
 import { PgquorumError } from '../errors/error.ts';
 
 export interface RoundTrip {

@@ -92,7 +92,10 @@ export const kafkaSecuritySettings = {
   }),
 } as const;
 
-/** The length of an HMAC-SHA-256 signature. A shorter secret would be easier to guess than the signature. */
+/**
+ * The shortest JWT secret. This is the length of an HMAC-SHA-256 signature. A shorter secret would be easier to guess
+ * than the signature.
+ */
 const secretCharactersMin = 32;
 
 const loopback = /^http:\/\/(localhost|127\.\d+\.\d+\.\d+|\[::1\])(:\d+)?(\/|$)/;
@@ -958,7 +961,8 @@ const addressPattern = /^[\da-f]*[.:][\da-f.:]+$/i;
 const urlPattern = /^(tcp|udp|sctp):\/\/\S+:\d+$/;
 
 /**
- * Each entry has the suffix that follows the Service's name in a variable name, and the form of the variable's value.
+ * The variables that Kubernetes sets for a Service. Each entry has a pattern for the end of the variable's name, after
+ * the Service's name, and a pattern for its value.
  */
 const serviceLinkForms: readonly (readonly [suffix: RegExp, value: RegExp])[] = [
   [/^SERVICE_HOST$/, addressPattern],

@@ -2,7 +2,7 @@
  * The cluster versions with which this program works. The cluster version says which commands and formats may be
  * written. Only an operator raises it, after all processes were upgraded (docs/operating/upgrades.md). Pure.
  *
- * Invariant: a release works with the cluster version of the release before it. So both run side by side.
+ * Invariant: a release works with the cluster version of the release before it. So both releases can run side by side.
  */
 import { PgquorumError } from '../errors/error.ts';
 

@@ -1,7 +1,7 @@
 /**
- * The steps that advice can name, in health and in errors. Each constructor makes the label, the command and the call
- * of one step from the same arguments, so that they cannot disagree. A test runs each command through the command
- * line, and checks each input against the declaration of its operation. Pure.
+ * The steps that health reports and errors can recommend to an operator. Each constructor makes the label, the command
+ * and the call of one step from the same arguments, so that they cannot disagree. A test runs each command through the
+ * command line, and checks each input against the declaration of its operation. Pure.
  */
 
 export interface Action {
@@ -29,7 +29,10 @@ const harmless = (label: string, words: string[], operation?: string, input = {}
 
 const destroying: typeof harmless = (...step) => ({ ...harmless(...step), destroys: true });
 
-/** A key may begin with a minus, and must not be read as an option then. */
+/**
+ * The command that resolves a clash. A row key that begins with `-` is attached with `=`, so that it is not parsed as
+ * an option.
+ */
 const keeping = (id: string, key: string): string[] => [
   'clashes',
   'resolve',
@@ -129,7 +132,7 @@ export function advise(
   };
 }
 
-/** The actions to offer. The first one is always harmless, so it is safe to take it without reading on. */
+/** The actions to offer, without duplicates. The first one never destroys anything, so it is always safe to run. */
 export function offered(named: readonly Action[] = []): Action[] {
   const all = [...new Map(named.map((action) => [action.command, action])).values()];
   const safe = all.filter(({ destroys }) => !destroys);

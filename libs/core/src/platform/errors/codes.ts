@@ -78,7 +78,7 @@ export const errorCodes = {
     'There is no such route',
     'Check the method and the path. GET /openapi.json and docs/reference/operations.md list all routes.',
   ),
-  // callers that may not call, or call too often
+  // authentication, rights and rate limits
   host_not_allowed: entry(
     403,
     'PERMISSION_DENIED',

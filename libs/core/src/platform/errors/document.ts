@@ -2,7 +2,7 @@
 import { wrapped } from '../wrapped.ts';
 import { errorCodes } from './codes.ts';
 
-/** Markdown would take `<name>` for a tag, except in code. */
+/** Escapes `<` outside of code spans, because Markdown would read `<name>` as an HTML tag. */
 const escaped = (text: string): string =>
   text.replaceAll(/`[^`]*`|</g, (found) => (found === '<' ? '\\<' : found));
 

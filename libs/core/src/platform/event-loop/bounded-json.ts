@@ -1,6 +1,7 @@
 /**
- * Parses JSON that a caller has sent. Its size says little about the cost: 32 MiB of `{},` take gigabytes. So values
- * are counted before they are parsed. And a large text is parsed in pieces, between which other requests are served.
+ * Parses JSON that a caller has sent. The size of the text says little about the cost: 32 MiB of `{},` take gigabytes
+ * of memory. So values are counted before they are parsed. And a large text is parsed in pieces, between which other
+ * requests are served.
  *
  * The scan only finds where to cut. `JSON.parse` reads every piece, and decides whether it is valid.
  */
@@ -14,14 +15,20 @@ const valuesMaxDefault = 5000 * valuesPerItem;
 export const valuesMaxOf = ({ batchItemsMax }: { readonly batchItemsMax: number }): number =>
   Math.max(valuesMaxDefault, valuesPerItem * batchItemsMax);
 
-/** A number of a sparse embedding counts as this part of a value. The numbers of a dense one do not count. */
+/**
+ * In the limit on values, each number of a sparse embedding counts as this fraction of a value. The numbers of a dense
+ * embedding do not count.
+ */
 export const sparseWeight = 1 / 16;
-/** The largest dimension. In a longer list, every number counts. */
+/** The largest dimension of an embedding. A longer list is no embedding, so each of its numbers counts as a value. */
 const embeddingLengthMax = 16_000;
 const levelsMax = 100;
-/** Limited, because work on all fields of an object cannot be split into pieces. */
+/** The most fields in one object. Work on all fields of an object cannot be split, so it blocks the event loop. */
 const fieldsMax = 50_000;
-/** V8 hashes strings of more than 16,383 characters by their length alone. */
+/**
+ * The longest field name. V8 hashes strings of more than 16,383 characters by their length alone, so many long names
+ * would collide.
+ */
 const nameBytesMax = 8192;
 const pieceBytes = 64 * 1024;
 /** A piece may grow to this size if it ends with an embedding. */
@@ -70,7 +77,10 @@ export async function readJsonBytes(bytes: Buffer, options: JsonOptions): Promis
   }
 }
 
-/** The fields on the path from a request to its embeddings. A field `embedding` in metadata does not count. */
+/**
+ * The fields on the path from a request to its embeddings. A field `embedding` inside metadata is not treated as an
+ * embedding.
+ */
 const ways = new Set(['params', 'arguments', 'operations', 'searches', 'vectors', 'items', 'embedding']);
 const weights = new Map([
   ['embedding', 0],
@@ -134,7 +144,7 @@ class Scan {
     const hasByteOrderMark = bytes[0] === 0xef && bytes[1] === 0xbb && bytes[2] === 0xbf;
     this.#at = hasByteOrderMark ? 3 : 0;
     this.#levels = [levelAt(this.#at - 1, true, options.isData !== true)];
-    // A whole request of this size cannot have too many values.
+    // A request that fits into one piece cannot have too many values, so the scan is skipped.
     if (options.isData !== true && bytes.length <= pieceBytes) this.#at = bytes.length;
   }
 
@@ -307,6 +317,6 @@ class Scan {
   }
 }
 
-/** An assignment to `__proto__` would set the prototype. */
+/** Sets a field. A plain assignment would change the object's prototype if the name is `__proto__`. */
 const put = (object: object, name: string, value: unknown): object =>
   Object.defineProperty(object, name, { value, enumerable: true, writable: true, configurable: true });

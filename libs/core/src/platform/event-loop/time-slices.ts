@@ -1,6 +1,6 @@
 /**
- * Lets long work share the event loop. Work that has run for a while waits for its next time slice, and only one such
- * work runs between two rounds of I/O. So short requests are served meanwhile, however many long ones there are.
+ * Lets long work share the event loop. Work that has run for a while waits for its next time slice, and only one time
+ * slice runs between two rounds of I/O. So short requests are served meanwhile, however many long ones there are.
  */
 import { setImmediate as nextRound } from 'node:timers/promises';
 import { monotonicMs } from '../runtime.ts';
@@ -21,7 +21,7 @@ export class TimeSlice {
   }
 }
 
-/** As `Array.map`. Each item must be quick. */
+/** Like `Array.map`, but yields to the event loop between time slices. Each call of `map` must be quick. */
 export async function mapInSlices<T, R>(items: readonly T[], map: (item: T, at: number) => R): Promise<R[]> {
   const slice = new TimeSlice();
   const results: R[] = [];

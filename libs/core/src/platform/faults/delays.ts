@@ -8,8 +8,8 @@ import { setTimeout as delay } from 'node:timers/promises';
 
 const delayMs = { least: 1, most: 100 } as const;
 /**
- * Connections without delays: those with which tests set up their clusters, and those of gateways, whose answers have
- * deadlines.
+ * The application names of connections that are never delayed: those with which tests set up their clusters, and those
+ * of gateways, whose requests have deadlines.
  */
 const setUp = /^pgquorum (initialize|opening|create|change|drop|attach|dump|migrate|gateway)\b/;
 

@@ -18,7 +18,7 @@ export const failpoints = [
   'archive-part-written', // a file has the beginning of a large transaction
   'archive-file-written', // a file is in the target, its position is not stored yet
   'archive-position-stored', // its position is stored, the slot is not advanced yet
-  'archive-slot-dropped', // the slot of an archive is dropped, its row does not say why
+  'archive-slot-dropped', // the slot of an archive is dropped, the archive's row does not record the reason yet
   'resync-slot-noted', // a slot was recreated, its position is not stored yet
   'resync-position-kept', // its position is stored, nothing is copied yet
   'resync-chunk-merged', // some keys are copied, the cursor is still the old one
@@ -26,17 +26,17 @@ export const failpoints = [
   'resync-copied', // all keys are copied, the edge is not ready yet
   'join-collections-made', // a joining node has its tables, in an open transaction
   'join-copied', // a joining node has all rows and no index
-  'join-index-built', // it has an index
-  'join-horizons-taken', // it has all rows, but does not accept requests yet
+  'join-index-built', // a joining node has built an index
+  'join-horizons-taken', // a joining node has all rows, but accepts no requests yet
   'removal-marked', // a leaving node is marked on one node
-  'removal-closed', // it is closed to writes, and its last changes are not drained
-  'removal-retired', // its numbers are retired on one node
+  'removal-closed', // a leaving node is closed to writes, its last changes are not drained
+  'removal-retired', // the numbers of a leaving node are retired on one node
   'removal-forgotten', // … on all nodes, and one node has deleted everything about it
-  'removal-left', // it has plain tables, the other nodes still have its address
+  'removal-left', // the removed node has plain tables, the other nodes still have its address
   'uninstall-closed', // a node is closed to writes, the last changes are not drained
-  'uninstall-flagged', // all are closed and drained, and one more has its flag
+  'uninstall-flagged', // all nodes are closed and drained, and one more node has the uninstall flag
   'uninstall-dropped', // a database has lost its schema, and still has its slots
-  'shard-planned', // the map says that a shard moves, the job does not
+  'shard-planned', // the shard map says that a shard moves, the job has not recorded it yet
   'shard-chunk-copied', // some keys of a shard are copied, the job's checkpoint is older
   'shard-verified', // everything is copied and compared, the map is unchanged
   'shard-switched', // the map names the new replicas, the job does not know yet
@@ -51,7 +51,7 @@ export const failpoints = [
   'transaction-marked', // with two phases: all parts have their markers, none is prepared
   'transaction-part-prepared', // one part is prepared
   'transaction-prepared', // all parts are prepared, nothing is proposed
-  'transaction-decided', // the log has decided, all parts are still prepared
+  'transaction-decided', // the Raft log has the decision, all parts are still prepared
   'transaction-part-committed', // one part is committed
   'transaction-finished', // all parts are committed, the caller does not know
   'recovery-decided', // a replicator knows how a transaction ends, its parts are still prepared
@@ -59,19 +59,19 @@ export const failpoints = [
   'recovery-part-redone', // a lost part is redone on one replica
   'job-checkpointed', // a job's checkpoint is stored
   'job-worked', // a job's work is done, its row does not say so yet
-  'purge-horizon-raised', // a horizon is raised on one node
+  'purge-horizon-raised', // the purge horizon is raised on one node
   'purge-horizons-raised', // … on all nodes, nothing is deleted yet
   'purge-tombstones-deleted', // tombstones are deleted on one node
   'collections-committed', // a change of the collections is committed on one node
   'ddl-committed', // a statement for all nodes is committed on one node
   'backup-snapshot-taken', // a backup has a snapshot, and no file yet
-  'backup-file-written', // it has some files
-  'backup-files-written', // it has all files, and no manifest
-  'backup-manifest-written', // it is whole, its job does not say so yet
+  'backup-file-written', // a backup has some of its files
+  'backup-files-written', // a backup has all its files, and no manifest
+  'backup-manifest-written', // a backup is complete, its job does not say so yet
 ] as const;
 export type Failpoint = (typeof failpoints)[number];
 
-/** Gives servers time to receive and execute what was sent before. */
+/** The pause before the process dies, so that servers can receive and execute what it has sent. */
 const drainMs = 50;
 
 let armed: Failpoint | null = null;
@@ -87,7 +87,10 @@ export function failpoint(name: Failpoint): void {
   if (armed === name) reach(name);
 }
 
-/** Runs `work` for all items at once. If the point is armed, the first item runs alone, and the point follows it. */
+/**
+ * Runs `work` for all items at once. If the failpoint is armed, the items run one by one, and the failpoint is reached
+ * after each.
+ */
 export async function withFailpointAfterFirst<T>(
   name: Failpoint,
   items: readonly T[],

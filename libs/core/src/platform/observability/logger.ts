@@ -52,7 +52,7 @@ export function createLogger({ app, level, write }: LoggerOptions): Logger {
 
 const stdout = 1;
 const pauseMs = 5;
-/** How long a line waits for a slow reader. */
+/** How long to wait for a slow reader of stdout before the line is dropped. */
 const patienceMs = 1_000;
 const pause = new Int32Array(new SharedArrayBuffer(4));
 

@@ -14,8 +14,9 @@ export const latencyBuckets = [0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.2
 export function createRegistry(options: { readonly app: string; readonly cluster: string }): Registry {
   const registry = new Registry();
   registry.setDefaultLabels({ app: options.app, cluster: options.cluster });
-  // By default this samples the timer delay a hundred times a second, which is a third of an idle process's work. At
-  // this long interval the samples are meaningless. `nodejs_eventloop_lag_seconds` is measured at each scrape.
+  // By default, the library samples the event loop's delay a hundred times a second, which is a third of an idle
+  // process's work. So the interval is set to a minute, and the metrics from these samples are removed as meaningless.
+  // `nodejs_eventloop_lag_seconds` stays, because it is measured at each scrape.
   collectDefaultMetrics({ register: registry, eventLoopMonitoringPrecision: 60_000 });
   for (const part of ['min', 'max', 'mean', 'stddev', 'p50', 'p90', 'p99'])
     registry.removeSingleMetric(`nodejs_eventloop_lag_${part}_seconds`);

@@ -1,7 +1,8 @@
 /**
- * Limits how many requests run at once. Further requests wait in a queue. Their number and their waiting time are
- * limited too. All others are refused at once, because a server that accepts everything answers nobody in time. Callers
- * share the places and the queue (shares.ts). The requests of one caller run in the order of arrival.
+ * Limits how many requests run at once. Further requests wait in a queue. The length of the queue and the waiting time
+ * are limited too. Requests that do not fit into the queue are refused at once, because a server that accepts
+ * everything answers nobody in time. A running request takes one place. Each caller gets only a share of the places and
+ * of the queue (shares.ts). The requests of one caller run in the order of arrival.
  */
 import { clearTimer, setTimer } from '../runtime.ts';
 import { PgquorumError } from '../errors/error.ts';
@@ -12,7 +13,7 @@ export interface AdmissionLimits {
   readonly runningMax: number;
   readonly waitingMax: number;
   readonly waitMs: number;
-  /** The fraction that one caller may take of the places to run that others have not taken. Default: half. */
+  /** One caller may take this fraction of the places that other callers do not hold. Default: half. */
   readonly share?: number;
 }
 

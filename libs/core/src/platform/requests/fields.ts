@@ -1,4 +1,4 @@
-/** Checks that all requests have in common. Their errors name the field. Pure. */
+/** The field checks that are common to all requests. Their errors name the field. Pure. */
 import { z } from 'zod';
 import { PgquorumError } from '../errors/error.ts';
 
@@ -51,7 +51,7 @@ const meantFields = new Map([
   ['where', 'filter'],
 ]);
 
-/** `known`: the fields that may stand in its place. */
+/** The error for an unknown field. `known` lists the valid fields, so that the message can suggest one. */
 export function unknownField(path: string, known: readonly string[] = []): PgquorumError {
   const meant = meantFields.get(path.slice(path.lastIndexOf('.') + 1));
   const hint = meant !== undefined && known.includes(meant) ? `; did you mean ${meant}?` : '';
@@ -122,7 +122,7 @@ export const choice = <const T extends readonly [string, ...string[]]>(allowed: 
  * kept.
  */
 
-/** The offsets that Postgres accepts. */
+/** Allows only the time zone offsets that Postgres accepts. */
 const pattern =
   /^(\d{4})-(\d{2})-(\d{2})[Tt]([01]\d|2[0-3]):[0-5]\d:[0-5]\d(\.\d{1,9})?([Zz]|[+-](0\d|1[0-5]):[0-5]\d)$/;
 

@@ -7,8 +7,9 @@ import { parseLossless } from './lossless-json.ts';
 const json = JSON as unknown as { rawJSON(text: string): object };
 
 /**
- * A placeholder for a text while the rest is serialized. No other value can look like it: `JSON.stringify` writes a
- * letter as itself, never as its code, and puts a backslash before each quote and backslash of a string.
+ * Stands in for each `JsonText` while the rest of the value is serialized. No other value can look like it:
+ * `JSON.stringify` writes a letter as itself, never as its code, and puts a backslash before each quote and backslash
+ * of a string.
  */
 const place = String.raw`"\u0041"`;
 const placeJson = json.rawJSON(place);
@@ -39,7 +40,7 @@ export class JsonText<T = unknown> {
 /** As `JSON.stringify`, but does not parse the texts. */
 export const writeJson = (value: unknown): string => jsonParts(value).join('');
 
-/** The same in parts, so that a large answer need not become one string. */
+/** Like `writeJson`, but returns the text in parts, so that a large answer need not become one string. */
 export function jsonParts(value: unknown): string[] {
   const found: string[] = [];
   texts = found;

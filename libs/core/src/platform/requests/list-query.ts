@@ -60,9 +60,7 @@ export function pageOf<T>(
 
 const cursorOf = (place: number, key: string): string => Buffer.from(`${place} ${key}`).toString('base64url');
 
-/**
- * The position after the last item that was returned. If that item is gone, the position up to which the list was read.
- */
+/** The position after the last item that was returned. If that item is no longer in the list, its former position. */
 function placeBehind(keys: readonly string[], cursor: string): number {
   const match = /^(\d{1,9}) (.*)$/s.exec(Buffer.from(cursor, 'base64url').toString());
   if (match === null) throw invalid('cursor: must be a cursor from an earlier answer of this list');

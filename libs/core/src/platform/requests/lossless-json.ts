@@ -1,7 +1,7 @@
 /**
  * Parses JSON without changing its numbers. JavaScript would write some numbers back with other digits: long integers
  * and decimals, and huge exponents. Such a number is kept as its text (`JSON.rawJSON`), and `JSON.stringify` writes
- * that text unchanged. Other bodies take little more time than with JSON.parse. Pure.
+ * that text unchanged. A text without such numbers takes little more time than with JSON.parse. Pure.
  *
  * Long decimals in embeddings are ignored. Embeddings contain many of them, and have single precision anyway.
  */
@@ -48,8 +48,8 @@ const isSafe = (value: number): boolean => Math.abs(value) <= Number.MAX_SAFE_IN
 const vectorLengthMin = 64;
 
 /**
- * Embeddings have a loop of their own. If one loop reads all kinds of arrays, V8 turns each number of an embedding into
- * an object, which takes as long as parsing it.
+ * A separate loop for long arrays of numbers, such as embeddings. If one loop reads all kinds of arrays, V8 turns each
+ * number of an embedding into an object, which takes as long as parsing it.
  */
 function areSafeNumbers(values: readonly unknown[]): boolean {
   for (let at = 0; at < values.length; at += 1) {
@@ -99,7 +99,8 @@ function digitsOf(number: string): { readonly digits: string; readonly exponent:
   const [, whole = '', fraction = '', exponent = '0'] =
     /^-?(\d+)(?:\.(\d+))?(?:[eE]([+-]?\d+))?$/.exec(number) ?? [];
   const digits = (whole + fraction).replace(/^0+/, '');
-  // A loop instead of a regular expression: that would take quadratic time for many zeros in the middle.
+  // Strips trailing zeros with a loop, because a regular expression would take quadratic time for many zeros in the
+  // middle.
   let end = digits.length;
   while (end > 0 && digits[end - 1] === '0') end -= 1;
   if (end === 0) return { digits: '', exponent: 0 };
@@ -107,13 +108,13 @@ function digitsOf(number: string): { readonly digits: string; readonly exponent:
 }
 
 /**
- * Finds a name that one object has twice, and returns a sentence about it, or null. `JSON.parse` keeps only the last
- * value, so a filter would lose a condition and match more rows. The text must be valid JSON.
+ * Finds a field name that occurs twice in one object, and returns an error text, or null. `JSON.parse` keeps only the
+ * last value, so a filter would lose a condition and match more rows. The text must be valid JSON.
  */
 export function repetitionIn(text: string): string | null {
   const open: Set<string>[] = [];
   let last = '';
-  // The search skips the numbers of embeddings much faster than a loop would.
+  // The regular expression skips the numbers of embeddings much faster than a loop would.
   for (const punctuation = /[{}":]/g; punctuation.test(text);) {
     const at = punctuation.lastIndex - 1;
     if (text[at] === '{') open.push(new Set());

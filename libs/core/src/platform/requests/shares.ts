@@ -1,10 +1,11 @@
 /**
- * Divides a limit between callers. Every limit that callers share uses this rule: a caller may take only a share of the
- * places that other callers have not taken. It gets the last free place only if it has no place yet. So only many
- * callers can fill a limit, and a caller without a place is served as long as a place is free. Pure.
+ * Divides a limit, such as the number of running requests, between callers. One unit of the limit is a place. Every
+ * limit that callers share uses this rule: a caller may take only a share of the places that other callers have not
+ * taken. It gets the last free place only if it has no place yet. So it takes many callers to use up a limit, and a
+ * caller without a place is served as long as a place is free. Pure.
  *
- * A tenant is one caller, however many keys and tokens it has. A key that names tenants in its requests could invent
- * any number of them, so all of them together have a share too, which is larger.
+ * A tenant is one caller, however many keys and tokens it has. An API key that names the tenant in each request could
+ * invent any number of tenants. So all tenants of one key together are limited too, to a larger share.
  */
 
 export interface Claimant {
@@ -13,7 +14,10 @@ export interface Claimant {
   readonly tenant: string | null;
 }
 
-/** For limits that decide how much work gets done. Half would slow down a gateway that has only one caller. */
+/**
+ * The share for limits that determine throughput. The default share, one half, would slow down a gateway that has only
+ * one caller.
+ */
 export const largeShare = 3 / 4;
 
 export class Shares {

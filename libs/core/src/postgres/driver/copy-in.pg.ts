@@ -18,7 +18,10 @@ class CopyInStatement extends pg.Query {
 
 const types = { data: 0x64, done: 0x63, fail: 0x66 };
 
-/** Resolves when the socket has taken the message, or is closed. The statement reports a lost connection. */
+/**
+ * Resolves when the socket has taken the message, or is closed. It never rejects: if the connection is lost, the `copy`
+ * statement fails.
+ */
 function send(socket: Socket, type: number, body: Uint8Array): Promise<unknown> {
   const header = Buffer.of(type, 0, 0, 0, 0);
   header.writeInt32BE(4 + body.length, 1);

@@ -56,13 +56,13 @@ export function copyOut(client: pg.Client, text: string, onRow: (row: Buffer) =>
   return stream;
 }
 
-/** The signature, the flags and the length of the extension area, which is empty. */
+/** The header of binary `copy`: the signature, the flags and the length of the extension area, which is empty. */
 const binaryHeaderBytes = 19;
 
 /**
- * Runs a query without parameters, and returns its values in binary format. The driver would read those of an ordinary
- * result as text. Each row arrives in a message of its own. The first message begins with the header, and the last one
- * is the trailer.
+ * Runs a query without parameters, and returns its values in binary format. It uses `copy`, because the driver reads
+ * the values of an ordinary result as text. Each row arrives in a message of its own. The first message begins with the
+ * header, and the last one is the trailer.
  */
 export function selectBinary(
   client: Pick<pg.ClientBase, 'query'>,

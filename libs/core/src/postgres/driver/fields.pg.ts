@@ -7,7 +7,7 @@
 import type { Socket } from 'node:net';
 import type pg from 'pg';
 
-/** With TLS, this is the socket that carries the plain text. */
+/** The client's socket. With TLS, this is the TLS socket, which reads and writes unencrypted data. */
 export const socketOf = (client: pg.ClientBase): Socket => (client as pg.Client).connection.stream as Socket;
 
 /**

@@ -7,9 +7,9 @@
  * last of them has a Sync message, so the server answers all of them together. The driver does not notice the
  * difference.
  *
- * Only statements between `begin` and the end of the transaction share one answer. Outside of a transaction, the server
- * would undo the first statement if the second failed. After a failure, the server ignores the rest of the group. Those
- * statements reject, as in any failed transaction.
+ * Only statements between `begin` and the end of the transaction share one answer. Other statements must not share a
+ * Sync: the server would run them as one implicit transaction, and roll back the first if the second failed. After a
+ * failure, the server ignores the rest of the group. Those statements reject, as in any failed transaction.
  * https://www.postgresql.org/docs/current/protocol-flow.html#PROTOCOL-FLOW-PIPELINING
  */
 import pg from 'pg';

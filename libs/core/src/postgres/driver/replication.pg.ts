@@ -1,11 +1,11 @@
 /**
  * The streaming replication protocol, by pg-logical-replication. This file avoids the traps of that library:
- * - It opens connections itself, and listens for their errors too late. So it is given an open connection.
+ * - It opens connections itself, and listens for their errors too late. So this file gives it an open connection.
  * - Its timer acknowledges what was received, not what is stored durably. The timer is off, and the caller sends every
  *   status.
  * - Its `acknowledge(lsn)` confirms lsn + 1, so a commit that begins at lsn would be skipped. See `SendStatus`.
  * - For every message it converts LSNs to text and creates a promise, which takes longer than reading the message. So
- *   messages bypass it.
+ *   this file reads the messages directly from the connection.
  */
 import type pg from 'pg';
 import { LogicalReplicationService } from 'pg-logical-replication';

@@ -1,6 +1,7 @@
 /**
  * A connection that runs one statement after the other, in the order of the calls. Loops that share a session do not
- * coordinate, so their statements pile up when the server is slow. The driver's own queue is deprecated.
+ * coordinate, so their statements pile up when the server is slow. This class queues them, because the driver's own
+ * queue is deprecated.
  *
  * If a statement gets no answer within its time, nobody knows whether it was executed, and the server cannot answer
  * later statements before it. So the connection is closed, as the driver does in pipeline mode.

@@ -1,8 +1,8 @@
 /**
  * Subclasses of the driver's Query, for hot paths.
  * - `runPrepared`: for each call, the driver copies the properties of a statement one by one, and asks the server to
- *   describe the columns of the result. But the columns of a prepared statement never change: the server would refuse
- *   to run it. This avoids both.
+ *   describe the columns of the result. But the columns of a prepared statement never change: if they did, the server
+ *   would refuse to run it. `runPrepared` avoids both the copy and the Describe message.
  * - `runBound`, `runRaw`: the caller writes the bytes of a large message itself, which the driver would copy.
  * - `runAfterBinding`, `runPortal`: a statement is bound to a named portal now, and runs later.
  */
@@ -168,7 +168,7 @@ class RawStatement extends pg.Query {
     };
   }
 
-  /** The server asks for the rows of a `copy`, which were sent already. */
+  /** Ignores the server's request for the rows of a `copy`, because `encode` has already sent them. */
   handleCopyInResponse(): void {}
 }
 

@@ -1,11 +1,11 @@
 /**
- * How large entries are when they are encoded (Protocol Buffers; fields that are not set take no space). Limits in
- * bytes count this, so that they hold for messages and for the log. Pure.
+ * How large entries are when they are encoded (Protocol Buffers; fields that are not set take no space). All byte
+ * limits use these sizes, so that they hold for messages and for the log. Pure.
  */
 import type { Entry, Proposal } from './message.ts';
 import type { MembershipChange } from './membership.ts';
 
-/** The bytes of a number: seven bits in each. */
+/** The size of a number as a varint, which has seven bits in each byte. */
 const ofNumber = (value: number): number => (value < 128 ? 1 : 1 + ofNumber(Math.floor(value / 128)));
 const ofField = (bytes: number): number => (bytes === 0 ? 0 : 1 + ofNumber(bytes) + bytes);
 const ofKind = 2;

@@ -32,7 +32,7 @@ export class Leader {
   #lastChange: number;
   #successor: NodeId | undefined;
 
-  /** The first entry of its term lets the new leader commit the entries of earlier ones. */
+  /** Appends an empty entry. Committing this entry of the new term also commits the entries of earlier terms. */
   constructor(state: NodeState) {
     this.#state = state;
     const last = state.log.last.index;
@@ -136,7 +136,7 @@ export class Leader {
     this.#successor = undefined;
   }
 
-  /** The term of this leader stays, so it can go on if the successor does not take over. */
+  /** Starts a leadership transfer. This leader keeps its term, so it can go on if the successor does not take over. */
   transferTo(node: NodeId): 'started' | 'unchanged' {
     const { membership, id, log } = this.#state;
     const follower = this.#followers.get(node);
@@ -238,7 +238,10 @@ export class Leader {
     });
   }
 
-  /** Fewer voters can mean that more is committed. New followers need not wait for the next heartbeat. */
+  /**
+   * Call this after a change of membership. With fewer voters, more entries may be committed now. New followers get
+   * entries at once, not at the next heartbeat.
+   */
   continueWith(membership: Membership): void {
     if (this.#commit()) this.sendAppends();
     else for (const node of this.#others()) this.#sendEntries(node);
@@ -254,7 +257,10 @@ export class Leader {
     return [...this.#followers.keys()].filter((node) => node !== this.#state.id).toSorted((a, b) => a - b);
   }
 
-  /** Only entries of its own term are committed by counting. They commit all entries before them. */
+  /**
+   * Advances the commit index. Only entries of the current term are committed by counting replicas. Earlier entries are
+   * committed with them.
+   */
   #commit(): boolean {
     const { log, term, membership } = this.#state;
     const index = committedIndex(voterSets(membership), (node) => this.#followers.get(node)?.matched);
@@ -280,7 +286,7 @@ export class Leader {
     if (follower.isPaused) return false;
     const previous = { index: follower.next - 1, term: log.termAt(follower.next - 1) };
     if (previous.term === undefined) return this.#sendSnapshot(node, follower);
-    // With too much in flight, an empty message finds out what has arrived.
+    // If too much is in flight, send an empty message. Its answer shows what has arrived.
     const isFull = follower.mode === 'replicate' && follower.isFull;
     const { appendBytesMax: bytesMax, appendEntriesMax: entriesMax } = settings;
     const entries = isFull ? [] : log.slice(follower.next, log.last.index, { bytesMax, entriesMax });
@@ -310,7 +316,7 @@ interface WaitingRead {
 
 /**
  * Reads that wait until a majority confirms that this node is still the leader. Heartbeats carry how many reads were
- * asked for so far. An answer to a heartbeat confirms all reads up to that number, so reads share them.
+ * asked for so far. An answer to a heartbeat confirms all reads up to that number, so many reads share one heartbeat.
  */
 class WaitingReads {
   #waiting: WaitingRead[] = [];

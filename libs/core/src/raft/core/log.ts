@@ -32,7 +32,7 @@ export class RaftLog {
   #committed: number;
   #applied: number;
   #handedOut: number;
-  /** Came from the leader, and is not restored yet. */
+  /** A snapshot that came from the leader, and is not restored yet. */
   #received: Snapshot | undefined;
   readonly #floor: LogPosition;
 
@@ -95,7 +95,7 @@ export class RaftLog {
     return this.isCoveredBy(this.last);
   }
 
-  /** Whether a log that ends there has everything that this node can have helped to commit. */
+  /** Whether a log that ends at `end` has every entry that this node may have helped to commit. */
   isCoveredBy(end: LogPosition): boolean {
     return laterOf(end, this.promised) === end;
   }

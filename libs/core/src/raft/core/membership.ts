@@ -12,9 +12,9 @@ export interface Membership {
   readonly voters: readonly NodeId[];
   /** The voters before the change. Empty if the membership is not joint. */
   readonly outgoing: readonly NodeId[];
-  /** They receive everything and have no vote. */
+  /** Learners receive all entries and have no vote. */
   readonly learners: readonly NodeId[];
-  /** They still vote among the outgoing voters, and become learners when the group leaves the joint membership. */
+  /** Nodes that still vote as outgoing voters, and become learners when the group leaves the joint membership. */
   readonly nextLearners: readonly NodeId[];
   /** The leader itself ends the joint membership as soon as it is applied. */
   readonly leavesJointItself: boolean;
@@ -37,7 +37,7 @@ export interface MembershipChange {
    * - `joint-explicit`: always joint, until a change without steps is proposed.
    */
   readonly way: 'single' | 'auto' | 'joint' | 'joint-explicit';
-  /** For the program that proposes. */
+  /** Opaque bytes for the program that proposes the change. Raft does not read them. */
   readonly context: Uint8Array;
 }
 
@@ -69,7 +69,7 @@ export const noMembers: Membership = {
 export const isJoint = ({ outgoing }: Membership): boolean => outgoing.length > 0;
 export const voterSets = ({ voters, outgoing }: Membership): VoterSets => [voters, outgoing];
 export const votersOf = ({ voters, outgoing }: Membership): NodeId[] => sorted([...voters, ...outgoing]);
-/** The future learners are among the outgoing voters. */
+/** All voters and learners. `nextLearners` are included, because they are among the outgoing voters. */
 export const membersOf = (membership: Membership): NodeId[] =>
   sorted([...votersOf(membership), ...membership.learners]);
 export const isMember = (membership: Membership, node: NodeId): boolean =>

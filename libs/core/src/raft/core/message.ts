@@ -8,7 +8,7 @@ export interface LogPosition {
   readonly term: number;
 }
 
-/** The first one if they are equal. */
+/** Returns the later of two positions, or `a` if they are equal. */
 export const laterOf = (a: LogPosition, b: LogPosition): LogPosition =>
   a.term > b.term || (a.term === b.term && a.index >= b.index) ? a : b;
 
@@ -19,10 +19,16 @@ export const laterOf = (a: LogPosition, b: LogPosition): LogPosition =>
 export const termsPerGeneration = 1_000_000;
 export const generationOf = (term: number): number => Math.floor(term / termsPerGeneration);
 
-/** A group cannot have lost this many entries. */
+/**
+ * Each new generation raises the indexes that the state machine sees by this number. It is more entries than a group
+ * can have lost.
+ */
 export const indexLeap = 1_000_000;
 
-/** The index of an entry as the state machine sees it. It is above all those of earlier generations, also lost ones. */
+/**
+ * The index of an entry as the state machine sees it. It is higher than the index of any entry of an earlier
+ * generation, including lost entries.
+ */
 export const placeOf = ({ index, term }: LogPosition): number => index + generationOf(term) * indexLeap;
 
 export type Proposal =
@@ -75,7 +81,7 @@ export type MessageBody =
   | { readonly kind: 'vote'; readonly isPreVote: boolean; readonly isGranted: boolean }
   /** The leader asks the receiver to take over at once. */
   | { readonly kind: 'take-over' }
-  /** Passed on to the leader: it shall hand over to `target`. */
+  /** A follower forwards this to the leader, which then hands over to `target`. */
   | { readonly kind: 'transfer'; readonly target: NodeId }
   | { readonly kind: 'propose'; readonly proposals: readonly Proposal[] }
   | { readonly kind: 'read'; readonly request: string }
@@ -89,7 +95,7 @@ export type Message = {
   readonly term: number;
 } & MessageBody;
 
-/** Only members of the group may answer. */
+/** Whether the message is an answer. Answers are accepted only from members of the group. */
 export const isAnswer = ({ kind }: MessageBody): boolean =>
   kind === 'appended' ||
   kind === 'append-refused' ||

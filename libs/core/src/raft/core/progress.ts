@@ -13,7 +13,7 @@ import type { NodeId } from './quorum.ts';
 
 export interface InFlightLimits {
   readonly messagesMax: number;
-  /** One message may go beyond it. */
+  /** The last message that is sent may exceed this limit. */
   readonly bytesMax: number;
 }
 
@@ -25,7 +25,7 @@ export class Progress {
   #sentCommit = 0;
   /** The index of the snapshot that is on its way. */
   #snapshot = 0;
-  /** Until the next answer or heartbeat. */
+  /** True while the leader sends no entries to this follower, until the next answer or heartbeat. */
   #isWaiting = false;
   /** Messages without an answer, each with its last index. */
   #inFlight: { readonly index: number; readonly bytes: number }[] = [];
@@ -88,7 +88,9 @@ export class Progress {
     this.#sentCommit = index;
   }
 
-  /** The follower has a snapshot, or did not get it. Either way it is asked again only after a heartbeat. */
+  /**
+   * Call this when the snapshot has arrived or was lost. In both cases the leader sends again only after a heartbeat.
+   */
   snapshotEnded(arrived: boolean): void {
     if (!arrived) this.#snapshot = 0;
     this.probe();
@@ -166,7 +168,7 @@ export class Progress {
 /** The leader's knowledge of all members. */
 export type Followers = Map<NodeId, Progress>;
 
-/** Nodes in `removed` begin anew if they are members again. */
+/** Updates `followers` to match the membership. A node in `removed` gets a new `Progress` if it is a member again. */
 export function followMembers(
   followers: Followers,
   { membership, removed }: { readonly membership: Membership; readonly removed: ReadonlySet<NodeId> },
@@ -177,6 +179,6 @@ export function followMembers(
     if (removed.has(node) || !members.includes(node)) followers.delete(node);
   for (const node of members)
     if (!followers.has(node))
-      // It counts as active, or the leader could step down before the node had a chance to answer.
+      // A new follower counts as active. Otherwise the leader could step down before the node had a chance to answer.
       followers.set(node, new Progress({ next: Math.max(lastIndex, 1), isActive: true, limits }));
 }

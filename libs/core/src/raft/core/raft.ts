@@ -51,7 +51,10 @@ export interface Ready {
   readonly softState: SoftState | undefined;
   /** Only if it has changed. */
   readonly hardState: HardState | undefined;
-  /** Whether this must be durable before the messages leave. A new commit index alone may be lost. */
+  /**
+   * Whether `hardState` and `entries` must be durable before the messages are sent. Losing only a new commit index is
+   * harmless.
+   */
   readonly mustSync: boolean;
   /** These replace all stored entries from the index of the first one on. */
   readonly entries: readonly Entry[];
@@ -71,12 +74,12 @@ export interface RaftOptions {
     readonly membership: Membership;
   };
   /**
-   * For followers that lack entries which are compacted. It should be new enough to have them as members, or they
-   * ignore it. Undefined if there is none at the moment. The program must report what becomes of it
-   * (`reportSnapshot`), because the follower gets nothing else meanwhile.
+   * Returns the snapshot for followers that need compacted entries, or undefined if there is none at the moment. A
+   * follower ignores a snapshot that does not list it as a member. The program must call `reportSnapshot` with the
+   * outcome, because the follower gets nothing else until then.
    */
   readonly latestSnapshot: () => Snapshot | undefined;
-  /** Returns how many ticks to wait for a leader this time: from `electionTicks` up to twice that, by chance. */
+  /** Returns how many ticks to wait for a leader this time: a random number from `electionTicks` up to twice that. */
   readonly chooseElectionTicks: (electionTicks: number) => number;
 }
 
@@ -90,7 +93,7 @@ export class Raft {
   /** Only while this node leads. */
   #leader: Leader | undefined;
   #votes = new Map<NodeId, boolean>();
-  /** Counts since this node last heard from a leader or, as the leader, last checked its quorum. */
+  /** The ticks since this node last heard from a leader or, as the leader, last checked its quorum. */
   #electionElapsed = 0;
   #heartbeatElapsed = 0;
   #electionTimeout = 0;
@@ -186,7 +189,9 @@ export class Raft {
     return this.#propose(this.id, [{ kind: 'data', data }]);
   }
 
-  /** The change has an effect when it is applied. If it does not fit, an entry of kind `refused` takes its place. */
+  /**
+   * The change takes effect when it is applied. If the leader refuses it, an entry of kind `refused` takes its place.
+   */
   proposeMembership(change: MembershipChange): Outcome {
     return this.#propose(this.id, [{ kind: 'membership', change }]);
   }
@@ -201,7 +206,7 @@ export class Raft {
 
   transferLeader(target: NodeId): void {
     if (this.#leader !== undefined) {
-      // The transfer has this long to succeed.
+      // Restart the election timer: the transfer has one election timeout to succeed.
       if (this.#leader.transferTo(target) === 'started') this.#electionElapsed = 0;
     } else if (this.#role === 'follower' && this.#state.leader !== undefined)
       this.#state.send(this.#state.leader, { kind: 'transfer', target });
@@ -223,7 +228,10 @@ export class Raft {
     this.#leader?.snapshotEnded(node, arrived);
   }
 
-  /** The node may have lost what it had promised. Until it confirms that again, it does not count (recovery.ts). */
+  /**
+   * Forgets the vote of a node and the entries that it has confirmed, because the node may have lost them
+   * (recovery.ts).
+   */
   disregard(node: NodeId): void {
     this.#votes.delete(node);
     this.#state.unsend(node);
@@ -298,7 +306,7 @@ export class Raft {
     return ready;
   }
 
-  /** Everything that `ready` returned is done. Only now this node counts its own vote and its own entries. */
+  /** Everything that `ready` returned is done. This node counts its own vote and its own entries only now. */
   advance(): void {
     if (this.#handedOut === undefined)
       throw new PgquorumError('invariant_broken', 'advance was called without ready');
@@ -344,8 +352,8 @@ export class Raft {
   }
 
   /**
-   * The sender is behind. Usually it learns of the new term when this node asks it for a vote. But with `preVote` or
-   * `checkQuorum` that may never happen, so this informs an old leader.
+   * Answers a message with an old term. Usually its sender learns of the new term when this node asks it for a vote.
+   * But with `preVote` or `checkQuorum` that may never happen, so this informs an old leader.
    */
   #answerFromThePast(message: Message): void {
     const { settings, term } = this.#state;
@@ -472,7 +480,8 @@ export class Raft {
   #append({ from, term, previous, entries, commit }: Extract<Message, { kind: 'append' }>): void {
     const { log } = this.#state;
     if (previous.index < log.committed) {
-      // If no entry is known to match, the leader sends a snapshot.
+      // A leader of a later generation may lack entries that are committed here. Refusing with hint 0 makes it send a
+      // snapshot.
       this.#state.send(
         from,
         this.#isBefore(term)

@@ -6,21 +6,21 @@
  * 1. Whoever answers stores the number of the start first. From then on all its envelopes carry the number.
  * 2. Whoever learns of a new start forgets what the node had promised before it: its vote, and the entries that it had
  *    confirmed.
- * 3. The answer says how far the promises of its sender go. The node then votes only in later terms, and only for
- *    candidates whose log reaches as far.
+ * 3. The answer has the term of its sender and the end of its log. The restarted node then votes only in later terms,
+ *    and only for candidates whose log reaches as far.
  *
- * This is enough: suppose that a majority elects a leader or commits an entry, and counts a promise that the node has
- * lost. Then one node of this majority has also answered the start. If it gave its own promise before the answer, the
- * answer covers it, and the node keeps to it. If it gave it later, the promise came with the number of the start, and
- * the lost promise was not counted.
+ * Proof that this is enough: suppose that a majority elects a leader or commits an entry, and counts a promise that the
+ * node has lost. Then one node of this majority has also answered the start. If it gave its own promise before the
+ * answer, the answer covers it, and the node keeps to it. If it gave it later, the promise came with the number of the
+ * start, and the lost promise was not counted.
  *
  * Nodes that wait answer too, or a group that starts as a whole would never begin. So two nodes must not lose writes at
  * the same time.
  *
- * If one of three voters is down, the answers never suffice. The node may then **resume** unconfirmed if it and those
- * who have answered are a majority. The program decides when. The node keeps to the answers that it has, and takes a
- * term of a new generation (message.ts). An ordinary election follows. So if the node has lost nothing, Raft is as safe
- * as ever, also if several nodes resume at once. If it has lost something, then:
+ * If one of three voters is down, the answers never suffice. The node may then **resume** without the missing answers
+ * if it and those who have answered are a majority. The program decides when. The node keeps to the answers that it
+ * has, and takes a term of a new generation (message.ts). An ordinary election follows. So if the node has lost
+ * nothing, Raft is as safe as ever, also if several nodes resume at once. If it has lost something, then:
  * - it cannot vote twice in a term, because all its earlier terms are over;
  * - entries that only the missing voters have are lost, although they may be committed. The state machine sees indexes
  *   above theirs from then on. A node that returns with such entries takes a snapshot in their place (raft.ts).
@@ -46,7 +46,7 @@ export type Starts = Readonly<Record<NodeId, number>>;
 
 type Content =
   | { readonly kind: 'message'; readonly message: Message }
-  /** The sender has started again, and wants to know the past of the receiver. */
+  /** The sender has restarted, and asks for the receiver's `Past`: its term, the end of its log, and its voters. */
   | { readonly kind: 'ask-past' }
   /** `claimed`: the highest log position that the receiver has ever reported to the sender. */
   | { readonly kind: 'past'; readonly past: Past; readonly claimed: LogPosition };
@@ -82,7 +82,7 @@ export class Recovery {
   /** Returns a number from 0 up to 1. */
   readonly #chance: () => number;
   #starts: Starts;
-  /** Only while this node waits for them. */
+  /** The answers of the other nodes to this start. Undefined unless this node is waiting for answers. */
   #answers: Map<NodeId, Past> | undefined;
   readonly #claimed = new Map<NodeId, LogPosition>();
   #isContradicted = false;
@@ -102,7 +102,7 @@ export class Recovery {
     this.#startAfter(startOf(this.#starts, this.#id));
   }
 
-  /** They must be stored before anything that `take` returns is sent. */
+  /** The caller must store these starts before it sends anything that `take` returns. */
   get starts(): Starts {
     return this.#starts;
   }
@@ -135,7 +135,7 @@ export class Recovery {
     }));
   }
 
-  /** While this node waits, `raft` is only what was stored. */
+  /** While this node waits for answers, `raft` has only the stored state, and gets no messages. */
   receive(envelope: Envelope, raft: Raft): void {
     const { from, starts } = envelope;
     const isOld = startOf(starts, from) < startOf(this.#starts, from);
@@ -160,14 +160,17 @@ export class Recovery {
       if (to !== this.#id) this.#outgoing.push({ to, content: { kind: 'ask-past' } });
   }
 
-  /** Undefined as long as answers are missing. */
+  /** The state with which this node takes part again. Undefined as long as answers are missing. */
   recovered(raft: Raft): Recovered | undefined {
     const voters = this.#voters(raft);
     const others = voters.map((set) => set.filter((node) => node !== this.#id));
     return voters.flat().length > 0 && this.#haveAnswered(others) ? this.#promised(raft) : undefined;
   }
 
-  /** The state for an unconfirmed resume. Undefined unless this node and those that answered are a majority. */
+  /**
+   * The state for resuming without the missing answers. Undefined unless this node and those that answered are a
+   * majority.
+   */
   resumed(raft: Raft): Recovered | undefined {
     const voters = this.#voters(raft);
     const all = [...new Set(voters.flat())].toSorted((a, b) => a - b);
@@ -223,7 +226,7 @@ export class Recovery {
       const node = Number(key);
       if (start <= startOf(this.#starts, node)) continue;
       if (node === this.#id) {
-        // This node has forgotten that start, too.
+        // Another node knows of a later start of this node. So this node has lost the record of that start too.
         this.#isContradicted = true;
         this.#answers?.clear();
         this.#startAfter(start);
@@ -234,7 +237,10 @@ export class Recovery {
     }
   }
 
-  /** A node may forget a start before all others know of it. Its next start must still get another number. */
+  /**
+   * Gives this start a number above `start`. The random fraction makes it differ from any start that the node has
+   * forgotten and that only some others know of.
+   */
   #startAfter(start: number): void {
     this.#starts = { ...this.#starts, [this.#id]: Math.floor(start) + 1 + this.#chance() };
   }

@@ -30,14 +30,17 @@ export interface RaftSettings {
    */
   readonly refusedChanges: 'misfits' | 'order' | 'nothing';
   readonly appendEntriesMax: number;
-  /** An entry that is larger is sent alone. */
+  /** The most bytes in one append. An entry that is larger is sent alone. */
   readonly appendBytesMax: number;
-  /** Appends to one follower that may be without an answer. */
+  /** The most appends that may be sent to one follower without an answer. */
   readonly inFlightMessagesMax: number;
   readonly inFlightBytesMax: number;
-  /** The leader drops proposals beyond it. One that is larger is accepted if nothing else is uncommitted. */
+  /**
+   * The leader drops proposals that would exceed this size of uncommitted entries. A larger proposal is accepted if
+   * nothing else is uncommitted.
+   */
   readonly uncommittedBytesMax: number;
-  /** Entries that are given to the state machine at once. */
+  /** The most bytes of entries that are given to the state machine at once. */
   readonly applyBytesMax: number;
 }
 

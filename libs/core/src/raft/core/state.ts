@@ -20,12 +20,15 @@ export const nothingStored = {
   membership: noMembers,
 };
 
-/** How far the promises of a node can go: its votes, and the entries that it has confirmed. */
+/**
+ * What a node reports to a restarted node (recovery.ts): upper limits for its votes and for the entries that it has
+ * confirmed.
+ */
 export interface Past {
   readonly term: number;
   readonly last: LogPosition;
   readonly committed: LogPosition;
-  /** The place of the last change of membership that the node has not applied, or 0. */
+  /** The index (`placeOf`) of the last change of membership that the node has not applied, or 0. */
   readonly changedAt: number;
   /**
    * All sets of voters that may be in force, as far as the node knows. The voters before the last committed change are
@@ -102,7 +105,7 @@ export class NodeState {
     this.pass({ from: this.id, to, term, ...body });
   }
 
-  /** Forgets what was not sent yet. */
+  /** Drops the messages to this node that were not sent yet. */
   unsend(to: NodeId): void {
     this.messages = this.messages.filter((message) => message.to !== to);
     this.promises = this.promises.filter((message) => message.to !== to);

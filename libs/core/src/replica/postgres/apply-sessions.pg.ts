@@ -62,10 +62,10 @@ export class ApplySessions {
     let unregister: (() => void) | undefined;
     try {
       session ??= await this.#open();
-      // `close` has not ended a session that was still opening, and must not wait for its work.
+      // `close` may have run while this session was opening. It must not have to wait for the work, so fail now.
       if (this.#closed) throw notUsed();
       const { client } = session;
-      // Otherwise the session would wait for a node that no longer answers.
+      // Closes the socket if the node is lost. Otherwise the session would wait for a node that no longer answers.
       unregister = this.#options.whenLost(() => destroySocket(client));
       const result = await work(session);
       this.#release(session);
@@ -113,7 +113,9 @@ export class ApplySessions {
     await Promise.all(this.#idle.splice(0).map((session) => this.#end(session)));
   }
 
-  /** Ends all sessions, also those at work. Call it again after the work has ended, which may have opened others. */
+  /**
+   * Ends all sessions, also busy ones. Call this again after the work has ended, which may have opened new sessions.
+   */
   async close(): Promise<void> {
     this.#closed = true;
     clearTimer(this.#idleTimer);

@@ -1,11 +1,12 @@
 /**
  * Waits until the change log has brought writes to one node, for requests that need the node's acknowledgement.
  *
- * The query is sent at once and waits on the node, so it travels beside the write and costs one round trip. All queries
- * are pipelined on one connection of the node's pool.
+ * A query that waits for the writes is sent to the node at once. It travels at the same time as the writes, so it costs
+ * only one round trip. All queries are pipelined on one connection of the node's pool.
  *
- * A write has arrived when one transaction finds that the node has seen it, remembers its request and expects the same
- * replicas as the gateway, and that transaction is on disk: replication commits without waiting for the disk.
+ * A write has arrived when one transaction finds three things: the node has seen the write, remembers its request, and
+ * expects the same replicas as the gateway. That transaction must also flush the WAL, because replication commits
+ * without waiting for the disk.
  */
 import type pg from 'pg';
 import type { Node, Nodes } from '../../cluster/nodes/door.pg.ts';
@@ -44,9 +45,9 @@ interface Waiting extends AwaitedWrites {
   readonly end: (arrived: Arrived) => void;
 }
 
-/** The connection, for as long as there are queries. */
+/** The connection for the queries. It is held for as long as there are queries. */
 interface Poller {
-  /** Null while the pool has not provided it. */
+  /** Null until the pool has provided the connection. */
   client: pg.PoolClient | null;
   /** The times at which the unanswered queries were sent. */
   readonly askedAtMs: number[];
@@ -61,7 +62,7 @@ interface Poller {
  */
 const apartMs = 10;
 const questionsMax = 200;
-/** Further requests are left for the next query. */
+/** The most keys in one query. Further requests are left for the next query. */
 const questionKeysMax = 1000;
 /** A node that needs this much longer than expected for its answer may be gone. Then the writes are sent directly. */
 const lateMs = 250;
@@ -90,8 +91,8 @@ export class ArrivalWatcher {
   }
 
   /**
-   * Resolves with the keys whose writes the node has on its disk. The others have to be sent: the log is late, the node
-   * cannot be asked, or it knows another topology.
+   * Resolves with the keys whose writes the node has on its disk. The caller must send the other keys directly: the log
+   * is late, the node cannot be asked, or it knows another topology.
    */
   wait(writes: AwaitedWrites, latency: LogLatency, patient?: Patient): Promise<Arrived> {
     const beganMs = monotonicMs();
@@ -248,7 +249,7 @@ export class ArrivalWatcher {
     waiting.end(arrived);
   }
 
-  /** The node could not be asked, which says nothing about the log. */
+  /** Ends the waits because the node could not be queried. This does not count as a slow change log. */
   #giveUp(asked: readonly Waiting[], cause: unknown): void {
     this.#logger.debug({ err: cause, node: this.#node.name }, 'a node does not say which writes it has');
     for (const waiting of asked) waiting.end(nothing);
@@ -269,7 +270,10 @@ type WinnerColumns = Pick<Version, 'clock' | 'deleted' | 'request' | 'crdt'> & {
 };
 
 interface Found {
-  /** The writes that are not the winner, by their index. They are null if the node lacks them. */
+  /**
+   * The writes that are not the winning version of their key, by their place in the query. The value is the winner, or
+   * null if the node lacks the write.
+   */
   readonly others: Readonly<Record<number, WinnerColumns | null>> | null;
 }
 
@@ -344,8 +348,8 @@ const preparedFor = new WeakMap<Querying, Set<string>>();
 
 /**
  * `wait_for_writes` repeats a prepared statement until it finds the writes, because planning would cost more than the
- * check. This code runs the statement directly only once for each connection: the function has another search path, and
- * each change of the path needs a new plan.
+ * check. This code runs the statement directly once on each connection, to prepare it. It must not do so more often:
+ * the function has another search path, and each change of the path needs a new plan.
  */
 async function waitForWrites(
   client: Querying,
@@ -368,7 +372,7 @@ async function waitForWrites(
   return arrivedOf(keys, rows[0]!);
 }
 
-/** For a transaction that has merged the states of the keys, and with them their requests. */
+/** Looks up the writes in a transaction that has just merged their states. Their requests need no check then. */
 export async function findWrites(
   client: Querying,
   table: CollectionTable,

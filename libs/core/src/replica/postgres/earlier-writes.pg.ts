@@ -1,4 +1,4 @@
-/** Finds out on one node what has become of earlier writes, and writes their keys a second time. */
+/** Finds out on one node what has become of earlier writes, and writes keys again whose first write was superseded. */
 import type pg from 'pg';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import type { CollectionTable } from '../../collections/definition.ts';
@@ -76,7 +76,7 @@ const closeStatement = statement(
     and c.loser_origin = u.origin and c.loser_counter = u.counter`,
 );
 
-/** Calls `write` for the keys that still need their second write. */
+/** Calls `write` for the keys that still have to be written again (data/writes/superseded-writes.ts). */
 export async function writeAgain<T extends KeyItem>(
   options: WriteOptions<T>,
   { definition, name }: CollectionRow,
@@ -93,7 +93,7 @@ export async function writeAgain<T extends KeyItem>(
   if (items.length === 0) return { written: new Map(), recorded: new Map() };
   const outcome = await write({ ...options, parts: [{ ...part, items }] });
   const second = [...outcome.written.values()];
-  // With vector-clock a write closes no record by itself.
+  // With the strategy vector-clock, a write does not close conflict records. So close those of the first writes here.
   if (definition.conflicts.strategy === 'vector-clock')
     await run(client, closeStatement, [
       name,

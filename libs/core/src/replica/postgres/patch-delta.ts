@@ -1,8 +1,8 @@
 /**
  * Leaves values out of a state that the gateway sends to a replica before or after a patch. Pure.
  *
- * The result has the form of a change in the log, and the replica follows the same rule (model/changes/delta.ts). If it
- * lacks the values, it writes nothing, and the gateway sends the whole state.
+ * The result has the form of a change in the log, and the replica follows the same rule (model/changes/delta.ts). If
+ * the replica lacks the values, it writes nothing, and the gateway sends the whole state.
  */
 import type { PublishedCollection } from '../../changelog/door.pg.ts';
 import type { TableImage, WriteChange } from '../../model/changes/change.ts';
@@ -18,8 +18,8 @@ export function withoutUnchanged(source: PublishedCollection, unchanged: Unchang
 }
 
 /**
- * Makes a delta or an operation of a state that was read without the unchanged columns of `table`. Returns null if the
- * whole state is needed: the key was written again, or it has an open conflict.
+ * Converts a state that was read without the unchanged columns of `table` into a delta, or into a CRDT operation.
+ * Returns null if the whole state is needed: the key was written again, or it has an open conflict.
  */
 export function deltaOf(state: WriteChange, table: TableImage, unchanged: Unchanged): WriteChange | null {
   const { version, row, seen, losers } = state;

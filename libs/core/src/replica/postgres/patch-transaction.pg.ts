@@ -73,7 +73,7 @@ export interface Patch {
 export interface PatchOptions extends TransactionOptions {
   readonly vectorType: VectorType;
   readonly models: Models;
-  /** For different keys. */
+  /** Each patch is for a different key. */
   readonly patches: readonly Patch[];
 }
 
@@ -113,8 +113,8 @@ export async function patchOn(given: PatchOptions): Promise<ReadonlyMap<string, 
 }
 
 /**
- * If the commit is sent with the writes, every lost connection leaves the outcome unknown. Operations on CRDT fields
- * without an idempotency key could then not go on to another node.
+ * Whether the commit may be sent together with the writes. If it is, every lost connection leaves the outcome unknown.
+ * Operations on CRDT fields without an idempotency key could then not be retried on another node.
  */
 const mayCommitAtOnce = ({ request, item }: Patch): boolean =>
   request.mayBeCommitted !== true && (item.operations === null || request.bodyHash !== null);
@@ -223,7 +223,9 @@ interface Answers {
   readonly version: WrittenKey | undefined;
 }
 
-/** The row is written first. If it had no version, this creates the one that the operations need. */
+/**
+ * The row is written before the CRDT operations. If the key had no version, that creates the version that they need.
+ */
 async function sendPatch(options: PatchOptions, { request, item }: Patch): Promise<Answers> {
   const { client, table, patches } = options;
   const { id, needs = {}, ifMatch, model, operations } = item;
@@ -265,7 +267,7 @@ const metadataBytesSql = (table: CollectionTable): string =>
 
 const verdictSql = `current_setting('pgquorum.patch')`;
 
-/** Notes the size of the metadata, or an empty text if there is no such row. */
+/** Locks the row. Stores the size of its metadata in a setting, or an empty text if there is no such row. */
 const lockStatement = (table: CollectionTable): NamedStatement =>
   statement(
     `select set_config('pgquorum.patch_bytes', coalesce((select ${metadataBytesSql(table)} from ${rowsOf(table)} t
@@ -349,7 +351,10 @@ function outcomeOf({ table, models }: PatchOptions, item: PatchItem, answers: An
   }
 }
 
-/** Only in a plain table does the statement show what has changed: a trigger or a rule may write the vector too. */
+/**
+ * Reports which values a patch has left unchanged. That is known only for a plain table: in other tables, a trigger or
+ * a rule may write the vector too.
+ */
 function unchangedBy(
   table: CollectionTable,
   item: PatchItem,
@@ -362,7 +367,7 @@ function unchangedBy(
   const dot = dotOf(version);
   if (!patchesRow(item)) return { kind: 'row', dot };
   const column = embeddingColumn(table);
-  // A new text removes the embedding.
+  // With an embedder, a patch of the text also removes the embedding, so the embedding may have changed.
   if (table.embedded !== undefined) return undefined;
   if (!isPlain || item.embedding !== undefined || column === null || base === undefined) return undefined;
   return sameDot(dotOf(base), dot) ? undefined : { kind: 'column', dot, base: dotOf(base), column };

@@ -37,7 +37,9 @@ const siblingsSql = (table: CollectionTable, key: string): string =>
    from pgquorum.conflict c
    where c.collection = ${quoteText(table.collection)} and c.key = ${key} and c.state = 'open'), '[]')`;
 
-/** The statements of a collection. The gateway reads the collection again each second, and then gets a new object. */
+/**
+ * Caches the statements of each collection. Its entry expires when the gateway reads the collection again, each second.
+ */
 const statements = new WeakMap<CollectionRow, Map<string, NamedStatement>>();
 
 function rowsStatement(
@@ -53,7 +55,7 @@ function rowsStatement(
   return found;
 }
 
-/** Reads open conflicts in the same statement, so that they fit the row. */
+/** Reads open conflicts in the same statement as the row, so that both come from one snapshot. */
 function makeStatement(
   { table, definition: { conflicts } }: CollectionRow,
   wanted: RowsWanted,
@@ -131,7 +133,9 @@ export async function readConfirmedDigests(
 
 const confirmedStatement = statement(`select ${hasAcknowledgedSql} as confirmed from pgquorum.node n`);
 
-/** A restored database may lack writes that it acknowledged before, until a resync has copied them. */
+/**
+ * Throws if the node may lack writes that it has acknowledged, as a restored database does until its resync is done.
+ */
 export async function checkConfirmed(client: pg.PoolClient, node: Node): Promise<void> {
   const { rows } = await client.query<{ confirmed: boolean }>(confirmedStatement);
   if (rows[0]?.confirmed !== true) throw notConfirmed(node);
@@ -144,8 +148,8 @@ const notConfirmed = ({ name }: Node): PgquorumError =>
   );
 
 /**
- * Resolves when the versions of these keys that an earlier statement has read are on the node's disk. It may be sent
- * together with that statement, outside its transaction. Standbys do not matter here, and must not delay it.
+ * Resolves when the versions of these keys that an earlier statement has read are on the node's disk. Its query may be
+ * sent together with that statement, outside its transaction. Standbys do not matter here, and must not delay it.
  */
 export async function flushVersions(
   client: Querying,

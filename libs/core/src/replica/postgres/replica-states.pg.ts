@@ -1,6 +1,7 @@
 /**
- * Brings one node's writes of some keys to other nodes, for writes and reads beyond ONE. Either it waits until the
- * change log has done so (arrivals.pg.ts), or it copies the whole states of the keys: row, version and open conflicts.
+ * Brings one node's writes of some keys to other nodes, for writes and reads at consistency levels above ONE. Either it
+ * waits until the change log has done so (arrivals.pg.ts), or it copies the whole states of the keys: row, version and
+ * open conflicts.
  *
  * A state is read in one snapshot. It leaves its node only when it is on disk there, and when the node's identity has
  * been confirmed. The reasons are in changelog/wal/reread.pg.ts and changelog/wal/confirmed.pg.ts.
@@ -48,7 +49,7 @@ const confirmedStatement = statement(`select ${confirmedSql} as confirmed, n.num
 
 export interface ReplicaStatesOptions {
   readonly nodes: Nodes;
-  /** Sessions to each node, for sending. */
+  /** The most sessions that send states to one node. */
   readonly sessionsMax: number;
   readonly logger: Logger;
 }
@@ -84,8 +85,8 @@ export class ReplicaStates {
 
   /**
    * Resolves when the change log has brought writes of `source` to the node, and the node has them on disk. Keys that
-   * are not in the result have to be sent. This proves something only if the identity of `source` is confirmed
-   * (`confirmedNumber`): otherwise the node may know another write by the same name.
+   * are not in the result have to be sent. The result is reliable only if the identity of `source` is confirmed
+   * (`confirmedNumber`). Otherwise `source` may have been restored, and have used the same dot for two writes.
    */
   arrived(node: Node, source: Node, writes: AwaitedWrites, patient?: Patient): Promise<Arrived> {
     return this.#linkTo(node).arrivals.wait(writes, this.latencyOf(source, node), patient);
@@ -205,7 +206,7 @@ export class ReplicaStates {
   ): Promise<Map<string, WriteChange> | null> {
     return this.#readOn(client, node, { ...wanted, durable: 'all', expected: null }).catch(
       (cause: unknown) => {
-        // The table has changed, and the second try has met the failed transaction.
+        // The table has changed. The first attempt has aborted the transaction, so the retry fails with this error.
         if (hasCondition(cause, 'in_failed_sql_transaction')) return null;
         throw cause;
       },
@@ -213,8 +214,8 @@ export class ReplicaStates {
   }
 
   /**
-   * Returns the number of the node if its identity is confirmed, otherwise null. A write that it committed before under
-   * this number has a name that no other write has. Requests that ask at the same time share the query.
+   * Returns the number of the node if its identity is confirmed, otherwise null. The dot of a write that the node has
+   * committed under a confirmed number is unique. Requests that ask at the same time share the query.
    */
   confirmedNumber(node: Node, { atMs, timeoutMs }: Deadline): Promise<NodeNumber | null> {
     const waiting = this.#confirming.get(node);
@@ -284,8 +285,9 @@ export class ReplicaStates {
 }
 
 /**
- * An operation on CRDT fields keeps the dot of the version. So the state may contain a later operation of the same node
- * that is not on disk yet; `seen` shows that. Writes of other nodes were on disk there before they were sent.
+ * Whether a state is known to be on disk. Its dot alone does not show that, because an operation on CRDT fields keeps
+ * the dot of the version. So the state may contain a later operation of the same node that is not on disk yet; `seen`
+ * shows that. Writes of other nodes were on disk there before they were sent.
  */
 function isDurable({ version: { dot, clock }, seen }: WriteChange, durable: ReadonlySet<string>): boolean {
   return durable.has(dotText(dot)) && (seen ?? clock)[dot.origin as number] === dot.counter;

@@ -116,7 +116,7 @@ export class PostgresReplica implements Replica {
     });
   }
 
-  /** Also for writes whose statements the port does not know, such as those by filter. */
+  /** Public, because writes whose statements the port does not know use it too, such as writes by filter. */
   async writeRows<T extends KeyItem>(
     group: WriteGroup<T>,
     write: (options: WriteOptions<T>) => Promise<NodeOutcome>,

@@ -44,7 +44,8 @@ export class RequestLookups {
   }
 
   /**
-   * `table` is the one whose versions `read` needs. If it is locked, this waits: only this node may know the request.
+   * `table` is the collection whose versions `read` needs. If its version table is locked, the lookup waits, because
+   * this node may be the only one that knows the request.
    */
   async ask<R>(
     { request, deadline }: RequestQuestion,
@@ -114,7 +115,7 @@ const recordsStatement = statement(
   `select ${recordColumnsSql} from pgquorum.request_record r where r.request = $1 and r.body_hash = $2`,
 );
 
-/** The records of a key on one node. */
+/** The records of an idempotency key on one node. */
 export const recordsOn = async (
   client: pg.PoolClient,
   { request, bodyHash }: Pick<RequestRecord, 'request' | 'bodyHash'>,

@@ -1,9 +1,9 @@
 /**
  * Sends states to one node, for requests that wait until the node has them.
  *
- * States that wait at the same time share a transaction (../group-queue.ts). The transaction is the same as that of the
- * change log's appliers: when the log brings these states later, the appliers see that the node has them. A delivery is
- * never divided, so its rows become visible together.
+ * States that wait at the same time share a transaction (../group-queue.ts). The transaction runs the same code as the
+ * appliers of the change log. When the log brings these states later, the appliers see that the node has them. A
+ * delivery is never divided, so its rows become visible together.
  */
 import type pg from 'pg';
 import { backoffMs } from '../../platform/backoff.ts';
@@ -56,7 +56,7 @@ interface Waiting extends Delivery, Grouped {
 
 const lockTimeoutMs = 200;
 const retryBackoff = { firstMs: 4, maxMs: 128 };
-/** Beyond this the node is too slow, and new deliveries are refused. */
+/** If more bytes wait, or a delivery waits longer for a session, the node is too slow, and deliveries are refused. */
 const waitingMax = { bytes: 128 * 1024 * 1024, ms: 60_000 };
 
 const tooMany = (): PgquorumError =>
@@ -65,7 +65,10 @@ const tooMany = (): PgquorumError =>
 /** The node has refused the states, and the session is intact. */
 class Refusal extends Error {
   readonly obstacle: Obstacle;
-  /** Other rows may still reference a row that must be deleted. Their changes will arrive by the change log. */
+  /**
+   * Whether a retry may succeed. For example, rows may still reference a row that must be deleted, and the change log
+   * will bring their changes.
+   */
   readonly mayPass: boolean;
 
   constructor(obstacle: Obstacle, cause: unknown) {

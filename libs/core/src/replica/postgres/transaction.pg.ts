@@ -1,5 +1,5 @@
 /**
- * One node's part of one or more writes, as one transaction. No two of them have a common key.
+ * Runs one node's part of one or more write requests as one transaction. No two requests have a common key.
  *
  * Usually all statements are sent in one pipeline, the commit included, and the server answers once. Some statements
  * check the preconditions, and refuse the commit if one fails. In that case, or if something has to be decided before
@@ -65,11 +65,11 @@ export interface TransactionOptions {
   readonly lockTimeoutMs?: number;
   /**
    * Allows the commit to be sent with the writes, if the transaction begins before this time on the clock of the node.
-   * Otherwise a node that was frozen would still commit when it continues. Such a late write would win against
-   * everything that was written on other nodes meanwhile.
+   * Without this limit, a node that was frozen would still commit when it continues. Such a late write would win
+   * against everything that was written on other nodes meanwhile.
    */
   readonly beginsBeforeMs?: number;
-  /** The earliest time that versions may get. 0: that of the node's clock. */
+  /** The earliest time that versions may get. 0: the node's clock alone decides. */
   readonly notBeforeMs?: number;
   readonly progress: CommitProgress;
   /** The topology that the node must agree with. */
@@ -83,11 +83,11 @@ export type ReadWritten = (client: pg.PoolClient, written: readonly WrittenKey[]
 
 export interface WriteOptions<T extends KeyItem> extends TransactionOptions {
   readonly parts: readonly WritePart<T>[];
-  /** Gets the written keys of the parts that read back. */
+  /** Called with the written keys of the parts that have `readsBack` set. */
   readonly readBack?: ReadWritten | undefined;
 }
 
-/** JavaScript sorts texts by their bytes in UTF-8 too, unless they have surrogates. */
+/** The comparison of JavaScript gives the same order as the bytes in UTF-8, unless a text has surrogates. */
 const surrogate = /[\ud800-\udfff]/;
 
 export function byBytes(a: string, b: string): number {
@@ -219,7 +219,7 @@ export function writeInSteps<T extends KeyItem>(
   const { client, parts, progress } = options;
   const work = async (): Promise<NodeOutcome> => {
     const begun = beginWrite(options, requestSetting(parts));
-    // Waits for an answer only if there is something to recall.
+    // Waits for the server only if a request has an idempotency key, whose earlier attempts must be looked up.
     const recorded =
       keyedParts(parts).length === 0
         ? new Map<string, RecordedKey>()
@@ -376,8 +376,8 @@ async function sendUpsert(
 }
 
 /**
- * Always passes the id of the request. If another node repeats the write before it has received these values, the id
- * keeps them from counting twice.
+ * Sets the CRDT fields of the items. The id of the request is always passed, even without an idempotency key. If
+ * another node repeats the write before it has received these values, the id keeps them from counting twice.
  */
 function assignFields(
   { client, table, parts }: UpsertOptions,
@@ -453,7 +453,7 @@ function upsertGroup(
   ];
 }
 
-/** Applies to the rest of the transaction. */
+/** Sets the embedding model for the remaining writes of the transaction. */
 export const nameModel = (client: pg.ClientBase, model: string): Promise<unknown> =>
   client.query(`select set_config('pgquorum.model', $1, true)`, [model]);
 
@@ -483,7 +483,7 @@ export async function deleteItems(
   return written;
 }
 
-/** Keys that have no row are in neither map. */
+/** Keys that have no row are neither in `written` nor in `recorded`. */
 export async function deleteOn(options: WriteOptions<KeyItem>): Promise<NodeOutcome> {
   const until = atOnceUntil(options);
   const done =

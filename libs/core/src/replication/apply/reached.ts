@@ -16,11 +16,13 @@ export const hasReachedSql = (source: string, position: string): string =>
   `(${source}.state = 'ready' and coalesce((select min(${reachedSql('g')}) >= ${position}
       from pgquorum.progress g where g.origin = ${source}.origin and g.log = ${source}.log), false))`;
 
-/** SQL: the edges of this node in its topology (cluster/topology/edges.ts). Null if it has never had one. */
+/**
+ * SQL: the edges of this node in its topology (cluster/topology/edges.ts). Null if the node has never had a topology.
+ */
 const ownEdgesSql = `(select e.value from pgquorum.topology o
   join pgquorum.topology_part e on e.kind = 'edges' and e.name = o.name)`;
 
-/** SQL: the last decision that has changed the edges of this node. */
+/** SQL: the index of the last topology decision that changed the edges of this node. */
 export const edgesIndexSql = `coalesce((${ownEdgesSql} ->> 'index')::float8, 0)`;
 
 /** SQL: the edge between this node and the node of this name. Null if the topology has none. */
@@ -44,8 +46,8 @@ export interface Reached {
 export type ReachedByStream = ReadonlyMap<number, Reached>;
 
 /**
- * Keeps the time of the last commit, not the latest time, because clocks may be set back. Changes that are delivered
- * again have a lower LSN and do not change it.
+ * Combines two positions of a stream. Keeps the time of the last commit, not the greatest time, because clocks may be
+ * set back. Changes that are delivered again have a lower LSN, and leave the commit LSN and time as they are.
  */
 export const advance = (before: Reached | undefined, next: Reached): Reached =>
   before === undefined || (next.commitLsn >= before.commitLsn && next.commitTimeMs > 0)

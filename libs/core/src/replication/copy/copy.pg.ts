@@ -1,7 +1,9 @@
 /**
- * Copies whole states of keys (port.ts says what both ends promise). Used by joining, resync, moving shards and repair.
+ * Copies whole states of keys (port.ts has the guarantees of the source and the sink). Used by joining, resync, moving
+ * shards and repair.
  *
- * States are merged in batches. While the target lacks nearly all of them, they are loaded instead (fill.pg.ts).
+ * States are merged in batches. While the target lacks nearly all of them, they are bulk loaded with `copy` instead
+ * (fill.pg.ts).
  *
  * Each returned step is durable at the sink, so the caller can save its `next` and continue there later. If a
  * connection is lost, the copy rejects and is not resumed here. The caller must first check whether its assumptions
@@ -66,15 +68,15 @@ export interface NodeCopyOptions extends Omit<NodeSinkOptions, 'application'>, C
 }
 
 const answerWithinMs = 60_000;
-/** The target counts as empty if it lacks this share of a batch. */
+/** A bulk load is tried if the target lacks this share of a batch. */
 const lackingShare = 0.75;
 const pageKeysMax = 50_000;
-/** After this many attempts to load that made no progress, the rest of the collection is merged. */
+/** After this many bulk loads that made no progress, the rest of the collection is merged. */
 const vainFillsMax = 3;
 
 interface Range {
   readonly collection: string;
-  /** Default: the last one of the collection. */
+  /** Default: the last shard of the collection. */
   readonly lastShard?: number | undefined;
   /** A connection to the target. With it, only the states that the target lacks are read. */
   readonly lackedBy?: pg.Client | undefined;
@@ -124,7 +126,10 @@ export class NodeCopy implements AsyncDisposable {
     yield* copyStates((await this.#open(collection)).of(keys), this.#sink, this.#options);
   }
 
-  /** Begins with merges. So no load is attempted for a small collection, or for a target that has the keys. */
+  /**
+   * Begins by merging batches, and switches to a bulk load only if the target lacks most of a batch. So no load is
+   * attempted for a small collection, or for a target that has the keys.
+   */
   async *#copy(range: Range, start: StatePlace): AsyncGenerator<CopyStep> {
     const { collection, lastShard, lackedBy } = range;
     for (let place: StatePlace | null = start, vainFills = 0; place !== null;) {

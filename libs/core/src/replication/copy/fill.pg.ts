@@ -1,7 +1,7 @@
 /**
- * Fills a target that lacks most keys, page by page, in the order of a copy (port.ts). Most keys of a page are loaded
- * (load.pg.ts). The others are left to a merge: those that the target has, because they were written meanwhile, and
- * those with CRDT fields or conflict records.
+ * Fills a target that lacks most keys, page by page, in the order of a copy (port.ts). Most keys of a page are bulk
+ * loaded (load.pg.ts). The caller must merge the others: keys that the target already has, because they were written
+ * meanwhile, and keys with CRDT fields or conflict records.
  */
 import type pg from 'pg';
 import { OriginCatalog, type PublishedCollection } from '../../changelog/door.pg.ts';
@@ -25,7 +25,10 @@ export interface FillOptions {
   readonly session: ApplySession;
   readonly collection: string;
   readonly lastShard: number | undefined;
-  /** The number of keys in a page. `first` should be a number that is known to need few bytes. */
+  /**
+   * The number of keys in a page. The first page has `first` keys, which should be a number that is known to need few
+   * bytes.
+   */
   readonly keys: { readonly first: number; readonly max: number };
   readonly copied: boolean;
 }
@@ -33,7 +36,7 @@ export interface FillOptions {
 export interface FilledPage {
   /** The number of keys that are durable on the target. */
   readonly loaded: number;
-  /** The caller must merge these before it saves `next`. */
+  /** The keys that were not loaded. The caller must merge them before it saves `next`. */
   readonly left: readonly KeyTexts[];
   readonly next: StatePlace | null;
 }
@@ -136,7 +139,8 @@ class Pages {
         ? { loaded: found.keys - left.length, left, next }
         : 'refused';
     } catch (cause) {
-      // For example, the table is being altered. A merge reports that better.
+      // For example, the table is being altered. The caller then merges the page, and a merge reports such an error
+      // better.
       if (!isStatementError(cause)) throw cause;
       return 'refused';
     } finally {
@@ -165,7 +169,10 @@ class Pages {
     ].join(' and ');
   }
 
-  /** If the target sorts keys differently, some are missed here. Then the load is refused. */
+  /**
+   * Returns the keys of the range that the target already has. If the target sorts keys differently, some are missed
+   * here. The target then refuses the load.
+   */
   async #takenIn(range: string, max: number): Promise<KeyTexts[]> {
     const { rows } = await this.#options.session.client.query<{ key: KeyTexts }>(
       `select ${keyTextsSql(inVersions(this.#table), 'v.')} as key
@@ -191,7 +198,9 @@ class Pages {
     return rows[0]!;
   }
 
-  /** Postgres looks a row up in a hash table of these keys. */
+  /**
+   * SQL: the version `v` has one of these keys. In this form, Postgres looks each row up in a hash table of the keys.
+   */
   #isAmongSql(keys: readonly KeyTexts[]): string {
     const values = keys.map((key) => `(${keyValuesSql(this.#source.keyTypes, key)})`);
     return `((${keyColumnsSql(inVersions(this.#table), 'v.')}) in (select * from (values ${values.join(', ')}) k))`;

@@ -36,8 +36,8 @@ const versionsOf = ({ collection }: PublishedCollection): string =>
   `pgquorum.${quoteName(`version_${collection}`)}`;
 
 /**
- * SQL: 120 bits of a hash over all that a copy sends of the version `v`, except the rows, which follow from their
- * versions. If two nodes have the same digest, merging the state of one into the other changes nothing.
+ * SQL: 120 bits of a hash over everything that a copy sends for the version `v`. Rows are left out, because equal
+ * versions have equal rows. If two nodes have the same digest, merging the state of one into the other changes nothing.
  */
 function digestSql(source: PublishedCollection): string {
   const key = keyTextSql(inVersions(keyedBy(source)), 'v.');

@@ -2,8 +2,8 @@
  * Loads states into a node that has none of their keys. The bytes of a binary `copy` pass from one server to the other,
  * and nothing is parsed or merged. That costs a fraction of an apply transaction.
  *
- * It is only a fast path. It writes what a merge into absent keys would write, or nothing. If a key appears on the
- * target meanwhile, its primary key refuses the load. The caller then merges the states instead.
+ * A load is only an optimization. It writes what a merge into absent keys would write, or nothing. If a key appears on
+ * the target meanwhile, the load fails on the primary key. The caller then merges the states instead.
  */
 import type { Readable } from 'node:stream';
 import { finished } from 'node:stream/promises';
@@ -47,7 +47,7 @@ export interface Load {
   readonly beforeCommit: () => Promise<unknown>;
 }
 
-/** As for a merge: users and lanes come first. */
+/** The lock timeout is short, as for a merge, so that the load yields to users and lanes. */
 const settings = { lock_timeout: 300, 'pgquorum.apply': 'on', synchronous_commit: 'on' };
 
 const versionColumns = 'rank, epoch, hlc, origin, counter, clock, seen, deleted, shard, request, crdt';
@@ -84,7 +84,8 @@ export async function loadStates(session: ApplySession, table: TargetTable, load
       client.query<{ role: string }>(checkShardsSql, [table.collection, load.shards]),
     ]);
     if (roles.rows.filter(({ role }) => role !== 'none').length < load.shards.length) return false;
-    // A live version without its row, which only a write without triggers leaves, must not be copied.
+    // The number of rows differs if a row was deleted without firing the triggers. The version of such a row must not
+    // be copied.
     if ((await copyTables(client, table, load)) !== load.rows || !(await isAsExpected(session, table, load)))
       return false;
     if (load.hasTombstones && (await hidesRow(client, table, load))) return false;
@@ -151,7 +152,7 @@ async function pipe(
   try {
     await copyIn(to, copy, stream.iterator({ destroyOnReturn: false }));
   } finally {
-    // If the target has refused, the rest is read and dropped. That keeps the connection.
+    // If the target has refused the data, read and discard the rest, so that the connection to the source stays usable.
     stream.resume();
     await ended;
   }
@@ -172,8 +173,8 @@ async function hidesRow(client: pg.Client, table: TargetTable, { chosen }: Load)
 }
 
 /**
- * This comes after the copies: both tables are locked then, and the horizons include every version that was purged
- * before.
+ * Checks that the tables, the epoch and the purge horizons allow the load. Call it after the `copy` statements: both
+ * tables are locked then, and the horizons include every version that was purged before.
  */
 async function isAsExpected(
   { client, replicaRole }: ApplySession,

@@ -174,7 +174,7 @@ export class NodeSink implements StateSink {
     );
   }
 
-  /** Others may use the session between two batches. */
+  /** The session on the target. Other code may use it between two batches. */
   async session(): Promise<ApplySession> {
     const { cluster, target, application } = this.#options;
     return (this.#session ??= await ApplySession.open({

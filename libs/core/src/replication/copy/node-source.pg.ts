@@ -40,7 +40,10 @@ export interface BatchLimit {
 
 const usualLimit: BatchLimit = { rows: 500, bytes: 8 * 1024 * 1024 };
 
-/** This many batches are listed at once, and at most this many are read ahead. Together they obey the byte limit. */
+/**
+ * The keys of this many batches are listed at once, and at most this many batches are read ahead. The byte limit
+ * applies to all of them together.
+ */
 const batchesAhead = 20;
 /** About the bytes of one key in a list, and of one version in a batch. */
 const listedBytes = 100;
@@ -48,11 +51,16 @@ const versionBytes = 150;
 
 export interface NodeSourceOptions {
   readonly limit?: BatchLimit | undefined;
-  /** Each batch waits for the bandwidth limit, and all bytes received for it count. */
+  /**
+   * Each batch waits until the bandwidth limit allows it, and all bytes received for the batch count towards the limit.
+   */
   readonly backpressure?: { readonly limiter: Limiter; readonly signal: AbortSignal } | undefined;
-  /** No more keys than the consumer takes in a second are read ahead, so that states do not grow old. */
+  /**
+   * Limits the read-ahead to the keys that the consumer takes in one second, so that states are not outdated when they
+   * are merged.
+   */
   readonly keysPerSecond?: number | undefined;
-  /** A connection to the target. If set, `from` leaves out the states that this node does not need. */
+  /** A connection to the target. If set, `from` leaves out the states that the target does not need. */
   readonly lackedBy?: pg.Client | undefined;
   /** Once this returns true, `from` ends after the batches that it has asked for already. */
   readonly stops?: (() => boolean) | undefined;
@@ -185,7 +193,8 @@ export class NodeSource implements StateSource {
     try {
       return await list(Math.min(rows * batchesAhead, Math.ceil(this.#bytesMax / listedBytes)), true);
     } catch (cause) {
-      // One of the rows may be too long to be sent. Without sizes each row is a batch of its own, which finds it.
+      // One of the rows may be too long to be sent. In a list without sizes, each row becomes a batch of its own, which
+      // isolates that row.
       if (!hasCondition(cause, 'program_limit_exceeded')) throw cause;
     }
     return list(rows, true).catch((cause: unknown) => {
@@ -261,8 +270,8 @@ export class NodeSource implements StateSource {
 
   /**
    * Reads conflict records that no state carries: closed ones, and those of keys without a state (rows that returned
-   * after a purge). Also siblings: they stay open after later writes, but a node that has such a write would regard
-   * them as superseded if they came as part of a state.
+   * after a purge). It also reads siblings, the records that stay open after later writes. If they came as part of a
+   * state, a node that has such a later write would regard them as superseded.
    *
    * When this returns, the records and everything that was read before them are on the disk.
    */
@@ -284,6 +293,6 @@ const notHere = (collection: string): PgquorumError =>
   new PgquorumError('schema_drift', `this node has no collection ${collection}`);
 
 function awaitedLater<T>(promise: Promise<T>): Promise<T> {
-  promise.catch(() => undefined); // it fails when it is awaited, unless the consumer has stopped before
+  promise.catch(() => undefined); // the error is thrown when the promise is awaited, unless the consumer stops first
   return promise;
 }

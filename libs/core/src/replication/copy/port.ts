@@ -13,8 +13,8 @@ export interface StateBatch {
   /** The number of keys before `next` that were left out, because the sink does not need them. */
   readonly skipped: number;
   /**
-   * Keys whose version is alive but whose row is missing: it was deleted without firing the triggers. They are not
-   * copied.
+   * Keys whose version is not a tombstone, but whose row is missing: the row was deleted without firing the triggers.
+   * They are not copied.
    */
   readonly rowless: readonly KeyTexts[];
   /** Keys whose row contains a value that the source can store but cannot send. */

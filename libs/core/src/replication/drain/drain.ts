@@ -2,8 +2,8 @@
  * Waits until some nodes have applied what others have committed, with any kind of log. Whatever waits for change logs
  * does it here: cutovers, moves, verification, purging, backups.
  *
- * Invariant: a drain waits for exactly those pairs of nodes that have an edge in the topology. An edge that is decided,
- * but not open yet, counts as behind. What a drain reports as applied is on disk.
+ * Invariant: a drain waits for exactly those pairs of nodes that have an edge in the topology. An edge that is in the
+ * topology, but not open yet, counts as behind. What a drain reports as applied is on disk.
  */
 import { backoffMs } from '../../platform/backoff.ts';
 import { until } from '../../platform/loops.ts';
@@ -13,7 +13,10 @@ import { awaitAll } from '../../postgres/await-all.ts';
 export interface Barrier {
   readonly origin: { readonly name: string; readonly number: number };
   readonly position: string;
-  /** The last decision that has changed the edges of the origin. A node that has not executed it is behind. */
+  /**
+   * The index of the last topology decision that changed the edges of the origin. A node that has not executed that
+   * decision is behind.
+   */
   readonly index: number;
 }
 
@@ -22,15 +25,21 @@ export interface Unapplied {
   readonly collections: readonly string[];
   /** Texts of keys. If omitted, the parked changes of all keys count. */
   readonly keys?: readonly string[] | undefined;
-  /** Numbers of origins that cannot be reached. What a node has missed of them cannot be copied now. */
+  /**
+   * Numbers of origins that cannot be reached. Missed changes of these origins do not count, because they cannot be
+   * copied now.
+   */
   readonly away?: readonly number[] | undefined;
 }
 
-/** The port to the positions of one node. log-replica.pg.ts implements it. */
+/** The interface to the log positions of one node. log-replica.pg.ts implements it. */
 export interface LogReplica {
   readonly name: string;
   readonly number: number;
-  /** Also writes a heartbeat, because on an idle node nothing else would move positions beyond the barrier. */
+  /**
+   * Takes a barrier on this node. Also writes a heartbeat, because on an idle node nothing else would move positions
+   * beyond the barrier.
+   */
   barrier(): Promise<Barrier>;
   /** Returns those of the barriers that this node still has to reach. */
   lacking(barriers: readonly Barrier[]): Promise<Barrier[]>;
@@ -63,8 +72,8 @@ const pollBackoff = { firstMs: 10, maxMs: 200, growth: 1.3 };
 const expediteEvery = 8;
 
 /**
- * A node that merges columns answers a change with a write of its own, and another node may answer that one. So where
- * columns merge, it takes several drains until no write is on its way.
+ * In a table with merged columns, a node may react to an incoming change with a write of its own, and another node may
+ * react to that write. So such tables need this many drains until no write is on its way.
  */
 export const drainsOfMerges = 4;
 
@@ -78,7 +87,7 @@ export const drain = async (
   options: DrainOptions,
 ): Promise<Lag[]> => awaitBarriers(await barriersOf(origins), targets, options);
 
-/** Like `drain`. After the time limit, it returns who is behind. */
+/** Like `drain`, for barriers that were already taken. After the time limit, returns the targets that are behind. */
 export async function awaitBarriers(
   barriers: readonly Barrier[],
   targets: readonly LogReplica[],
@@ -102,8 +111,8 @@ export async function awaitBarriers(
   signal?.throwIfAborted();
   const everyMs = (pauses: number): number => backoffMs(pollBackoff, pauses);
   if (await until(isDrained, { everyMs, withinMs, stop: signal }))
-    // An edge does not wait for the disk when it commits (apply/lanes/early-commits.ts). Callers rely on the result to
-    // delete data elsewhere.
+    // Flush, because an edge does not wait for the disk when it commits (apply/lanes/early-commits.ts), and callers
+    // rely on the result to delete data elsewhere.
     await awaitAll(targets.map((target) => target.flush()));
   else signal?.throwIfAborted();
   return lags;

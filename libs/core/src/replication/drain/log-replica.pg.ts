@@ -1,4 +1,7 @@
-/** The positions of a node in Postgres (drain.ts). The session must be in no transaction: a barrier commits. */
+/**
+ * Reads the log positions of a node in Postgres (drain.ts). The session must not be in a transaction, because taking a
+ * barrier commits a heartbeat.
+ */
 import type pg from 'pg';
 import type { FoundNode } from '../../model/node-numbers.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
@@ -92,8 +95,8 @@ export const reachedOn = (
   );
 
 /**
- * Returns the origins of which one of these nodes has applied a commit of the last `withinMs`. Heartbeats count, so an
- * idle origin is among them. The time of a commit is by the clock of its origin.
+ * Returns the origins that have made a commit within the last `withinMs` which one of these nodes has applied.
+ * Heartbeats count, so an idle origin is among them. The time of a commit is by the clock of its origin.
  */
 export async function heardWithin(nodes: readonly Reached[], withinMs: number): Promise<Set<number>> {
   const sql = `select distinct origin from pgquorum.progress

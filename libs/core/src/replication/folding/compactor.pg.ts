@@ -1,11 +1,12 @@
 /**
- * Folds increments that came with a request id into the counters of one node, one page of listed keys per pass. The
- * rule is in stability.ts. The compactor takes the snapshots, keeps them until this node has caught up with them, and
- * makes all members remember a request before it is folded.
+ * Folds increments that came with a request id into the counters of one node: their amounts are added to the node's own
+ * total, and their ids are removed. Each pass takes one page of the keys in pgquorum.unfolded. The rule is in
+ * stability.ts. The compactor takes snapshots of what the other members have seen, keeps them until this node has
+ * caught up with them, and makes all members remember a request before it is folded.
  *
- * Until the fold an increment is stored under its request's id, after it in the node's cell. From then on only
- * pgquorum.request knows the id, on every member, for as long as requests are remembered. Two compactors of one node do
- * no harm, because they lock the states.
+ * Before the fold, an increment is stored under the id of its request. After the fold, it is part of the node's total
+ * (its cell). From then on only pgquorum.request knows the id, on every member, for as long as requests are remembered.
+ * Two compactors of one node do no harm, because they lock the states.
  */
 import type pg from 'pg';
 import { readCollection } from '../../collections/catalog.pg.ts';
@@ -74,7 +75,7 @@ function writeStatesSql(table: CollectionTable): string {
     where ${isWanted(table)}`;
 }
 
-/** Stores requests with hlc 0, as operations do. */
+/** Stores requests with hlc 0, as operations on CRDT fields do. */
 const rememberSql = `insert into pgquorum.request (collection, key, request, origin, counter, hlc)
   select $1, r.key, r.request, $2, r.counter, 0
   from unnest($3::text[], $4::uuid[], $5::bigint[]) r(key, request, counter) order by 2, 3 on conflict do nothing`;
@@ -98,7 +99,7 @@ export interface CompactorOptions {
 export interface FoldPass {
   /** The number of keys that changed. */
   readonly folded: number;
-  /** Whether the list may contain more keys. */
+  /** Whether pgquorum.unfolded may contain more keys. */
   readonly more: boolean;
 }
 
@@ -140,7 +141,7 @@ export class CounterCompactor {
   #after: readonly [collection: string, key: string] = ['', ''];
   /** Collection -> key -> a snapshot that this node has not caught up with yet. */
   readonly #snapshots = new Map<string, Map<string, TakenSnapshots>>();
-  /** How often the whole list was processed. */
+  /** The number of complete rounds through pgquorum.unfolded. */
   #round = 0;
   #listedAtMs = 0;
 
@@ -212,8 +213,8 @@ export class CounterCompactor {
       const ready = await readReady(client, caughtUp.slice(at, at + transactionKeys), options);
       if (ready.length === 0) continue;
       const requests = ready.flatMap((one) => one.remembered);
-      // This must be durable on every member before the fold. After the fold, only the stored request keeps a member
-      // from executing a repeat.
+      // The requests must be durable on every member before the fold. After the fold, only the stored request keeps a
+      // member from executing a repeat.
       if (requests.length > 0)
         await this.#members!.remember({ collection: table.collection, origin: options.me, requests });
       const done = await foldKeys(client, ready, options);
@@ -247,14 +248,16 @@ export class CounterCompactor {
     return snapshots;
   }
 
-  /** Forgets the snapshots of keys that are no longer on the list. */
+  /** Forgets the snapshots of keys that are no longer in pgquorum.unfolded. */
   #nextRound(): void {
     for (const snapshots of this.#snapshots.values())
       for (const [key, { round }] of snapshots) if (round < this.#round) snapshots.delete(key);
     this.#round += 1;
   }
 
-  /** Call this while no key is listed. Earlier snapshots are not valid for keys that are listed later. */
+  /**
+   * Call this while pgquorum.unfolded is empty. Earlier snapshots are not valid for keys that are added to it later.
+   */
   async forget(): Promise<void> {
     this.#snapshots.clear();
     if (monotonicMs() - this.#listedAtMs > idleMs) await this.#closePeers();
@@ -293,7 +296,10 @@ async function readReady(
   });
 }
 
-/** Leaves out requests that `fold` would not fold because of their fields. */
+/**
+ * Returns the requests of a key that may be folded now. Leaves out requests that change a field which is not a counter,
+ * because `fold` would skip them.
+ */
 function stableRequests(
   { crdt }: StateRow,
   { key, snapshots }: KeySnapshots,
@@ -365,8 +371,8 @@ function foldKeys(
 }
 
 /**
- * Waits a short time for the locks of one key. It must be only one: a session that holds one key and waits for another
- * could cause a deadlock.
+ * Waits a short time for the locks of one key. It takes only one key, because a session that holds one key and waits
+ * for another could cause a deadlock.
  */
 async function foldAwaitingLock(client: pg.Client, key: FoldKey, options: FoldKeysOptions): Promise<number> {
   const withLockTimeout = { settings: { ...byIndex.settings, lock_timeout: lockTimeoutMs } };
@@ -406,7 +412,7 @@ async function foldLocked(
     const one = keys[row.place - 1]!;
     const crdt = living.has(row.place) && !row.deleted ? foldOne(row, one, options) : row.crdt;
     if (crdt !== row.crdt) folded.push({ key: one.key, crdt, seen: row.seen });
-    // Decided under the lock that operations also hold when they add a key to the list.
+    // This check is safe, because operations hold the same lock when they add a key to pgquorum.unfolded.
     if (!hasUnfolded(crdt, me)) done.push(one.key);
   }
   if (folded.length > 0) {
@@ -469,7 +475,7 @@ async function drawCounters(
   const lastOwn = Math.max(...folded.map((one) => one.seen[me] ?? 0));
   const draw = async (): Promise<number[]> => {
     const drawn = await client.query<{ counter: string }>(
-      // Asking for the number fails on a node that is prepared for pg_upgrade.
+      // The read of pgquorum.identity makes this statement fail on a node that is prepared for pg_upgrade.
       `select nextval('pgquorum.dot')::text as counter from generate_series(1, $1)
        where (select n.number from pgquorum.identity n) > 0`,
       [folded.length],
@@ -488,7 +494,10 @@ async function drawCounters(
  * snapshots taken through it.
  */
 
-/** A silent member must not keep old snapshots valid, nor delay the others for long. */
+/**
+ * A member that does not answer fails after this time. It must not keep old snapshots valid, nor delay the others for
+ * long.
+ */
 const answerWithinMs = 10_000;
 
 /** A request that will be folded. A member that stores it refuses repeats, as if it had executed the request. */

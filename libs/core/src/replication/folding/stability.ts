@@ -1,6 +1,6 @@
 /**
- * Decides when an increment that came with a request may be folded into a cell: once no node can execute the request
- * again without knowing of it. Pure.
+ * Decides when an increment that came with a request may be folded into a node's total for the counter (its cell). That
+ * is allowed once every node would recognize a repeat of the request. Pure.
  *
  * A snapshot of a node is the clock of everything that the node had seen of a key, committed, at one moment. A request
  * with the dots `at` is stable on node `me` if for every other member p there is a snapshot of p for which both are
@@ -55,7 +55,7 @@ export function isSeenByAll(at: Dots, snapshots: Snapshots): boolean {
 
 /**
  * Whether a key holds anything that `me` may have to fold, now or after other nodes have reported more. A request that
- * is in two incarnations of the key waits until one of them is gone.
+ * is in two incarnations of the key is not folded until one of the incarnations is gone.
  */
 export function hasUnfolded(state: CrdtState, me: NodeNumber): boolean {
   return Object.values(incarnationsOf(state)).some(({ k }) =>

@@ -2,11 +2,11 @@
  * Deletes what a node has of a shard that it does not hold: after the shard was moved away, or after SQL clients wrote
  * there.
  *
- * A state is deleted only after every replica of the shard's entry, both the old and the next ones, has seen everything
- * that was seen here. Each must also be a replica (or joining) under the same epoch that this node knows. A majority
- * would be enough for durability. But somebody may read this state later from any replica (a part of the log that must
- * be read again) and must find it. If a replica is unreachable, everything stays, which does no harm: no gateway reads
- * it.
+ * A state is deleted only after every replica in the shard's entry of the shard map, both the old and the next
+ * replicas, has seen everything that was seen here. Each of them must also have the role `replica` or `joining`, under
+ * the same epoch that this node knows. A majority would be enough for durability. But when a part of the log must be
+ * read again, the state may be read from any replica, and must be found there. If a replica is unreachable, nothing is
+ * deleted. That does no harm, because no gateway reads the shard from this node.
  *
  * This is not a delete by a user. If the role may switch off users' triggers and foreign keys, they do not run, as for
  * everything that replication writes.
@@ -176,9 +176,9 @@ async function coveredBy(options: CleanOptions, page: readonly LocalState[]): Pr
 }
 
 /**
- * Call this in the transaction that deletes something. Returns false if this node holds the shard again. It also
- * returns false while the node may have been restored from a backup: its new writes would have old dots, which the
- * replicas seem to have seen.
+ * Returns whether the shard's data may still be deleted here. Call this in the transaction that deletes it. Returns
+ * false if this node holds the shard again. Also returns false while the node may have been restored from a backup: its
+ * new writes would reuse old dots, so it would look as if the replicas had seen them.
  */
 async function holdsNothing(
   client: pg.Client,
@@ -215,8 +215,8 @@ export interface Removal {
 
 /**
  * Deletes states on this node only: no tombstone is created and nothing is published. Returns the number of deleted
- * states. States that are locked, or were written meanwhile, stay. A state that cannot be deleted does not keep the
- * others; it is counted in `kept`.
+ * states. States that are locked, or were written meanwhile, stay. A state that cannot be deleted is counted in `kept`,
+ * and the other states are still deleted.
  */
 export async function removeStates(
   removal: Removal,
@@ -289,8 +289,8 @@ async function remove({ client, table, mayDelete }: Removal, keys: readonly Loca
 }
 
 /**
- * A foreign key or a trigger may have changed rows that this node continues to hold. They would have no version, and no
- * other node would get the change.
+ * Throws if a foreign key or a trigger has changed other rows during the delete. This node may continue to hold those
+ * rows. Their change would have no version, and no other node would get it.
  */
 async function checkTouched(
   client: pg.Client,
@@ -306,8 +306,8 @@ async function checkTouched(
 
 /**
  * Called after everything here was checked. The node's role for the shard changes from `leaving` to `none`. Users may
- * still write here; that is cleaned up like on any node that does not hold the shard. Returns whether at most `kept`
- * states are left.
+ * still write to the shard here. Such writes are cleaned up later, as on any node that does not hold the shard. Returns
+ * whether at most `kept` states are left.
  */
 async function finish({ client, table, entry }: CleanOptions, kept: number): Promise<boolean> {
   return unlessLocked(client, false, async () => {
@@ -321,7 +321,8 @@ async function finish({ client, table, entry }: CleanOptions, kept: number): Pro
       kept + 1,
     ]);
     if (left.rows.length > 0) return left.rows.length <= kept;
-    // These belong to keys without a version. The replicas have these records, or will get them by their own logs.
+    // The remaining conflict records belong to keys without a version. The replicas have these records, or will get
+    // them from the change logs that they read.
     await client.query(`delete from pgquorum.conflict c where c.collection = $1 and c.shard = $2`, [
       entry.collection,
       entry.shard,

@@ -1,14 +1,14 @@
 /**
- * After a node was set back to an earlier state: deletes rows there that the other nodes have purged since. The
- * tombstones are gone, so nothing else shows that these rows were deleted. They would stay on this node, and any update
- * of one would bring it back on all nodes.
+ * Runs on a node that was restored to an earlier state. Deletes the rows that the other nodes have deleted and purged
+ * since. The tombstones are gone, so nothing else shows that these rows were deleted. The rows would stay on this node,
+ * and an update of such a row would bring it back on all nodes.
  *
  * The rule (model/versioning/purge.ts): a holder of the shard has merged everything under its purge horizon. So if the
  * key is absent there, and everything seen of it here is under that horizon, then it was purged. This runs before
  * anybody reads from this node again. Rows that were written here since then have a newer dot, and stay.
  *
- * The horizons themselves are not copied: this node still lacks what was written after the state that it was set back
- * to. The next purge raises them here (replication/verify/purge.pg.ts).
+ * The horizons themselves are not copied: this node still lacks what was written after the state to which it was
+ * restored. The next purge raises the horizons here (replication/verify/purge.pg.ts).
  */
 import type pg from 'pg';
 import { listCollections } from '../../collections/catalog.pg.ts';
@@ -32,7 +32,7 @@ import { purgedSql } from './horizon.pg.ts';
 
 export interface DropPurgedOptions {
   readonly client: pg.Client;
-  /** Nodes whose identity is confirmed, so they were not set back themselves. */
+  /** Nodes whose identity is confirmed, which means that they were not restored themselves. */
   readonly peers: readonly pg.Client[];
   readonly logger: Logger;
   readonly signal: AbortSignal;
@@ -106,7 +106,7 @@ async function dropShard(
       after = page.at(-1)!.key;
     }
     keys += gone;
-    // Otherwise some of them were locked, and may have been written meanwhile.
+    // If the numbers differ, some keys were locked and may have been written meanwhile. Null repeats the pass.
     return gone + kept.rows === purged ? { keys, kept } : null;
   };
   return (await until(drop, { everyMs: againMs, signal }))!;

@@ -74,7 +74,7 @@ export async function raiseHorizon(
      and ${purgedSql(table, 'v', '$3::jsonb')}), 0), $3::jsonb
      on conflict (collection, shard) do update set clock = pgquorum.clock_join(h.clock, excluded.clock),
      hlc = greatest(h.hlc, excluded.hlc)`,
-    // Leaves out nodes that have written nothing, because inserts copy this clock.
+    // The `join` leaves out nodes that have written nothing. The clock should be small, because inserts copy it.
     [table.collection, shard, JSON.stringify(join(emptyClock, clock))],
   );
 }
@@ -125,7 +125,7 @@ export async function readCommittedCounter(client: pg.ClientBase, signal: AbortS
   const asked = await client.query<{ counter: string }>(
     'select case when d.is_called then d.last_value else d.last_value - 1 end::text as counter from pgquorum.dot d',
   );
-  // A transaction that has called nextval on the sequence holds this lock until it ends.
+  // A transaction that has called nextval on the sequence holds RowExclusiveLock on it until the transaction ends.
   let open: readonly string[] | null = null;
   const areEnded = async (): Promise<boolean> => {
     open = await listLockHolders(client, { table: 'pgquorum.dot', mode: 'RowExclusiveLock', among: open });

@@ -5,16 +5,16 @@
  * collection that cannot be copied does not delay the others.
  *
  * These rules keep it correct:
- * - Copying begins after the edge's new position was noted, so no write falls between the two.
+ * - Copying begins after the edge's new position was stored, so each write is copied or arrives by the log.
  * - The cursor is saved only after the copied keys are durable here. After a crash some keys are copied again, and none
  *   is skipped.
- * - A node that continues under another number has lost its latest writes. Its topic may hold some that the origin has
- *   not applied yet. The origin would never send them later, because applied changes are not sent on. So the node
- *   copies from an origin only after that origin has applied everything in the topic.
- * - Collections are copied in the order of their names. One that is created meanwhile needs no copy: all its writes
- *   come after the position.
- * - A joining node goes through the keys of every peer, so it does not depend on what one of them has. But the peers
- *   take turns, and each sends only the states that the node lacks. So a row is sent once.
+ * - A node that continues under another number has lost its latest writes. Its topic may hold some of them that the
+ *   origin has not applied yet. The origin would never send these writes later, because a node does not forward changes
+ *   that it has applied. So the node copies from an origin only after that origin has applied everything in the topic.
+ * - Collections are copied in the order of their names. A collection that is created meanwhile needs no copy: all its
+ *   writes come after the edge's position.
+ * - A joining node goes through the keys of every peer, so it does not depend on what a single peer has. But it copies
+ *   from one peer at a time, and each peer sends only the states that the node lacks. So a row is sent once.
  * - Load is bounded: few batches are held at a time (replication/copy), and keys per second and the edge's bandwidth
  *   are limited.
  */
@@ -191,7 +191,8 @@ class Copier {
     const joining = await this.#control.query('select from pgquorum.node where joining_since is not null');
     const isJoining = joining.rows.length > 0;
     const collections = await this.#collections(copy.client);
-    // The lock only saves bytes: copies that overlap are correct too.
+    // With this lock, a joining node copies from one peer at a time. That only saves bytes: copies that overlap are
+    // correct too.
     const turn = isJoining ? await NodeLock.take(this.#options.target.address, 'fill', signal) : null;
     try {
       signal.throwIfAborted();
@@ -232,7 +233,9 @@ class Copier {
     return true;
   }
 
-  /** Copies the shards that the target holds. If it gets another one later, the move copies that. */
+  /**
+   * Copies the shards that the target holds. If the target gets another shard later, the move of that shard copies it.
+   */
   async *#shared(
     copy: NodeCopy,
     name: string,
@@ -300,11 +303,11 @@ class Copier {
 }
 
 /*
- * Publishes again what a node had lost and got back by copying. These are writes made under its former numbers. They
- * are published like new writes of this node, because some nodes may never have received them and nobody else would
- * send them.
+ * Publishes again the writes that a node had lost and got back by copying. The node made them under its former numbers.
+ * They are published like new writes of this node, because some nodes may never have received them and nobody else
+ * would send them.
  *
- * It processes one shard at a time, and locks versions in key order, as users' statements do.
+ * `republishFormer` processes one shard at a time, and locks versions in key order, as users' statements do.
  */
 
 /** Returns the number of keys that were published again. */

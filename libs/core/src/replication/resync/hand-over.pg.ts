@@ -53,9 +53,9 @@ export async function hasApplied(
 const everyMs = 100;
 
 /**
- * Resolves when these nodes have no parked changes of `node` any more. Parked changes may be all that is left of a
- * node. Each node retries them automatically (replication/unparking/parked-drain.pg.ts). Throws `not_ready` if that
- * takes too long.
+ * Resolves when these nodes have no parked changes of `node` any more. A parked change may be the only remaining copy
+ * of a write of that node. Each node retries its parked changes automatically
+ * (replication/unparking/parked-drain.pg.ts). Throws `not_ready` if that takes too long.
  */
 export async function waitForNoParkedChanges(
   node: string,
@@ -99,8 +99,9 @@ export interface TopicApplied {
 
 /**
  * Resolves when these nodes have applied the topic of a removed node up to these positions. If a node has lost its
- * position in the topic, nobody can say what it lacks. Then this does not wait for the node, and the later comparison
- * copies what it lacks. Nodes without an open edge from it do not read the topic.
+ * position in the topic, nobody can say what it lacks. This function does not wait for such a node: the later
+ * comparison copies what it lacks. It also does not wait for nodes without an open edge from the removed node, because
+ * they do not read the topic.
  */
 export async function hasAppliedTopic(
   node: Pick<ClusterNode, 'name' | 'number'>,

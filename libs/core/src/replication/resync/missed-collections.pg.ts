@@ -30,7 +30,7 @@ export type CopyCollection = (
 
 const retryMs = { first: 500, max: 30_000 };
 
-/** Returns the error if it concerns only this collection. Throws all other errors. */
+/** If the error concerns only one collection, returns its code and reason. Throws all other errors. */
 export function ofCollection(cause: unknown, signal: AbortSignal): { code: string; reason: string } {
   if (signal.aborted || isUnreachable(cause)) throw cause;
   if (isPgquorumError(cause)) return { code: cause.code, reason: cause.detail };

@@ -1,7 +1,7 @@
 /**
  * Pins a position from which an edge can continue. This happens before anything is copied. So each write of the origin
- * is visible when its key is copied, or arrives by the log, or both. After a crash this starts again: a slot whose
- * position was not saved is created again.
+ * is visible when its key is copied, or arrives by the log, or both. After a crash the position is pinned again: a slot
+ * whose position was not saved is created again.
  */
 import type pg from 'pg';
 import type { NodeAddress } from '../../platform/config/settings.ts';
@@ -39,9 +39,10 @@ export interface PinOptions {
 }
 
 /**
- * Creates the slot of an edge on its origin again. It first waits until the start of the origin's server is confirmed.
- * Otherwise the target could hold a position that includes unconfirmed writes. The origin would then see that others
- * have read more than it had at its start, and would conclude that it was restored from a backup.
+ * Creates the slot of an edge on its origin again. It first waits until the origin's identity is confirmed after the
+ * last start of its server (changelog/wal/confirmed.pg.ts). Otherwise the target could hold a position that includes
+ * unconfirmed writes. The origin would then see that others have read more than it had at its start, and would conclude
+ * that it was restored from a backup.
  */
 export async function pinSlotPosition(
   { cluster, origin, target }: EdgePlaces,
@@ -64,7 +65,7 @@ export async function pinSlotPosition(
   });
 }
 
-/** A removed node that does not know of its removal gets no slot: nobody would ever read it. */
+/** A removed node that does not know of its removal gets no slot: nobody would ever read that slot. */
 async function refuseRemoved(client: pg.Client, target: Place): Promise<void> {
   const { rows } = await client.query(
     'select from pgquorum.member m where m.number = $1 and m.retired and not exists (select from pgquorum.member o ' +
@@ -76,7 +77,7 @@ async function refuseRemoved(client: pg.Client, target: Place): Promise<void> {
 
 const decidedWithinMs = 5000;
 
-/** The origin drops the slots of edges that its topology lacks, so it must know the edge. */
+/** Waits until the origin's topology has this edge. Otherwise the origin would drop the new slot again. */
 async function requireDecided(
   client: pg.Client,
   { origin, target }: Omit<EdgePlaces, 'cluster'>,

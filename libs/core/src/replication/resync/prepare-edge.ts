@@ -1,16 +1,17 @@
 /**
- * Gives an edge a position from which to read, before each of its starts, and says what must be copied because of that.
+ * Runs before each start of an edge. Gives the edge a position from which to read, and records what must be copied
+ * because the log from that position lacks it.
  *
  * Invariant: all data of the origin in the shards that the target holds arrives by the log, or is recorded as missed.
- * The target ensures this alone, whichever nodes were down and in whichever order they have learned of the edge.
- * Usually an edge opens before its nodes share anything, and then nothing is copied.
+ * The target ensures this by itself, no matter which nodes were down or in which order they learned of the edge.
+ * Usually an edge opens before its two nodes have data in a common shard, and then nothing is copied.
  */
 import type { EdgeKind } from '../../model/names.ts';
 
 export interface EdgeSource {
   /** `new`: the edge has never had a position. `lost`: its position is gone, and a resync has begun. */
   readonly position: 'new' | 'lost' | 'valid';
-  /** `kind` is the kind that was decided. `readKind` is the kind with which the log was read until now. */
+  /** `kind` is the kind of the edge in the topology. `readKind` is the kind with which the log was read until now. */
   readonly kind: EdgeKind;
   readonly readKind: EdgeKind;
 }
@@ -25,11 +26,17 @@ export interface HeldShards {
 export interface EdgeEnds<Position> {
   /** Null if the edge was closed. */
   source(): Promise<EdgeSource | null>;
-  /** Everything that is not visible on the origin when this resolves comes after the position. */
+  /**
+   * Returns a position in the origin's log. Every write that is not visible on the origin when this resolves comes
+   * after that position.
+   */
   pinPosition(): Promise<Position>;
-  /** Stores the position. The resync then copies all that the nodes share. */
+  /** Stores the position. The resync then copies all shards that both nodes hold. */
   resumeAfterLoss(position: Position): Promise<void>;
-  /** Returns what the origin has of these shards. It leaves out the collections that an edge of this kind brings. */
+  /**
+   * Returns the collections of which the origin has data in these shards. With `brought`, it leaves out the collections
+   * that a thin edge has delivered already.
+   */
   foundOnOrigin(held: readonly HeldShards[], brought: 'thin' | null): Promise<string[]>;
   /**
    * Stores the position, the kind, and the collections that `findMissed` returns, all at once. The target gets no new
@@ -55,8 +62,8 @@ export async function prepareEdge<Position>(ends: EdgeEnds<Position>): Promise<v
 }
 
 /**
- * The ranges of shards that a copy reads, each as its first and last shard. They have all `filled` shards of the source
- * that the target holds, and no other filled ones.
+ * The ranges of shards that a copy reads, each as its first and last shard. `filled` are the shards in which the source
+ * has data. The ranges include each of these shards that the target holds, and none that it does not hold.
  */
 export function rangesToCopy(filled: readonly number[], held: readonly number[]): [number, number][] {
   const ranges: [number, number][] = [];

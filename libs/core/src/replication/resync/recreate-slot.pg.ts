@@ -75,7 +75,8 @@ async function completePublications(client: pg.Client): Promise<void> {
     await lockCollections(client);
     let created = false;
     for (const name of publicationNames) created = (await completePublication(client, name)) || created;
-    // If a publication is new, no existing slot was made for it, and all readers of slots will copy everything.
+    // No event is needed if a publication is new: no existing slot was made for it, so all readers of slots will copy
+    // everything.
     await publishMissing(client, { emitsEvent: !created });
   });
 }

@@ -1,6 +1,7 @@
 /**
  * An edge that resyncs automatically. If its position is lost, it pins a new one and continues from there, while the
- * copier (copier.pg.ts) copies what was missed. Both merge, so their order does not matter.
+ * copier (copier.pg.ts) copies what was missed. The edge and the copier both merge states, so their order does not
+ * matter.
  */
 import {
   beginResync,
@@ -95,7 +96,8 @@ class PostgresEdgeEnds implements EdgeEnds<PinnedPosition> {
       await setProblem(this.#control, { ...this.#id, problem }).catch(() => undefined); // at least it was logged
     };
     const position = await this.#options.pinPosition(this.#source!, { signal: this.#signal, onWaiting });
-    // The new peer may get shards, and must then know the requests that were answered for them.
+    // The target of a new edge may get shards later, and must then know the requests that were answered for these
+    // shards. So copy the records of requests.
     if (this.#source!.state === 'creating')
       await withConnection(this.#options.origin.address, connection(this.#options), (origin) =>
         copyRecords(origin, this.#control, this.#signal),

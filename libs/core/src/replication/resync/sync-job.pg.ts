@@ -47,7 +47,7 @@ export const syncWork =
     });
   };
 
-/** An edge that is already in a resync copies everything anyway. */
+/** Begins a resync on each edge into the node. An edge that is already in a resync copies everything anyway. */
 async function begin(client: pg.Client, job: JobHandle<SyncJob>): Promise<Checkpoint> {
   const { rows } = await client.query<{ origin: number; log: string }>(
     `select origin, log from pgquorum.source where log <> 'capture' and state <> 'creating' order by origin`,
@@ -96,8 +96,8 @@ async function finished(
 }
 
 /**
- * If none of the origins is reachable, ends this run of the job. Otherwise it would block other jobs, perhaps the one
- * that it waits for.
+ * If none of the origins is reachable, ends this run of the job. Otherwise this job would block other jobs, perhaps one
+ * that it is waiting for.
  */
 async function refuseUnreachable(origins: readonly JobNode[]): Promise<void> {
   const asked = await Promise.allSettled(

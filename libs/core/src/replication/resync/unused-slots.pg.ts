@@ -10,7 +10,8 @@ async function dropSlots(client: Querying, condition: string, values: unknown[] 
     where r.database = current_database() and not r.active and m.name <> n.name and ${condition}
       and r.slot_name ~ ('^pgquorum_' || replace(n.cluster, '-', '_') || '_[0-9]+_' || m.number || '$')) c`;
   await client.query(sql, values).catch((cause: unknown) => {
-    // Another process was first, or the reader has come back for a moment. The next call drops what is left.
+    // Another process has dropped the slot first, or its reader has come back for a moment. The next call drops the
+    // remaining slots.
     if (!hasCondition(cause, 'undefined_object', 'object_in_use')) throw cause;
   });
 }

@@ -38,7 +38,10 @@ const indexesSql = `select r.relname as name, pg_get_expr(i.indpred, i.indrelid)
   from pg_index i join pg_class r on r.oid = i.indexrelid
   where i.indrelid = $1::regclass and i.indisunique and not i.indisprimary order by r.relname`;
 
-/** Returns null if no row is in the way. With `only`, other rows do not count. Ignores exclusion constraints. */
+/**
+ * Returns null if no row blocks the change. With `only`, only the row with that key counts. Ignores exclusion
+ * constraints.
+ */
 export async function findBlockingRow(
   session: ApplySession,
   change: DataChange,

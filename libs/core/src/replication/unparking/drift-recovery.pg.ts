@@ -1,8 +1,8 @@
 /**
  * Recovers parked changes after schema drift. When origin and target have the same columns again, the parked rows still
  * have the old columns and can never be applied as they are. So the current states of their keys are copied from the
- * origin. These have usually seen the parked changes, which are then deleted. If the origin's table was replaced, it
- * may not know some of the writes: those are applied without the dropped columns.
+ * origin. These states have usually seen the parked changes, which are then deleted. If the origin's table was
+ * replaced, its states may not have seen some of the changes. Those changes are applied without the dropped columns.
  */
 import { keyText, type TableImage } from '../../model/changes/change.ts';
 import { noteLostPartition } from '../../collections/partitions.pg.ts';
@@ -52,8 +52,8 @@ export class DriftRecovery {
   }
 
   /**
-   * Returns the changes of one flow that must still be applied, with the columns that the tables have now. Null: not
-   * known yet.
+   * Returns the changes of one flow that must still be applied, with the columns that the tables have now. Returns null
+   * if the tables still differ, or if the states cannot be copied now.
    */
   async recover(
     session: ApplySession,
@@ -183,8 +183,8 @@ export interface ParkedDrainOptions {
   readonly nodes: readonly ClusterNode[];
   readonly logger: Logger;
   /**
-   * How long a row may wait for another row that a unique index or foreign key requires. The time counts only while
-   * nothing is known to be late that could bring that row. Default: one minute.
+   * How long a row may wait for another row that a unique index or foreign key requires. The time counts only while no
+   * collection is paused and no edge lags, because either could still bring that row. Default: one minute.
    */
   readonly otherWithinMs?: number;
   /** How often parked changes are retried. Default: half a second. */

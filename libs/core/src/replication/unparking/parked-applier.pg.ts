@@ -22,8 +22,8 @@ export class ParkedApplier {
   readonly #options: ParkedApplierOptions;
   readonly #fetcher: StateFetcher;
   /**
-   * Maps each change to its fetched state, or to null if none was found. Each round reads the parked changes again, so
-   * an entry lasts only while one page is divided and tried.
+   * Maps each change to its fetched state, or to null if none was found. Each round reads the parked changes again as
+   * new objects, so an entry lasts only while one page of changes is being tried.
    */
   readonly #states = new WeakMap<DataChange, WriteChange | null>();
   /** Maps the id of a parked change to the first and the last time at which no node had its row. */

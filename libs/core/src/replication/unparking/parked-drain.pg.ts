@@ -3,7 +3,8 @@
  * that waited for another row. When a change of a paused collection can be applied again, the pause ends. Parked
  * changes are stored on the node itself, so their origin need not be reachable.
  *
- * Each round first tries the transactions that are parked whole (transaction-drain.pg.ts), then the loose changes.
+ * Each round first tries the transactions that are parked whole (transaction-drain.pg.ts), then the loose changes,
+ * which are parked without their transaction.
  *
  * A lock ensures that only one process does this.
  */
@@ -40,26 +41,27 @@ import { TransactionDrain } from './transaction-drain.pg.ts';
 
 const roundMsDefault = 500;
 /**
- * The longest pause for a flow in which all remaining changes wait for missing rows. Each attempt writes these changes
- * and rolls them back.
+ * The longest pause for a flow (the parked changes of one collection from one origin) in which all remaining changes
+ * wait for missing rows. The pause is long because each attempt writes these changes and rolls them back.
  */
 const backoffMaxMs = 60_000;
 const otherWithinMsDefault = 60_000;
 /**
- * After this part of `otherWithinMs`, the actions of foreign keys run here. This must happen before other nodes give up
- * changes that wait, on their side, for the rows that are deleted here.
+ * After this fraction of `otherWithinMs`, a waiting change is applied, and the actions of foreign keys, such as
+ * `on delete cascade`, run here. On other nodes, changes may be waiting for the rows that are deleted here. So the
+ * actions must run before those nodes give up such changes.
  */
 const actingPart = 0.5;
-/** A change whose foreign key actions are pending is retried after this part of `otherWithinMs` at the latest. */
+/** A change whose foreign key actions are pending is retried after this fraction of `otherWithinMs` at the latest. */
 const beforeActingPart = 1 / 12;
 const lockTimeoutMs = 1000;
-/** For this part of `otherWithinMs`, a transaction that a constraint refuses stays whole. */
+/** For this fraction of `otherWithinMs`, a transaction that a constraint refuses is not split into rows. */
 const wholePart = 1 / 12;
-/** A log whose last applied commit is older than this is not read up to the present. */
+/** An edge lags if its last applied commit is older than this. */
 const laggingMs = 120_000;
 /**
- * Whether changes may still be missing here: a collection is paused, or a log is not read up to the present. A commit
- * time in the future proves nothing, because a clock was set back.
+ * Whether changes may still be missing here: a collection is paused, or an edge lags. A commit time in the future
+ * counts as lag too: a clock was set back, so that time proves nothing.
  */
 const laggingSql = `select exists (select from pgquorum.pause)
   or exists (select from pgquorum.source s where s.log = $1 and (s.state <> 'ready' or not exists (
@@ -67,7 +69,7 @@ const laggingSql = `select exists (select from pgquorum.pause)
     having min(coalesce(p.commit_time, '-infinity')) > clock_timestamp() - interval '${laggingMs} milliseconds'
       and max(p.commit_time) < clock_timestamp() + interval '${laggingMs} milliseconds'))) as late`;
 const rowLost = 'the change has left out unchanged values, and no node has its whole row';
-/** The text after this in a message contains keys, which must not be logged. */
+/** In an error message, the text after this separator contains keys, which must not be logged. */
 const bothRows = ': the row with key ';
 const anyParkedSql = '(exists (select from pgquorum.parked) or exists (select from pgquorum.pause))';
 /** Finds a stream that has not reached this commit. */
@@ -98,7 +100,7 @@ class ParkedDrain {
   private readonly transactions = new Map<number, TransactionDrain>();
   /** The time of the last event that could have brought a missing row. Infinity while an edge lags. */
   private idleSinceMs = Infinity;
-  /** Whether one round since then has tried each waiting change on its own. */
+  /** Whether a round since `idleSinceMs` has tried each waiting change on its own. */
   private triedAll = false;
   private triesEach = true;
   private stirs = 0;
@@ -200,8 +202,8 @@ class ParkedDrain {
   }
 
   /**
-   * Whether a change has waited for another row for this part of the allowed time, and that row can no longer arrive.
-   * Everything that the origin wrote earlier has then been applied, or is parked here.
+   * Whether a change has waited for another row for the fraction `part` of the allowed time, and that row can no longer
+   * arrive. Everything that the origin wrote earlier has then been applied, or is parked here.
    */
   private async isOverdue(flow: Flow, one: ParkedChange, part = 1): Promise<boolean> {
     if (!this.triedAll || !this.isIdleFor(part)) return false;
@@ -263,7 +265,7 @@ class ParkedDrain {
     }
   }
 
-  /** While transactions of the flow are parked, their drain ends the pause. */
+  /** Ends the pause of a collection. While the flow has parked transactions, TransactionDrain does that instead. */
   private async endPause({ collection, origin, paused, hasTransactions }: Flow): Promise<void> {
     if (!paused || hasTransactions || !(await resumeCollection(this.session!, collection, origin))) return;
     this.options.logger.info({ collection, origin }, 'collection resumed');
@@ -305,7 +307,10 @@ class ParkedDrain {
     return true;
   }
 
-  /** A page may contain only some of the changes that must be applied together. */
+  /**
+   * Tries to apply more than one page of the flow in one transaction, because a page may contain only some of the
+   * changes that must be applied together.
+   */
   private async tryTogether(flow: Flow, page: readonly ParkedChange[]): Promise<boolean> {
     const all = await readParked(this.session!, flow, '0', oneTransactionLimit);
     return all.length > page.length && (await this.apply(all)) === null;
@@ -344,14 +349,15 @@ class ParkedDrain {
         if (!this.applier.isAbsent(one, flow.ended ? 0 : this.otherWithinMs)) return true;
         return this.deadLetter(one, { ...obstacle, message: rowLost });
       case 'operator':
-        // Other changes wait for those of a removed node, so store a dead letter at once. It can be replayed after the
-        // cause is repaired.
+        // The removal of a node waits for its parked changes, so store a dead letter at once instead of pausing. The
+        // dead letter can be replayed after the cause is repaired.
         if (flow.ended) return this.deadLetter(one, obstacle);
         await pauseCollection(this.session!, flow.collection, flow.origin, obstacle);
         return false;
       case 'wait-for-other': {
         if (actions === 'wait' && obstacle.acts) {
-          // Such a change becomes a dead letter only after the actions were tried, however late this round is.
+          // A change that triggers the actions of foreign keys becomes a dead letter only after these actions were
+          // tried, however late this round is.
           if (await this.isOverdue(flow, one, actingPart)) return this.tryOne(flow, one, 'version');
           this.willAct = true;
         } else {
@@ -367,8 +373,8 @@ class ParkedDrain {
   }
 
   /**
-   * A unique value that is still taken when all logs are read up to the present is a clash. Returns the message of the
-   * obstacle, with the keys of both rows if it is one.
+   * Notes a clash (clash.ts) if the change's unique value is still taken although no edge lags. Returns the message of
+   * the obstacle. For a clash, the message also names the keys of both rows.
    */
   private async noteIfClash(flow: Flow, one: ParkedChange, { sqlstate, message }: Obstacle): Promise<string> {
     if (!isCondition(sqlstate, 'unique_violation') || this.idleSinceMs === Infinity) return message;

@@ -28,8 +28,9 @@ export interface Fetched {
   /** Maps a change to the state that must be applied in its place. */
   readonly states: ReadonlyMap<WriteChange, WriteChange>;
   /**
-   * Every node has answered, and none has seen these changes. A node may still get one a moment later, so ask again
-   * before giving it up. The changes that are in neither list must be asked for again.
+   * Changes for which every node has answered that it has not seen them. A node may still get such a change a moment
+   * later, so ask again before giving the change up. Changes that are neither here nor in `states` must be asked for
+   * again.
    */
   readonly absent: readonly WriteChange[];
 }
@@ -110,9 +111,9 @@ export class StateFetcher implements AsyncDisposable {
     });
     const link = { client, catalog: new OriginCatalog(client) };
     this.#links.set(peer.name, link);
-    // `local`: a standby that is down must not delay the flush.
+    // With `synchronous_commit = local`, a standby that is down does not delay the flush.
     await client.query(`set lock_timeout = ${lockTimeoutMs}; set synchronous_commit = local`);
-    await requireConfirmedOn(client, peer, AbortSignal.abort()); // the next call asks again, so this one does not wait
+    await requireConfirmedOn(client, peer, AbortSignal.abort()); // does not wait: the next call asks again
     await link.catalog.reload();
     return link;
   }
@@ -162,6 +163,9 @@ async function readAt(
   return true;
 }
 
-/** A collection that was created again under the same name has other writes. */
+/**
+ * Whether the state can be applied in place of the change. The epochs must match, because a collection that was created
+ * again under the same name has other writes.
+ */
 const replaces = (state: WriteChange, change: WriteChange): boolean =>
   collectionEpochOf(state.version) === collectionEpochOf(change.version) && isVisible(state, change);

@@ -2,8 +2,8 @@
  * Applies the transactions of one origin that are parked whole, in the order that apply/parking/waits.ts requires. It
  * never waits for a transaction of another origin, which may be waiting for this one.
  *
- * A transaction is taken apart only if it could otherwise wait for ever. Its offending rows then stay parked as loose
- * changes, which parked-drain.pg.ts retries or turns into dead letters.
+ * A transaction is split into rows only if it could otherwise wait for ever. The rows that cannot be applied then stay
+ * parked on their own, as loose changes. parked-drain.pg.ts retries those, or turns them into dead letters.
  */
 import type { DataChange } from '../../model/changes/change.ts';
 import { countRowByRow, type RowByRowReason } from '../../platform/observability/row-by-row.ts';
@@ -57,17 +57,18 @@ interface Round {
   readonly signal: AbortSignal;
 }
 
-/** A transaction holds the locks of its other rows while it waits for one. */
+/** The timeout is short, because a transaction holds the locks of its other rows while it waits for one row. */
 const lockTimeoutMs = 300;
 /** After this many pages, the round ends, so that other origins and loose changes are tried too. */
 const pagesOfRound = 10;
 
 export class TransactionDrain {
   readonly #options: TransactionDrainOptions;
-  /** The roots that have failed in this pass over the parked transactions. */
+  /** The numbers of the transactions that have failed in this pass over the parked transactions. */
   readonly #failed = new Set<number>();
   /**
-   * The changes that were replaced since the page was read. The page still lists them, but they are no longer parked.
+   * The ids of the changes that DriftRecovery has replaced since the page was read. The page still lists them, but they
+   * are no longer parked.
    */
   readonly #replaced = new Set<string>();
   #pass = { beganMs: 0, failedMs: 0 };
@@ -80,7 +81,8 @@ export class TransactionDrain {
   async round(round: Round): Promise<boolean> {
     const { origin, roundMs, onPending } = this.#options;
     const { beganMs, failedMs } = this.#pass;
-    // A long pass restarts from time to time, because failed roots may succeed now. They get half the time at most.
+    // A long pass restarts from time to time, because the transactions that failed may succeed now. Retrying them takes
+    // at most half of the time.
     if (monotonicMs() - failedMs > Math.max(roundMs, failedMs - beganMs)) this.#failed.clear();
     if (this.#failed.size === 0) this.#pass = { beganMs: monotonicMs(), failedMs: monotonicMs() };
     for (let pages = 0; pages < pagesOfRound && !round.signal.aborted; pages += 1) {
@@ -149,7 +151,7 @@ export class TransactionDrain {
     waits: Waits<ParkedTransaction>,
   ): Promise<boolean> {
     if (obstacle.kind === 'too-slow' && one.rows.length > 1) return this.#divide(round, one, 'size');
-    // Other changes wait for those of a removed node, so these become dead letters instead of pausing a collection.
+    // The removal of a node waits for its parked changes. So they become dead letters instead of pausing a collection.
     if (obstacle.kind === 'poison' || (obstacle.kind === 'operator' && round.flows[0]!.ended))
       return this.#divide(round, one, 'refused');
     if (obstacle.kind === 'operator') return this.#recoverOrPause(round, one, obstacle, waits);
@@ -159,9 +161,9 @@ export class TransactionDrain {
   }
 
   /**
-   * Handles a transaction of which some rows could not be fetched. It stays whole while the nodes that may have them do
-   * not answer. It is taken apart in two cases: only some states were fetched (together they may not fit into memory),
-   * or no node has one of the rows.
+   * Handles a transaction of which some rows could not be fetched. The transaction stays whole while the nodes that may
+   * have these rows do not answer. It is split into rows in two cases: only some states were fetched (all of them
+   * together may not fit into memory), or no node has one of the rows.
    */
   async #applyFetched(round: Round, one: ParkedTransaction, needed: readonly NeededRow[]): Promise<boolean> {
     const { applier, wholeMs, onPending } = this.#options;
@@ -177,7 +179,8 @@ export class TransactionDrain {
 
   /**
    * Retries transactions that a constraint refuses, together with the transactions behind them, which may have the
-   * missing write. After some seconds they are taken apart. Otherwise they could block the write that they need.
+   * missing write. After `wholeMs`, a refused transaction is split into rows. Otherwise it could block the write that
+   * it needs.
    */
   async #cure(round: Round, refused: readonly ParkedTransaction[]): Promise<void> {
     const left: ParkedTransaction[] = [];
@@ -200,7 +203,10 @@ export class TransactionDrain {
     return (await applyTogether(rows, this.#applying(round, same))) === null;
   }
 
-  /** Applies what can be applied of a transaction, and loosens its offending rows. Returns true if no others remain. */
+  /**
+   * Applies as many rows of a transaction as possible. Rows that the node refuses stay parked as loose changes, outside
+   * the transaction. Returns true if the transaction has no rows left.
+   */
   async #divide(round: Round, one: ParkedTransaction, reason: RowByRowReason): Promise<boolean> {
     const left = await applyRowByRow(one.rows, this.#applying(round, same));
     const offends = ({ kind }: Obstacle): boolean =>
@@ -261,7 +267,8 @@ export class TransactionDrain {
     if (left === null) return one;
     const kept = new Set(left.map(({ id }) => id));
     for (const { id } of parked) if (!kept.has(id)) this.#replaced.add(id);
-    // A current row may need a write that is parked behind these changes, so they must not stand in its way.
+    // The origin's current row was refused, and may need a write that is parked behind these changes. So take the
+    // changes out of their transactions: then nothing waits behind them.
     const refused = new Set(left.filter((row) => row.isStateRefused && columnsOf(row) !== null));
     await loosen(round.session, [...refused]);
     countRowByRow(this.#options.target.name, 'constraint', refused.size);

@@ -1,8 +1,8 @@
 /**
- * Anti-entropy. The replicator of each node compares its share of the shards of all collections. It begins
- * with those that were compared longest ago, keeps to a rate limit, merges what differs, and purges tombstones where
- * all nodes are equal. The shares depend on which nodes are reachable, so the shards of an unreachable node are
- * compared too. If two nodes see different nodes for a while, some shards are compared twice, which does no harm.
+ * Anti-entropy. The replicator of each node compares its share of the shards of all collections. It begins with those
+ * that were compared longest ago, keeps to a rate limit, merges what differs, and purges tombstones where all nodes are
+ * equal. The shares depend on which nodes are reachable, so the shards of an unreachable node are compared too. If two
+ * nodes disagree for a while on which nodes are reachable, some shards are compared twice, which does no harm.
  *
  * The shards of a sharded collection are shared among their replicas. The other nodes are asked only for purging.
  */
@@ -64,7 +64,10 @@ const unreachable: PurgeBlocker = { waits: 'membership', detail: 'a node cannot 
 const shardsPerPass = 16;
 /** While its own shards are not due, a node checks this often whether it must take over those of other nodes. */
 const othersEveryMs = 60_000;
-/** The writes of a node that is silent for longer are copied between the others. A restart or failover is shorter. */
+/**
+ * If a node has been silent for longer than this, the other nodes copy its writes from each other. A restart or a
+ * failover takes less time.
+ */
 const silentMs = 10 * 60_000;
 const connection = { application: 'pgquorum verify', answerWithinMs: 30_000 };
 
@@ -141,7 +144,10 @@ async function dueCollections(options: AntiEntropyOptions, client: pg.Client): P
   });
 }
 
-/** Finishes the small collections that are equal and have nothing to purge, all at once. Returns the others. */
+/**
+ * Compares the small collections all at once. Those that are equal and have nothing to purge are done. Returns the
+ * others in `left`.
+ */
 async function verifySmall(
   options: AntiEntropyOptions,
   { client, due }: { readonly client: pg.Client; readonly due: readonly Due[] },
@@ -211,7 +217,10 @@ async function verifySome(
   return shards.length;
 }
 
-/** Returns `options.nodes` itself if all nodes are needed. */
+/**
+ * Returns the nodes that a pass over this collection needs. If it needs all nodes, the result is the array
+ * `options.nodes` itself.
+ */
 async function nodesToAsk(
   { me, nodes, intervalMs }: AntiEntropyOptions,
   client: pg.Client,

@@ -39,7 +39,7 @@ export interface PassOptions {
   readonly limiters?: Limiters | undefined;
   readonly logger: Logger;
   readonly signal: AbortSignal;
-  /** How long to wait for changes on their way. After that, a key counts as `inFlight`. */
+  /** How long to wait for changes that are still being replicated. After that, a key counts as `inFlight`. */
   readonly catchUpMs?: number;
   readonly pageKeys?: number;
   /** A node that is compared although it is still joining the shards. */
@@ -64,7 +64,7 @@ const lacksOnly = ({ lacking }: Confirmed, origins: ReadonlySet<number>): boolea
 /** The maximum number of checks for a key that keeps changing. */
 const roundsMax = 4;
 const catchUpMsDefault = 30_000;
-/** The time limit after a node was found to lag in this pass. */
+/** The wait for replication is cut to this time after a node was found to lag in this pass. */
 const laggingMs = 2000;
 
 export class CollectionPass implements AsyncDisposable {
@@ -175,8 +175,8 @@ export class CollectionPass implements AsyncDisposable {
   }
 
   /**
-   * Brings one node everything that the others had of these shards when this was called. Unlike a repair, it waits for
-   * no change log, and reports nothing: what differs is merged.
+   * Copies to one node everything that the other nodes had of these shards when this was called. Unlike a repair, it
+   * waits for no change log and reports nothing: it merges all keys that differ.
    */
   async gather(name: string, shards: readonly number[]): Promise<void> {
     const target = this.nodes.find((node) => node.name === name);
@@ -210,8 +210,8 @@ export class CollectionPass implements AsyncDisposable {
   async #unversioned(shards: ReadonlySet<number>): Promise<void> {
     const limit = this.#pageKeys;
     const repairs = this.#options.repair.kind !== 'none';
-    // Several holders may have such a row for the same key, and they are all checked together. After a repair none of
-    // them reports the key again.
+    // Several holders may have a row without a version for the same key. One check of the key covers all holders, so
+    // skip the keys that were checked already.
     const checked = new Set<string>();
     for (const node of this.nodes) {
       const nameOf = ({ key, shard }: { readonly key: KeyTexts; readonly shard: number }): string =>
@@ -250,7 +250,8 @@ export class CollectionPass implements AsyncDisposable {
 
   /**
    * Stores the remaining differences of `shard` for health. An earlier difference is cleared only if this pass would
-   * have found it. One node is enough to report a difference, so a node that cannot write does not fail the pass.
+   * have found it. Health finds a difference if one node has stored it, so a node that cannot write does not fail the
+   * pass.
    */
   async recordUnrepaired(shard: number): Promise<void> {
     const { collection, deep, logger } = this.#options;
@@ -336,8 +337,8 @@ export class CollectionPass implements AsyncDisposable {
     const { found: all, open } = await this.#confirm([...holders, ...guests], keys, horizon);
     const found = all.filter((one) => !lacksOnly(one, this.#unreachable));
     const late = all.filter((one) => !found.includes(one));
-    // The shard was moved meanwhile. A node that no longer holds it may lack keys, or have new ones, without any error.
-    // The next pass compares the new holders.
+    // The shard was moved meanwhile. A node that no longer holds it may lack keys, or have new ones, and that is no
+    // error. The next pass compares the new holders.
     if (found.length > 0 && joining === undefined && (await this.#hasMoved(shard))) {
       this.#report.inFlight += found.length + open.length;
       this.#undecided.add(shard);
@@ -364,14 +365,15 @@ export class CollectionPass implements AsyncDisposable {
     this.#report.inFlight += open.length + late.length;
     if (repair.kind !== 'none')
       await repairKeys({ ...options, repair: { kind: 'merge' } }, await this.#overdue(late));
-    // Merging does no harm, and the missing changes may never arrive.
+    // Also merge the keys without a verdict. Merging does no harm, and their missing changes may never arrive.
     if (repair.kind !== 'none' && this.#options.mergeOpen !== false && open.length > 0)
       await repairKeys({ ...options, repair: { kind: 'merge' } }, open);
   }
 
   /**
-   * These keys lack only writes of unreachable origins. If an origin returns soon, its change log brings them in whole
-   * transactions, whereas a copy would split them. Returns the keys whose origins have been away for too long to wait.
+   * The keys in `late` lack only writes of unreachable origins. If such an origin returns soon, its change log brings
+   * the writes in whole transactions, whereas a copy would split the transactions. Returns the keys whose origins have
+   * been away for so long that they should be copied now.
    */
   async #overdue(late: readonly Confirmed[]): Promise<readonly Confirmed[]> {
     const { silentMs } = this.#options;

@@ -1,10 +1,10 @@
 /**
  * Compares what nodes have of a key, and separates real differences from changes that are still on their way. Pure.
  *
- * The rule: all nodes are read once (`then`). Everything committed on any of them by that time is applied on the
- * others. Then all are read again (`now`). A difference is real if a node still lacks something that another had seen
- * `then`, or if nothing has changed and they still differ. Otherwise the key was written again meanwhile, and no
- * verdict is possible yet.
+ * The rule: all nodes are read once (`then`). The caller waits until everything committed on any node by that time is
+ * applied on the others. Then all are read again (`now`). A difference is real if a node still lacks something that
+ * another had seen `then`, or if nothing has changed and they still differ. Otherwise the key was written again
+ * meanwhile, and no verdict is possible yet.
  */
 import { emptyClock, includes, join, type Clock } from '../../model/clocks/clock.ts';
 
@@ -58,8 +58,8 @@ export const differenceKinds = [
 export type DifferenceKind = (typeof differenceKinds)[number];
 
 /**
- * Returns null if the nodes agree. Differences that merging can repair come first: the others can be judged only after
- * that.
+ * Returns null if the nodes agree. Differences that merging can repair are reported first, because the other kinds can
+ * be judged only after the merge.
  */
 export function differenceOf(views: KeyViews): DifferenceKind | null {
   const all = [...views.values()];
@@ -89,7 +89,7 @@ const sameView = (a: KeyView, b: KeyView): boolean =>
   includes(a.seen, b.seen) &&
   includes(b.seen, a.seen);
 
-/** Whether every node has `now` all that any node had seen `then`. Dots below `horizon` are ignored. */
+/** Whether every node has, in `now`, everything that any node had seen in `then`. Dots below `horizon` are ignored. */
 export function hasAll(then: KeyViews, now: KeyViews, horizon: Clock): boolean {
   for (const had of then.values()) {
     if (had.purged) continue;

@@ -24,8 +24,8 @@ const bucketSql = (key: string): string => `(${hash(key)} & ${buckets - 1})::int
 const vectorTypes: ReadonlySet<string> = new Set(['vector', 'halfvec', 'sparsevec']);
 
 /**
- * The columns to compare, sorted by name because nodes may have them in different orders. Generated columns follow from
- * the others.
+ * The columns to compare, sorted by name because nodes may have them in different orders. Generated columns are left
+ * out, because they are computed from the others.
  */
 export const comparedColumns = (table: TargetTable): TargetTable['columns'] =>
   table.columns.filter((column) => !column.generated).toSorted((a, b) => (a.name < b.name ? -1 : 1));
@@ -52,7 +52,7 @@ const horizon = `($1::jsonb -> v.shard::text)`;
 const seenBeyond = (clock: string): string => `case when ${clock} is null then ${seen} else
   (select coalesce(jsonb_object_agg(e.key, e.value), '{}') from jsonb_each(${seen}) e
    where (e.value)::bigint > coalesce((${clock} ->> e.key)::bigint, 0)) end`;
-/** Counts as absent: the SQL form of `isPurged` in model/versioning/purge.ts. */
+/** SQL: the version `v` is purged and counts as absent. This is `isPurged` of model/versioning/purge.ts. */
 const purged = (table: TargetTable): string =>
   `(v.deleted and coalesce(pgquorum.clock_includes(${horizon}, ${seen}), false)
     and not exists (select from ${openRecords(table)} and c.key = ${keyTextSql(inVersions(table), 'v.')}))`;

@@ -3,8 +3,8 @@
  * another gave it a child. No error shows them, because foreign keys do not check replicated rows if the role may
  * switch them off.
  *
- * A check reads both tables. So it runs only if the statistics of Postgres show writes that could leave such rows, and
- * the loop then pauses a hundred times as long as it has worked.
+ * A check reads the child table and the parent table. So it runs only if the statistics of Postgres show writes that
+ * could leave such orphans. After a check, the loop pauses a hundred times as long as the check took.
  */
 import { addAbortListener } from 'node:events';
 import type pg from 'pg';
@@ -35,7 +35,10 @@ const writesSql = (table: string, ways: readonly string[]): string =>
       select ${table} union all select h.inhrelid from pg_inherits h join tree on h.inhparent = tree.oid)
     select sum(${ways.map((way) => `pg_stat_get_tuples_${way}(tree.oid)`).join(' + ')}) from tree)`;
 
-/** While there are orphans, the writes that can resolve them count too. */
+/**
+ * SQL: `writes` counts the writes that can create orphans, and `cures` those that can resolve them. `cures` matters
+ * only while there are orphans.
+ */
 const writes = `(${writesSql('f.conrelid', ['inserted', 'updated'])}
   + ${writesSql('f.confrelid', ['updated', 'deleted'])})`;
 const cures = `(${writesSql('f.conrelid', ['deleted'])} + ${writesSql('f.confrelid', ['inserted'])})`;
@@ -44,7 +47,10 @@ const cures = `(${writesSql('f.conrelid', ['deleted'])} + ${writesSql('f.confrel
 const isCheckedSql = `c.name is not null and f.convalidated
   and not exists (select from pgquorum.shard_map m where m.collection = p.name)`;
 
-/** Children are not counted while their parents may still be copied, or are kept out by another problem. */
+/**
+ * The foreign keys that are due for a check. None is checked while parent rows may still be copied, or are held back by
+ * a pause, a parked change or a clash.
+ */
 const dueFrom = `${foreignKeysFrom}
   left join pgquorum.reference_check k on k.collection = c.name and k.foreign_key = f.conname
   where ${isCheckedSql} and k.writes is distinct from ${writes} + case when k.orphans > 0 then ${cures} else 0 end

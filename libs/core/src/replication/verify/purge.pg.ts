@@ -1,8 +1,8 @@
 /**
- * Purges tombstones of shards that were just found equal on all nodes. The rounds are those of
- * model/versioning/purge.ts, the order of steps that of replication/purging/horizon.pg.ts. This needs two proofs: the
- * positions of all logs show that every node has applied all writes up to certain counters, and the comparison shows
- * that none of them was lost on the way.
+ * Purges tombstones of shards that were just found equal on all nodes. model/versioning/purge.ts describes the rounds,
+ * and replication/purging/horizon.pg.ts the order of the steps. A purge needs two proofs: the positions of all logs
+ * show that every node has applied all writes up to certain counters, and the comparison shows that none of them was
+ * lost on the way.
  *
  * Nothing is purged while a member is unreachable, while a log is not caught up, or while the collection has parked
  * changes or dead letters.
@@ -156,7 +156,10 @@ export class Purger {
     return clock;
   }
 
-  /** Leaves out shards without tombstones to purge, because their horizons hide no key. */
+  /**
+   * Publishes the raised horizons. Leaves out shards without tombstones to purge, because their horizons make no key
+   * count as absent.
+   */
   async #announce(raised: readonly Raised[]): Promise<void> {
     const { collection, home, nodes, onRaised } = this.#options;
     const horizons: [number, { clock: Clock; hlc: string }][] = [];

@@ -1,9 +1,9 @@
 /**
  * Repairs keys in which nodes differ. Versions are merged as whole states: first from all nodes into one, then from
- * there into the others, so that all end up equal. A row without a version is stamped first, with the lowest possible
- * time. It therefore wins over nothing, and is kept as a loser if other nodes have a version. If rows were changed
- * without firing the triggers and all nodes have the same version, only the operator can decide: the rows of the
- * preferred node get a new version.
+ * there into the others, so that all end up equal. A row without a version first gets a version with the lowest
+ * possible time. So it never wins a conflict, and is kept as a loser if other nodes have a version. If rows were
+ * changed without firing the triggers and all nodes have the same version, only the operator can decide: the rows of
+ * the preferred node get a new version.
  */
 import { UnversionedRows } from '../apply/target/outcomes.ts';
 import { stampRows } from '../apply/target/stamp.pg.ts';
@@ -44,14 +44,14 @@ export interface RepairOptions {
   /** The nodes that hold the shard of the keys. */
   readonly holders: readonly VerifyNode[];
   /**
-   * Other nodes that have something of these keys. It is copied to the holders. Later it is cleaned up on these nodes,
-   * like everything that is written to a node that does not hold the shard.
+   * Nodes that do not hold the shard, but have data of these keys. That data is copied to the holders. Later it is
+   * cleaned up on these nodes, like everything that is written to a node that does not hold the shard.
    */
   readonly guests: readonly VerifyNode[];
   readonly horizon: Clock;
   /**
-   * All holders have the same purge horizon, so none of them was restored to an earlier state. If one lacks a version,
-   * it has lost it.
+   * True if all holders have the same purge horizon, so that none of them was restored to an earlier state. A holder
+   * that lacks a version has then lost it.
    */
   readonly even: boolean;
   readonly limiters: Limiters | undefined;

@@ -19,9 +19,9 @@ export interface SmallOptions {
 }
 
 export interface SmallFound {
-  /** The nodes that took part. The share of `me` follows from its place among them. */
+  /** The nodes that took part. The position of `me` among them decides which shards `me` verifies. */
   readonly nodes: readonly ClusterNode[];
-  /** The collections in which that share is equal, and the number of its versions. */
+  /** Maps each collection in which those shards are equal to the number of versions in those shards. */
   readonly equal: ReadonlyMap<string, number>;
 }
 
@@ -33,7 +33,10 @@ interface Summary {
 
 const connection = { application: 'pgquorum verify', answerWithinMs: 30_000 };
 const collectionsPerStatement = 100;
-/** The statement locks many tables. It times out before the deadlock check of a user who waits for one of them. */
+/**
+ * The statement locks many tables. With this short timeout it gives up before the deadlock check of a user who waits
+ * for one of these tables.
+ */
 const lockTimeoutMs = 100;
 
 export async function compareSmall(
@@ -82,7 +85,8 @@ async function onAllNodes(
     return tables.filter(({ collection }) => names.every((ofNode) => ofNode.has(collection)));
   } catch (cause) {
     if (!isDatabaseError(cause)) throw cause;
-    // The passes go on without that node, or report its error.
+    // The passes over single collections (collection-pass.pg.ts) continue without the failing node, or report its
+    // error.
     return [];
   }
 }

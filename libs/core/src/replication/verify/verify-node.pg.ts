@@ -56,7 +56,7 @@ export class VerifyNode {
   readonly client: pg.Client;
   readonly #deep: boolean;
   readonly #withJoining: boolean;
-  /** The node is still joining the cluster. Missing data is no difference. */
+  /** The node is still joining the cluster, so data that it lacks does not count as a difference. */
   readonly joining: boolean;
   readonly #roles: ReadonlyMap<number, string>;
   #horizons = '{}';

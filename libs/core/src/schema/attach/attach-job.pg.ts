@@ -34,7 +34,7 @@ export interface AttachJobOptions {
   readonly logger: Logger;
   /** How fast rows are copied into a table that was attached again. */
   readonly limiters?: Limiters | undefined;
-  /** The most rows of a batch. */
+  /** The maximum number of rows in a batch. */
   readonly batchRows?: number;
   /** The job gives up if nothing arrives on any node for this time. */
   readonly stallMs?: number;
@@ -43,8 +43,8 @@ export interface AttachJobOptions {
 const firstBatchRows = 1000;
 const countedMax = 1_000_000;
 /**
- * How many times columns may be renamed or dropped while the job runs. If it still fails after that, there is another
- * cause.
+ * How often the job retries because a column was renamed or dropped while it ran. After that, the error must have
+ * another cause.
  */
 const renamesMax = 20;
 const columnsEveryMs = 500;
@@ -108,8 +108,8 @@ class Attaching {
   }
 
   /**
-   * Somebody is renaming or dropping a column, on one node after the other. This waits until all nodes have the same
-   * columns.
+   * Waits until all nodes have the same columns. They differ while somebody renames or drops a column on one node after
+   * the other.
    */
   async #awaitColumns(cause: Error): Promise<void> {
     const { job, stallMs } = this.#place;
@@ -129,7 +129,10 @@ class Attaching {
     return new Set(columns.map((names) => JSON.stringify(names.toSorted()))).size === 1;
   }
 
-  /** Returns an error if the table was replaced in the meantime. That explains any other error. */
+  /**
+   * Returns an error if the table was replaced while the job ran. The caller reports it instead of the error that it
+   * has caught.
+   */
   async #change(): Promise<PgquorumError | null> {
     const changes = await Promise.all(
       this.#place.clients.map((client) => findChange(client, this.#collection)),
@@ -195,7 +198,8 @@ class Attaching {
       collection: this.#collection,
       stamped,
       same: agreed,
-      // Conflicts that users have resolved in the meantime make this number smaller.
+      // The conflicts that the attach has caused. The number is too low if users have resolved conflicts in the
+      // meantime.
       conflicts: Math.max(0, open - (conflicts ?? 0)),
     };
   }
@@ -211,8 +215,8 @@ class Attaching {
   }
 
   /**
-   * Uses separate connections without a deadline for answers, because building an index may take long. Meanwhile the
-   * progress counts indexes instead of rows.
+   * Builds the deferred vector indexes. Uses separate connections without a deadline for answers, because a build may
+   * take long. Meanwhile the progress counts indexes instead of rows.
    */
   async #index({ schema, table }: CollectionRow['table']): Promise<void> {
     const { nodes, clients, job } = this.#place;
@@ -241,14 +245,15 @@ async function stampAll(filling: Filling, withRows: readonly boolean[]): Promise
   const { clients, progress, table } = filling;
   const log = await clients[0]!.query<{ log: string }>('select log from pgquorum.node');
   const isWal = log.rows[0]!.log === 'wal';
-  // A guess is enough: a node refuses a batch if it already has one of the batch's rows.
+  // Which nodes have rows without versions. The result may become outdated, which does no harm: a node refuses a
+  // directly loaded batch if it already has one of the batch's rows.
   const withOwnRows = await Promise.all(
     clients.map(
       async (client, at) => withRows[at] && (await client.query(unversionedSql(table))).rows.length > 0,
     ),
   );
   for (let { node } = progress.at; node < clients.length; node += 1) {
-    // The node had no rows, and those that it has received since have versions.
+    // Skip a node that had no rows. The rows that it has received since then have versions already.
     if (!withRows[node]) {
       await progress.note({}, { done: Math.floor((progress.total ?? 0) / (2 * clients.length)) });
       continue;

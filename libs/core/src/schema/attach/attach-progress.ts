@@ -67,12 +67,12 @@ export class AttachProgress {
     this.#at = { ...beginning, of };
   }
 
-  /** Where the present phase continues on this node. */
+  /** The position at which the present phase continues on this node. */
   placeOn(node: number): Pick<Progress, 'after' | 'left'> {
     return this.#at.node === node ? this.#at : { after: null, left: 0 };
   }
 
-  /** The checkpoint is durable when this resolves. */
+  /** Updates the progress, and stores it as the job's checkpoint. The checkpoint is durable when this resolves. */
   async note(
     change: Partial<Progress>,
     added: Partial<Pick<Progress, 'done' | 'stamped' | 'agreed'>> = {},

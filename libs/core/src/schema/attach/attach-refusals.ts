@@ -335,7 +335,10 @@ function sequenceRefusals(nodes: readonly NodeTable[], { allow }: AttachRequest)
   }));
 }
 
-/** An empty table gets the rows of other nodes. If attach makes the table, it builds these indexes afterwards. */
+/**
+ * Warns of vector indexes on an empty table, because they slow down copying the rows of other nodes into it. If attach
+ * creates the table itself, it builds these indexes after the copy.
+ */
 function slowIndexes(holders: readonly { readonly node: string; readonly table: ExistingTable }[]): string[] {
   if (!holders.some(({ table }) => table.hasRows)) return [];
   return holders.flatMap(({ node, table }) => {

@@ -36,7 +36,7 @@ export interface AttachRequest {
  */
 export type Merge = { readonly kind: 'all' } | { readonly kind: 'only'; readonly node: string };
 
-/** These are refused unless the caller allows them. */
+/** Risky features of a table. Attach refuses a table that has them, unless the caller allows them. */
 export interface Allowed {
   readonly uniqueConstraints: boolean;
   readonly sequences: boolean;

@@ -1,17 +1,17 @@
 /**
- * Makes existing tables collections on every node, or refuses with all reasons. `installTables` takes a list: the
+ * Turns existing tables into collections on every node, or refuses with all reasons. `installTables` takes a list: the
  * attach of one table passes one, and the attach of a schema (whole/job.pg.ts) passes all of its tables.
  *
  * One transaction per node creates the version tables and the triggers, and adds the tables to the publication. It
- * holds `share row exclusive` locks, so running writes end before, and later writes get versions. The transactions
- * commit when the collections are decided. If a crash comes between the commits, repeating the call finishes the work.
- * Rows that already exist get their versions afterwards (backfill.pg.ts).
+ * holds `share row exclusive` locks, so it waits for running writes, and later writes get versions. The transactions
+ * commit when the cluster has decided to create the collections. If a crash comes between the commits, repeating the
+ * call finishes the work. Rows that already exist get their versions afterwards (backfill.pg.ts).
  *
  * If several nodes have rows that differ, nothing is changed until the caller says what to do with them.
  *
  * The same call attaches a table again that was dropped and created again on some nodes (changed-table.ts). Normally
- * the other nodes keep their collection, and these nodes get their rows from them (attach-job.pg.ts). But if only the
- * new table counts, or if no node has the old table, the collection starts again on all nodes.
+ * the other nodes keep their collection, and these nodes get their rows from them (attach-job.pg.ts). But if the caller
+ * keeps only the rows of the new table, or if no node has the old table, the collection starts again on all nodes.
  */
 import type pg from 'pg';
 import type { NodeAddress } from '../../platform/config/settings.ts';
@@ -100,7 +100,7 @@ interface Found {
 
 /** The wait for the table lock must be short, because new writes of users queue behind it. */
 const lockTimeoutMs = 3000;
-/** Writers of these tables wait until all of them are done. */
+/** The maximum number of tables in one transaction. Their writers are blocked until all of them are attached. */
 const batchMax = 20;
 /**
  * A user's transaction may hold one table of a batch and wait for another. The batch gives up before Postgres checks
@@ -120,9 +120,9 @@ export async function attachCollection(options: AttachOptions): Promise<AttachOu
 }
 
 /**
- * The caller has checked the tables, and compared their rows. A batch of them shares one transaction on each node and
- * one decision, so that it waits for far nodes only once. Where the tables of the nodes differ in details, the table of
- * the first node is the model.
+ * Installs the collections on all nodes. The caller has checked the tables, and compared their rows. A batch of tables
+ * shares one transaction on each node and one decision, so that it waits for distant nodes only once. If a table
+ * differs in details between nodes, the table of the first node is the model.
  */
 export async function installTables(
   tables: readonly TableToAttach[],
@@ -150,7 +150,10 @@ export async function previewAttach(options: AttachOptions): Promise<AttachPrevi
   return { created: plan.missing, warnings: plan.warnings, rows };
 }
 
-/** Changes nothing. Locks no table of users, because a request that is refused must not block anybody. */
+/**
+ * Plans the attach and compares the rows, but changes nothing. Locks no table of users, because a request that is
+ * refused must not block anybody.
+ */
 async function examine(options: AttachOptions): Promise<{ plan: Plan; rows: RowReport | null }> {
   const { plan, compared } = await changing({ ...options, needsAll }, async (change) => {
     const [planned] = await planAll(change, [options], options);
@@ -169,15 +172,15 @@ async function examine(options: AttachOptions): Promise<{ plan: Plan; rows: RowR
  */
 async function comparedNodes({ found, table }: Plan): Promise<ComparedNode[]> {
   const kept = found.filter(({ existing, changed }) => existing !== null && changed === null);
-  // A table that replaces another one may be empty on purpose, so it counts. A table without rows that is attached for
-  // the first time is just filled.
+  // A table that replaces another one may be empty on purpose, so it is compared even without rows. An empty table that
+  // is attached for the first time is not compared: it just gets the rows of the other nodes.
   const counts = ({ inspected, changed }: Found): boolean =>
     inspected.table !== null && (inspected.table.hasRows || (changed !== null && kept.length > 0));
   const fresh = found.filter((one) => !kept.includes(one) && counts(one));
   const compared = fresh.map(({ node }) => ({ node, versioned: false }));
   const model = kept.find(counts) ?? kept[0];
   if (model === undefined || fresh.length === 0) return compared;
-  // An attach that was interrupted may have committed only on nodes that are still to be filled.
+  // An interrupted attach may have committed only on nodes whose tables are still empty. Do not compare such a table.
   const isUnfilled =
     !counts(model) &&
     fresh.every(({ changed }) => changed === null) &&
@@ -185,7 +188,10 @@ async function comparedNodes({ found, table }: Plan): Promise<ComparedNode[]> {
   return isUnfilled ? compared : [{ node: model.node, versioned: true }, ...compared];
 }
 
-/** Keeps the order of the request's nodes. A node that still has a dropped collection of a name drops it first. */
+/**
+ * Plans the attach of each table, with the nodes in the order of the request. If a node still has a dropped collection
+ * of the same name, that collection is removed first.
+ */
 async function planAll(
   change: OpenChange,
   tables: readonly TableToAttach[],
@@ -216,7 +222,9 @@ async function inspect(
   return { client, node, existing, changed: rows[0] ?? null, inspected, role };
 }
 
-/** Takes one round trip, and skips the tables that the node lacks. A single table may wait longer than a batch. */
+/**
+ * Locks the tables in one round trip, and skips those that the node lacks. A single table may wait longer than a batch.
+ */
 function lockTables(client: pg.Client, tables: readonly TableToAttach[], node: string): Promise<void> {
   const locks = tables.map(({ request, destroysOn = [] }) => {
     // Dropping triggers or deleting rows needs the strongest lock. Take it at once. Taking it later may cause a
@@ -299,7 +307,8 @@ function check({ name, request }: TableToAttach, found: readonly Found[], decide
     .flatMap((one) => one.inspected.table ?? []);
   const like = modelOf(tables);
   const live = mode === 'reset' ? null : decided.live;
-  // The request for a schema has no options for single tables, so it finishes an attach as it was decided.
+  // A request to attach a schema has no options for single tables. So if an attach of this table was decided earlier,
+  // keep the definition of that decision.
   const isKept = live !== null && (mode === 'refill' || request.withSchema === true);
   const definition = isKept ? live.definition : attachedDefinition(like, request, live?.definition);
   if (
@@ -376,7 +385,7 @@ async function install(
   await change.onEach(({ client, name }) => lockTables(client, tables, name));
   const plans = await planAll(change, tables, options);
   const outcomes: AttachOutcome[] = [];
-  // One table after the other, because this uses savepoints.
+  // Handle one table after the other, because creating and emptying a table use savepoints.
   for (const plan of plans) {
     const { todo, definition, missing: created, warnings } = plan;
     const notes = await awaitAll(
@@ -393,7 +402,8 @@ async function install(
       warnings: [...warnings, ...notes.flat()],
     });
   }
-  // With a new epoch, changes of the old table that are still on their way do not get into the new one.
+  // A reset gives the collection a new epoch, so that changes of the old table that are still on their way are not
+  // applied to the new table.
   const epochOf = ({ mode, decided }: Plan): number => (mode === 'reset' ? change.nextEpoch : decided.epoch);
   const creations = plans
     .filter(({ mode, decided }) => mode === 'reset' || decided.live === null)
@@ -411,7 +421,7 @@ function statementsOn(
   { todo, decided, mode, table, definition }: Plan,
   epoch: number,
 ): string[] {
-  // This finishes an attach that was decided before.
+  // If the attach was decided earlier, no new decision follows. So record here that the node is up to date.
   const recording =
     mode === 'begin' && decided.live !== null && todo.length > 0 ? [markReconciledSql(decided)] : [];
   const one = todo.find((found) => found.node.name === node);
@@ -461,8 +471,8 @@ async function createTable(
 }
 
 /**
- * If an attach was interrupted, a table that it has created may not have its vector indexes yet. So this takes a table
- * that has them, if there is one. The row estimate is that of the largest table.
+ * Chooses the table that serves as the model for other nodes. Prefers one with vector indexes, because a table that an
+ * interrupted attach has created may not have them yet. The row estimate is that of the largest table.
  */
 const modelOf = (tables: readonly ExistingTable[]): ExistingTable => ({
   ...(tables.find(({ indexes }) => indexes.some(isVectorIndex)) ?? tables[0]!),

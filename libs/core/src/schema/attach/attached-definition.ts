@@ -34,7 +34,8 @@ export function attachedDefinition(
   request: AttachRequest,
   known?: CollectionDefinition,
 ): CollectionDefinition {
-  // After a move to another model, the table may still have the old column, as its first one.
+  // Prefer the known embedding column. After a move to another embedding model, the first vector column of the table
+  // may still be the old one.
   const embedding = embeddingColumn(
     table,
     request.embedding ?? (known?.embedder && known.attached?.embedding) ?? undefined,
@@ -69,7 +70,7 @@ export function attachedDefinition(
   };
 }
 
-/** In these types, two values are equal only if their texts are. */
+/** The types that a tenant column may have. Two values of such a type are equal only if their texts are equal. */
 const tenantTypes: readonly string[] = ['text', 'bigint', 'uuid'];
 
 function tenantColumn({ key, columns }: ExistingTable, named: string): string {
@@ -85,7 +86,7 @@ function tenantColumn({ key, columns }: ExistingTable, named: string): string {
   return named;
 }
 
-/** Bits may be flags. So a column of type bit is used for vectors only if the caller names it. */
+/** A column of type bit may hold flags instead of vectors. So it is chosen only if the caller names it. */
 function embeddingColumn(table: ExistingTable, named: string | undefined): ExistingColumn | null {
   if (named === undefined)
     return table.columns.find((column) => isVector(column) && column.baseType !== 'bit') ?? null;
@@ -168,6 +169,8 @@ export function attachedTable(
   };
 }
 
-/** Postgres has no estimate for a table that is too small to be analyzed. */
+/**
+ * A small table gets fewer shards. A table without a row estimate counts as small: Postgres has not analyzed it yet.
+ */
 const shardsFor = ({ rowsEstimated }: ExistingTable, { shards }: AttachRequest): number =>
   rowsEstimated > small.rowsMax ? shards : Math.min(shards, small.shards);

@@ -1,14 +1,15 @@
 /**
- * Gives versions to the rows that a table had before it was attached, in batches in key order. If a transaction writes
- * a version without its row, capture reads both again and sends them. So existing rows reach the other nodes, in order
- * with all other writes. The rows of a large table go directly to near nodes that have none (direct-load.pg.ts).
+ * Gives versions to the rows that a table had before it was attached, in batches in key order. When the change log has
+ * a version without its row, the reader of the log fetches both and sends them. So existing rows reach the other nodes,
+ * in order with all other writes. The rows of a large table go directly to nearby nodes that have no rows
+ * (direct-load.pg.ts).
  *
  * If several nodes have the same row (because they were restored from one dump), it gets one version on all of them. So
  * it is not sent, and there is no conflict. The other nodes commit the version before it is committed here. If the
  * commit here fails, the key gets a later dot here, and its clock covers the version that the other nodes have.
  *
  * Memory: the keys of one batch. After a crash, at most one batch is repeated, and no row gets a second version. This
- * job and users do not block each other: if a row is in use, the batch is made smaller, and at last the row is left for
+ * job and users do not block each other: if a row is in use, the batch is made smaller, and finally the row is left for
  * the next round.
  */
 import type pg from 'pg';
@@ -28,7 +29,7 @@ import {
 import type { AttachProgress, Progress } from './attach-progress.ts';
 import { openDirectLoad, type DirectLoad } from './direct-load.pg.ts';
 
-/** All steps of the job share this. They name a node by its index in `nodes`. */
+/** The context that all steps of the attach job share. The steps name a node by its index in `nodes`. */
 export interface Filling {
   readonly job: JobHandle;
   readonly progress: AttachProgress;
@@ -38,7 +39,7 @@ export interface Filling {
   readonly table: StampedTable;
   /** The columns that are compared. */
   readonly columns: readonly string[];
-  /** The limits of a batch. */
+  /** The number of rows in the first batch, and the maximum for later ones. */
   readonly batchRows: { readonly first: number; readonly max: number };
   /** The job gives up if nothing arrives for this time. */
   readonly stallMs: number;
@@ -68,10 +69,16 @@ const givesWay = { settings: { lock_timeout: 200 } };
 const roundPauseMs = 500;
 /** The target duration of a batch. Users who write one of its rows wait until it ends. */
 export const batchMs = 500;
-/** A refused batch goes through the change log. After this many refusals in a row, all rows do. */
+/**
+ * If a node refuses a directly loaded batch, the batch goes through the change log. After this many refusals in a row,
+ * all remaining batches go that way.
+ */
 const refusalsMax = 4;
 
-/** Repeats until a round skips no row. Rows that are written in the meantime get their versions from the triggers. */
+/**
+ * Gives versions to the rows of one node, in rounds, until a round skips no row. Rows that are written in the meantime
+ * get their versions from the triggers.
+ */
 export async function backfill(options: BackfillOptions): Promise<void> {
   const skipsNone = async (pauses: number): Promise<boolean> =>
     (await round(
@@ -120,7 +127,7 @@ async function round(options: BackfillOptions, from: Pick<Progress, 'after' | 'l
 
 class LoadRefused extends Error {}
 
-/** Decides which batches are loaded directly. A small table is not worth the connections. */
+/** Decides which batches are loaded directly. For a small table, opening the connections costs more than it saves. */
 class DirectLoads implements AsyncDisposable {
   readonly #options: BackfillOptions;
   readonly #stack = new AsyncDisposableStack();
@@ -208,6 +215,6 @@ async function applyOnPeer(other: pg.Client, text: string, versions: string): Pr
     return taken.rows.map(({ key }) => key);
   } catch (cause) {
     if (!isLockConflict(cause)) throw cause;
-    return []; // they get no version there, and are merged when ours arrive
+    return []; // the peer's rows get no version now, and are merged when this node's rows arrive
   }
 }

@@ -15,7 +15,7 @@ import { unversionedHlcSql, type StampedTable } from '../../collections/unversio
 
 export interface ComparedNode {
   readonly node: NodeAddress;
-  /** True if the rows have versions on this node. Then the versions count when rows are merged. */
+  /** True if the rows have versions on this node. The versions then decide which row wins a merge. */
   readonly versioned: boolean;
 }
 

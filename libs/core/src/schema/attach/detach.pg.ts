@@ -4,8 +4,9 @@
  *
  * Invariant: every write that commits while the table is attached is on all nodes afterwards, unless the caller forces
  * the detach. So the changes are drained and the rows compared while writes go on (drain.pg.ts). Then the table is
- * closed, the last changes are drained, and it is detached. Only locks close it, and they end with their sessions: an
- * interrupted detach leaves nothing behind. Once it is decided, nodes that have not committed catch up by themselves.
+ * closed to writes, the last changes are drained, and it is detached. The table is closed only by locks, which end with
+ * their sessions: an interrupted detach leaves nothing behind. Once the detach is decided, nodes that have not
+ * committed catch up by themselves.
  *
  * Users can still read the closed table. Dropping its triggers would block them, so until the commit the triggers stay
  * and do nothing.
@@ -39,7 +40,7 @@ const needsAll =
   'a table can be detached only while all nodes can be reached, because each may have rows that the others lack';
 
 const attempts = 4;
-/** Users have to wait behind a lock request that waits, so it must not wait long. */
+/** The lock timeout for dropping the triggers. It is short, because users queue behind a waiting lock request. */
 const triggersWithinMs = 3000;
 /** Limits how long writers are locked out during the last drain: `factor` times as long as the previous drain took. */
 const closed = { leastMs: 2000, mostMs: 10_000, factor: 3 };
@@ -84,7 +85,10 @@ export async function detachCollection(options: DetachOptions): Promise<void> {
   );
 }
 
-/** Returns false if `close` finds a node behind. Its locks are then released, and nothing is changed. */
+/**
+ * Detaches the table. Returns false if `close` finds that a node lacks changes. The locks are then released, and
+ * nothing is changed.
+ */
 async function detachIf(
   options: DetachOptions & { readonly epoch: number; readonly open: readonly Session[] },
   close: (steps: Pick<Closing, 'lock' | 'commit'>) => Promise<void>,
@@ -119,8 +123,8 @@ async function detachIf(
 }
 
 /**
- * Sends one message, so that readers are not blocked during a round trip. If the table is busy or the node is lost, the
- * node's replicator drops the triggers later.
+ * Drops the triggers with a single message to the server, so that readers are not blocked during a round trip. If the
+ * table is busy or the node is lost, the node's replicator drops the triggers later.
  */
 async function dropTriggers(client: pg.Client, decided: DecidedCollection): Promise<void> {
   try {

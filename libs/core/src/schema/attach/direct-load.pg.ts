@@ -1,10 +1,10 @@
 /**
  * Brings the rows of a backfill's batch directly to nodes that have no rows of their own (replication/copy/load.pg.ts).
- * They then need not pass through the change log.
+ * The rows then need not pass through the change log.
  *
  * Invariant: a version is kept out of the log only if all other nodes have committed it, and nobody else reads the log.
- * So they commit first. If one refuses, the batch is rolled back here, and its keys get later dots. The nodes before
- * that one keep the batch, and the later versions replace it.
+ * So the other nodes commit first. If one of them refuses, the batch is rolled back here, and its keys get later dots.
+ * The nodes that have already committed keep the batch, and the later versions replace it.
  */
 import type pg from 'pg';
 import { OriginCatalog, type PublishedCollection } from '../../changelog/door.pg.ts';
@@ -32,7 +32,10 @@ export interface StampedBatch {
   readonly stamped: number;
 }
 
-/** Call it in the transaction that has written the versions. Returns false if that must be rolled back. */
+/**
+ * Loads a batch on the other nodes. Call it in the transaction that has written the versions. Returns false if that
+ * transaction must be rolled back.
+ */
 export type DirectLoad = (batch: StampedBatch) => Promise<boolean>;
 
 export interface DirectLoadOptions {
@@ -48,11 +51,14 @@ export interface DirectLoadOptions {
  */
 const roundTripMsMax = 20;
 
-/** The members stay the same until the batch is committed. A new stream of changes begins only after that. */
+/**
+ * SQL: checks who reads the change log. No node can be added until the batch is committed, and a new change stream
+ * begins only after that commit.
+ */
 const readersSql = `select pgquorum.check_members($1, $2), exists (select from pg_replication_slots s
   where s.database = current_database() and s.slot_name like '%\\_changes') as "hasStreams"`;
 
-/** The fastest of many round trips decides, because a busy process makes most of them look long. */
+/** Whether the node is nearby. One fast round trip of many is enough, because a busy process makes most look long. */
 async function isNear(client: pg.Client): Promise<boolean> {
   const isFast = async (): Promise<boolean> => {
     const beganMs = monotonicMs();
@@ -62,7 +68,10 @@ async function isNear(client: pg.Client): Promise<boolean> {
   return until(isFast, { everyMs: 0, attempts: 25 });
 }
 
-/** Its connections end with the stack. Returns null if a node is far away, or if its table cannot be loaded. */
+/**
+ * Opens connections to the other nodes, which are closed with `stack`. Returns null if a node is far away, or if its
+ * table cannot be loaded.
+ */
 export async function openDirectLoad(
   stack: AsyncDisposableStack,
   options: DirectLoadOptions,
@@ -95,7 +104,8 @@ export async function openDirectLoad(
       },
     );
     if (!isOnlyForNodes) return false;
-    // Otherwise a crash could set the sequence of dots back behind those that the other nodes have.
+    // Flush this node's WAL before another node commits. Otherwise a crash could set the sequence pgquorum.dot back,
+    // and this node would reuse counters that other nodes already have.
     const beforeCommit = () => waitFlushed(flusher);
     for (const { name, session, table } of targets) {
       const load = {

@@ -1,6 +1,7 @@
 /**
  * Finds out for a detach or an uninstall whether every node has all rows of a collection. Each check throws a refusal
- * that names the obstacle. The sessions are in no transaction, because a barrier needs a heartbeat that commits.
+ * that names the obstacle. The sessions must not be in a transaction, because setting a barrier in the change log
+ * commits a heartbeat.
  */
 import type pg from 'pg';
 import { cutover, lastingFence } from '../../cluster/edges/door.ts';
@@ -21,13 +22,13 @@ import { settleIfInDoubt } from '../../cluster/transactions/door.pg.ts';
 
 export type DrainReason = 'behind' | 'parked' | 'dead_letters' | 'rows' | 'writes';
 
-/** How a caller refuses: with which code, and how the refusal can be overridden. */
+/** The error code with which a detach or an uninstall refuses, and the hint on how to override the refusal. */
 export interface Refusal {
   readonly code: 'detach_refused' | 'uninstall_refused';
   readonly force: string;
 }
 
-/** Returns a function that makes the errors of such a caller. */
+/** Returns a function that makes errors with the code and the hint of a `Refusal`. */
 export const refusing =
   <Reason extends string>({ code, force }: Refusal) =>
   (reason: Reason, detail: string, extra: object = {}): PgquorumError =>
@@ -91,8 +92,8 @@ export class Drain {
   }
 
   /**
-   * Waits until the other nodes have received what `origin`, or every node, has committed until now. Returns who is
-   * still behind. With `parked`, changes that a node could not apply yet count too.
+   * Waits until the other nodes have received what `origin`, or every node, has committed until now. Returns the nodes
+   * that are still behind. With `parked`, changes that a node could not apply yet count too.
    */
   wait(withinMs: number, { parked, origin }: WaitOptions): Promise<Lag[]> {
     const logs = logsOf(this.#nodes);
@@ -102,9 +103,9 @@ export class Drain {
   }
 
   /**
-   * Closes the table by `lock`, and drains the last changes. Throws `Behind` if they do not arrive in time. A closed
-   * table takes no replicated changes either. So the node that is being written is closed first, and the others when
-   * they have its changes.
+   * Closes the table by `lock`, and drains the last changes. Throws `Behind` if they do not arrive in time. The lock
+   * blocks replicated changes too. So the node that is being written is closed first, and the others when they have its
+   * changes.
    */
   close({ writer, withinMs, lock, commit }: Closing): Promise<void> {
     const query = (client: pg.Client) =>
@@ -127,7 +128,10 @@ export class Drain {
     });
   }
 
-  /** Throws if a statement hangs, because the table may be closed meanwhile. The sessions cannot be used after that. */
+  /**
+   * Throws if `work` hangs, because writers of the table may be locked out during that time. The sessions cannot be
+   * used after that.
+   */
   async #unlessHanging<T>(withinMs: number, work: Promise<T>): Promise<T> {
     const moreMs = Math.max(...this.#nodes.map(({ node }) => sessionTimeoutMs(node.address, statementsMs)));
     try {
@@ -152,7 +156,10 @@ export class Drain {
     });
   }
 
-  /** A transaction in doubt may be committed although no node has its rows yet. */
+  /**
+   * Waits until no transaction is in doubt. Such a transaction may count as committed although no node has its rows
+   * yet.
+   */
   async requireSettled(withinMs: number): Promise<void> {
     try {
       await settleIfInDoubt(this.#nodes, { collection: this.#table.collection, withinMs });
@@ -162,7 +169,7 @@ export class Drain {
     }
   }
 
-  /** Everything that is committed now must be applied on all nodes within this time. */
+  /** Throws unless everything that is committed now is applied on all nodes within `withinMs`. */
   async requireApplied(withinMs: number): Promise<void> {
     await this.requireSettled(withinMs);
     const [lag] = await this.wait(withinMs, { parked: true });
@@ -214,7 +221,7 @@ export class Drain {
     if (nodes.length < 2) return;
     const report = emptyReport();
     try {
-      // Only repairs write to the log.
+      // The comparison logs only repairs, and makes none here. So its logger is silent.
       const logger = createLogger({ app: 'detach', level: 'silent' });
       const options = { cluster: this.#cluster, collection, nodes, catchUpMs, logger, signal };
       await using pass = await CollectionPass.open(

@@ -1,8 +1,8 @@
 /**
- * Merges the rows of some nodes with those of the others, after another table has replaced the table of the collection
- * on these nodes (pgquorum.collection.refill). Only the other nodes have versions. A row that is the same there gets
- * the version from there, and all other rows get new versions. Then the states of the other nodes are copied in, and
- * all nodes are compared. Each step can be repeated from any checkpoint.
+ * Refills the nodes on which the table of a collection was replaced by another table (pgquorum.collection.refill). Only
+ * the other, intact nodes still have versions. A row of the new table that equals the row on an intact node gets that
+ * row's version, and all other rows get new versions. Then the states of the intact nodes are copied in, and all nodes
+ * are compared. Each step can be repeated from any checkpoint.
  */
 import type pg from 'pg';
 import type { Limiters } from '../../platform/bandwidth/limiter.ts';
@@ -77,7 +77,10 @@ async function adopt(options: RefillOptions, source: number, target: number): Pr
   }
 }
 
-/** One source is enough, because it has all states. If the shards are spread over the nodes, all sources are needed. */
+/**
+ * Copies the states of the intact nodes to `target`. Usually one source has all states. If the shards are spread over
+ * the nodes, all sources are needed.
+ */
 async function copy(options: RefillOptions, sources: readonly number[], target: number): Promise<void> {
   const { nodes, job, progress, table, definition, cluster, logger, limiters } = options;
   const from = definition.replicationFactor === undefined ? sources.slice(0, 1) : sources;
@@ -90,7 +93,7 @@ async function copy(options: RefillOptions, sources: readonly number[], target: 
         logger,
         limiters,
         signal: job.signal,
-        // The node has lost its versions with its table, also those below a purge horizon.
+        // Copy even the versions below a purge horizon, because the node has lost all its versions with its table.
         copied: true,
       });
       const after = from.length === 1 ? progress.at.after : null;
@@ -105,7 +108,9 @@ async function copy(options: RefillOptions, sources: readonly number[], target: 
   }
 }
 
-/** Finds what was written in the meantime, and what only one other node has, and merges it. */
+/**
+ * Compares all nodes and merges the differences: rows written during the copy, and rows that only one other node has.
+ */
 async function compare({ nodes, job, table, cluster, logger, limiters }: RefillOptions): Promise<void> {
   const { collection } = table;
   const report = emptyReport();

@@ -81,8 +81,8 @@ const compareKeys = (a: string, b: string): number =>
   a === b ? 0 : Buffer.compare(Buffer.from(a), Buffer.from(b));
 
 /**
- * Pass the sources in the order in which their nodes are asked for versions. Of equal rows, the version of the first
- * node counts.
+ * Pass the sources in the order in which their nodes give versions to their rows. If several nodes have the same row,
+ * the version of the first node is used.
  */
 export async function reportRows(sources: readonly RowSource[]): Promise<RowReport> {
   const cursors = sources.map((source) => new Cursor(source));

@@ -1,10 +1,11 @@
 /**
  * Checks that everything that one node has of a collection has reached the other nodes, and is the same there. It reads
- * in key order, batch by batch, while writes continue. This works because what a node has seen only grows. So each
- * version that is found must be seen on the other nodes after some time. If two nodes have the same version, their rows
- * must be equal too, when version and row are read in one snapshot.
+ * in key order, batch by batch, while writes continue. This works because a node never forgets a version that it has
+ * seen. So each version that is read on one node must be seen by the other nodes after some time. If two nodes have the
+ * same version, their rows must be equal too, when version and row are read in one snapshot.
  *
- * Usually one sum over a range of keys is the same on all nodes. Only if it is not, the keys are compared one by one.
+ * Usually the checksum of a range of keys is the same on all nodes. The keys are compared one by one only if it
+ * differs.
  */
 import { BatchSize } from '../../platform/batch-size.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
@@ -24,7 +25,7 @@ const pollMs = 100;
 /** The keys after `after`, up to and including `last`. Null: no bound on that side. */
 type KeyRange = Readonly<Record<'after' | 'last', readonly string[] | null>>;
 
-/** The versions `v` of a range. */
+/** SQL: the rows of the version table in a range of keys. */
 function versionsIn(table: CollectionTable, { after, last }: KeyRange): string {
   const keys = keyColumnsSql(inVersions(table), 'v.');
   const types = table.key.map(({ type }) => type);
@@ -41,7 +42,9 @@ const endSql = (table: CollectionTable, after: KeyRange['after'], keys: number):
   `select ${keyTextsSql(inVersions(table), 'v.')} as key
     from (${versionsIn(table, { after, last: null })} offset ${keys - 1} limit 1) v`;
 
-/** Another node may have far more keys in the range. */
+/**
+ * SQL: the checksum of a range. It reads at most `keysMax` keys, because another node may have far more in the range.
+ */
 const sumSql = (
   table: CollectionTable,
   columns: readonly string[],
@@ -118,7 +121,8 @@ async function verifyFrom(filling: Filling, node: number): Promise<boolean> {
   for (let counted = 0; ;) {
     job.signal.throwIfAborted();
     const { keys, last } = await size.run(verify);
-    // The other nodes need no pass of their own then, but their passes are part of the total.
+    // If all nodes are the same, the remaining nodes need no pass of their own. Count their passes as done, because the
+    // total includes them.
     const done = keys + (last === null && isAllSame ? (counted + keys) * (clients.length - 1 - node) : 0);
     counted += keys;
     await progress.note(last === null ? {} : { node, after: last }, { done });

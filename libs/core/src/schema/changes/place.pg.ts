@@ -62,7 +62,7 @@ export async function whyNoSchemaChanges(client: pg.Client, node: string): Promi
   );
 }
 
-/** Users have to wait behind a lock request that waits, so it must not wait long. */
+/** The lock timeout is short, because users queue behind a waiting lock request. */
 const lockWithinMs = 1000;
 
 /** Throws `lock_not_available` while a schema change or a long write is in the way. */
@@ -87,7 +87,7 @@ export async function placeSchemaChanges(client: pg.Client, topology: Topology, 
       // This waits for all transactions that have changed the schema.
       await client.query('lock table pgquorum_ddl.replicated_schema in exclusive mode');
       if (!(await isOlder())) return;
-      // The topology may not have followed the last schema changes yet.
+      // The last schema changes may have changed the list of schemas, and may not be recorded in the topology yet.
       const { rows } = await client.query<{ schemas: MadeSchemas }>(
         `select s.schemas from pgquorum.schema_change s where s.number > $1 and s.schemas is not null
           order by s.number`,

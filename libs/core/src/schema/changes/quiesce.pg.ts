@@ -3,11 +3,11 @@
  * writes have arrived everywhere, and then permits the schema changes that remove or restrict something.
  *
  * The permit is a row in pgquorum.quiesce on the schema node. It is a lease: the command renews it, and whoever finds
- * it expired or its session gone may delete it. It is kept there and not in the Raft log, because a schema change must
- * lock it until its commit.
+ * it expired or its session gone may delete it. The permit is a row and not an entry of the Raft log, because a schema
+ * change must lock it until its commit.
  *
  * Invariant: a node opens only after the permit is deleted, and after it has applied all that the schema node had
- * committed by then. If the command is killed, the node's replicator does this.
+ * committed by then. If the command is killed, the node's replicator opens the node.
  */
 import type pg from 'pg';
 import { cutover } from '../../cluster/edges/door.ts';
@@ -63,7 +63,7 @@ export interface KeylessTable extends TableName {
   readonly partitionColumns: readonly string[];
 }
 
-/** A table that is partitioned by an expression is left out, because it can have no key. */
+/** SQL: the tables without a primary key. Those partitioned by an expression are left out: they cannot have one. */
 const keylessSql = `select n.nspname as schema, r.relname as name, format('%I.%I', n.nspname, r.relname) as "table",
     array(select distinct a.name::text from pg_partitioned_table p join ${columnsFrom()} a on a.relation = p.partrelid
       and a.number = any (p.partattrs) where p.partrelid = any (pgquorum.tree_of(r.oid))) as "partitionColumns"
@@ -78,8 +78,8 @@ const isAbandonedSql = `(q.expires_at < clock_timestamp()
   or not exists (select from pg_stat_activity a where a.pid = q.holder))`;
 
 /**
- * Also returns the nodes that are still closed at the end, and the new tables that have no primary key. The nodes open
- * by themselves when they have caught up.
+ * Runs `work` while the cluster is quiesced. Returns its result, the new tables that have no primary key, and the nodes
+ * that are still closed at the end. These nodes open by themselves when they have caught up.
  */
 export async function whileQuiesced<T>(
   nodes: readonly NodeAddress[],
@@ -132,7 +132,10 @@ export async function whileQuiesced<T>(
   return { result, ...end, keyless: end.keyless.filter(({ table }) => !before.has(table)) };
 }
 
-/** A node may have been restarted while the command ran, or be down now. Replicators then open what stays closed. */
+/**
+ * Ends the permit and opens the nodes. Uses new connections, because a node may have been restarted while the command
+ * ran. A node that is down now is opened later by its replicator.
+ */
 async function endQuiesce(
   { sessions, topology }: SchemaCluster,
   {
@@ -172,7 +175,7 @@ async function endQuiesce(
 const readKeyless = async ({ client }: NodeSession, schemas: readonly string[]): Promise<KeylessTable[]> =>
   (await client.query<KeylessTable>(keylessSql, [schemas])).rows;
 
-/** The tables of these schemas that are no collections, and have rows. */
+/** SQL: the tables of the schemas $1 that have rows and are not collections. */
 const filledSql = `select format('%I.%I', n.nspname, r.relname) as "table"
   from pg_namespace n join pg_class r on r.relnamespace = n.oid
   where case when n.nspname = any ($1) and r.relkind in ('r', 'p') and not r.relispartition
@@ -248,10 +251,12 @@ async function takingPart(
   return { origin, peers: live.filter((one) => one !== origin) };
 }
 
-/** The permit has a session of its own, so that no wait of the others delays its renewal. */
+/**
+ * Runs `work` with the permit. A separate session renews the permit, so that waits in other sessions cannot delay that.
+ */
 const withPermit = <T>(origin: NodeSession, id: string, work: (permit: Permit) => Promise<T>): Promise<T> =>
   withConnection(origin.node, { application: 'pgquorum migration permit' }, async (client) => {
-    // A node that joined meanwhile would not be closed.
+    // Keep nodes from joining. A node that joined during the migration would not be closed to writes.
     const noJoinSql = `select where pg_try_advisory_lock_shared(${locks.joining})
       and not exists (select from pgquorum.topology_node n where n.state = 'joining')`;
     if ((await client.query(noJoinSql)).rowCount === 0)
@@ -290,7 +295,8 @@ const withPermit = <T>(origin: NodeSession, id: string, work: (permit: Permit) =
   });
 
 /**
- * A node that is being dumped could not replay the schema changes, and would stay closed until the backup has ended.
+ * Waits for a running backup, and keeps new ones out. A node that is being dumped could not replay the schema changes,
+ * and would stay closed until the backup has ended.
  */
 async function excludeBackups({ name, client }: NodeSession, withinMs: number): Promise<void> {
   const isTaken = async (): Promise<boolean> =>
@@ -305,7 +311,8 @@ const lockQuiesceSql = 'lock table pgquorum.quiesce in share row exclusive mode'
 
 async function close({ name, client }: NodeSession, id: string, waitMs: number): Promise<void> {
   await client.query(`insert into pgquorum.quiesce (id, state) values ($1, 'closed')`, [id]);
-  // A sequence is not transactional, and replicators find a closed node by its row. So commit the row first.
+  // The sequence pgquorum.closed closes the node, and a rollback does not undo `setval`. Replicators find a closed node
+  // by the row above, so that row is committed first.
   const raiseTo = async (level: 1 | 2): Promise<void> => {
     await client.query(lockQuiesceSql);
     await client.query(
@@ -318,7 +325,8 @@ async function close({ name, client }: NodeSession, id: string, waitMs: number):
   try {
     await transactionWith(client, { settings: { lock_timeout: waitMs } }, async () => {
       await client.query('lock table pgquorum.open_gate in exclusive mode');
-      // Any role can get the lock of a writer by preparing a statement. From now on that lock proves nothing.
+      // Level 1 admits transactions that already hold a writer's lock on open_gate. Any role can get that lock by
+      // preparing a statement, so level 2 admits no writer at all.
       await raiseTo(2);
     });
   } catch (cause) {
@@ -332,11 +340,16 @@ async function close({ name, client }: NodeSession, id: string, waitMs: number):
 const inReplicatedSql = `in (select c.name from pgquorum.collection c
   join pgquorum_ddl.replicated_schema s on s.name = c.table_schema)`;
 
-/** The sum of a counter overflows its column. Only a migration can fix that, and a replay then fetches the row. */
+/**
+ * SQL: whether a dead letter exists because the sum of a counter overflows its column. Only a migration can fix that,
+ * and a replay then fetches the row.
+ */
 const isOverflowSql = `(sqlstate is not distinct from '${sqlState('numeric_value_out_of_range')}' and collection in (
   select c.name from pgquorum.collection c where ${mergesSql('c.definition')}))`;
 
-/** The collections of which the node has changes that it has received and not applied, or may have missed. */
+/**
+ * Returns the collections for which the node has received changes that it has not applied, or may have missed changes.
+ */
 async function unapplied({ client }: NodeSession, tables: readonly string[]): Promise<string[]> {
   const selects = tables.map(
     (table) => `select collection from pgquorum.${table} where collection ${inReplicatedSql}
@@ -366,7 +379,7 @@ async function requireApplied(sessions: readonly NodeSession[], withinMs: number
   }
 }
 
-/** Call this when the permit is gone. Returns false if the node has not caught up in time. */
+/** Opens a node to writes. Call this when the permit is gone. Returns false if the node has not caught up in time. */
 async function open(
   peer: NodeSession,
   { id, origin, waitMs }: { id: string; origin: NodeSession | null; waitMs: number },
@@ -389,7 +402,8 @@ async function open(
       `select setval('pgquorum.closed', 0) where not exists (select from pgquorum.quiesce q where q.state = 'closed')`,
     );
   });
-  // A table that has lost its key has stayed closed. If it is busy now, the next schema change removes its trigger.
+  // A table that has lost its primary key still has the trigger that closes it. If the table is busy now, the next
+  // schema change removes that trigger.
   await placeWaitTriggers(client).catch((cause: unknown) => {
     if (!isLockConflict(cause)) throw cause;
   });
@@ -399,20 +413,21 @@ async function open(
 /** SQL: whether a migration has closed this node, or has left its permit here. */
 export const hasQuiesceSql = `exists (select from pgquorum.quiesce q where q.state = 'closed' or ${isAbandonedSql})`;
 
-/** For the replicator of a node: ends what a killed command has left. `sessions` are those of its peers. */
+/** For the replicator of a node: cleans up after a killed `pgquorum migrate`. `sessions` are those of its peers. */
 export async function endAbandonedQuiesce(self: NodeSession, sessions: Sessions<NodeAddress>): Promise<void> {
   await endPermits(self.client);
   const { rows } = await self.client.query<{ id: string }>(
     `select q.id from pgquorum.quiesce q where state = 'closed'`,
   );
   if (rows.length === 0) return;
-  // The command has updated this table. The node's topology may be older.
+  // Read the schema node from this table, which `pgquorum migrate` has updated. The node's topology may be older.
   const placed = await self.client.query<{ node: string | null }>(
     'select s.schema_node as node from pgquorum_ddl.replicated_schema s limit 1',
   );
   const [changes] = placed.rows;
   const origin = (await sessions.onLive()).find(({ name }) => name === changes?.node) ?? null;
-  // If the schema node is lost, the role moves. If it is this node now, it has all schema changes.
+  // Stay closed while the schema node is down. If it is lost, its role moves to another node. If this node has the role
+  // now, it has all schema changes and may open.
   if (origin === null && changes !== undefined && changes.node !== self.name) return;
   if (origin !== null) await endPermits(origin.client);
   for (const { id } of rows) {
@@ -421,7 +436,7 @@ export async function endAbandonedQuiesce(self: NodeSession, sessions: Sessions<
   }
 }
 
-/** A permit stays while a schema change is under way. */
+/** Deletes abandoned permits, unless a schema change is still running. */
 async function endPermits(client: pg.Client): Promise<void> {
   const { rowCount } = await client.query(
     `select pgquorum.end_permit(q.id) from pgquorum.quiesce q where case when q.state <> 'closed' and ${isAbandonedSql}

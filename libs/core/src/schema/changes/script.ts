@@ -4,10 +4,10 @@
  * An event trigger runs in the session of whoever changes the schema, and its functions belong to a superuser, or
  * on a managed server to its administrator. So:
  * - They read only the system catalog and the tables of this script. A table of pgquorum's role could be a view.
- * - They never call a function of another role. They refresh a materialized view that this role owns. Postgres runs
- *   the query of such a view as its owner, refuses temporary tables, deferred triggers, cursors and `set role` there,
- *   and undoes all settings afterwards. We refuse other temporary objects. So that code can leave nothing in the
- *   session for the caller to run.
+ * - They never call a function of another role. They refresh a materialized view that this role owns. Postgres runs the
+ *   query of such a view as its owner, refuses temporary tables, deferred triggers, cursors and `set role` there, and
+ *   undoes all settings afterwards. We refuse other temporary objects. So the code of that role can leave nothing in
+ *   the session that the caller would run later.
  * - They decide only who may change what, and where. migrations/000016_schema_changes.sql does the rest.
  */
 import { quoteName, quoteText, quoteTextInBody } from '../../postgres/identifier.ts';
@@ -202,9 +202,9 @@ end
 $$;`;
 
 /**
- * Only a function without `security definer` and `set` sees the role and the search path of the caller. So it names
- * the schema of everything, and uses no operator. It runs right before each of the others, whose triggers have later
- * names, so nobody can forge what it notes.
+ * Records the role and the search path of the caller. Only a function without `security definer` and `set` sees them.
+ * So this function qualifies every name, and uses no operator. Its triggers run right before those of the other
+ * functions, whose names sort later, so nobody can forge what it records.
  */
 const noteCaller = `create or replace function pgquorum_ddl.note_caller() returns event_trigger language plpgsql as $$
 begin
@@ -375,7 +375,7 @@ begin
 end
 $$;`;
 
-/** Default privileges of the administrator may have granted more. */
+/** Revokes all privileges and then grants the needed ones, because default privileges may have granted more. */
 const rights = ({ ownRole, migrationRole }: ScriptRoles): string => `do $$
 declare
   grantee text;
@@ -416,7 +416,7 @@ const eventTriggers = [
 /** Returns a row if the script has run in this database. */
 export const hasScriptSql = `select from pg_event_trigger t where t.evtname = 'pgquorum_end_2' and t.evtenabled = 'A'`;
 
-/** It is one transaction, and can be run again, also with another migration role. */
+/** The script is one transaction, and can be run again, also with another migration role. */
 export const schemaChangeScript = (roles: ScriptRoles): string =>
   [
     `-- Lets pgquorum replicate schema changes. Run this as a superuser in the database of each node.

@@ -1,9 +1,9 @@
 /**
  * Switches the replication of schema changes on and off, and moves the role of the schema node.
  *
- * Invariant: at most one node accepts schema changes, and it has all that were made. So the role moves in two
- * decisions. After the first one no node has it. The second one follows when the old node has stored the first, and the
- * new node has caught up with it.
+ * Invariant: at most one node accepts schema changes, and that node has all earlier ones. So the role moves in two
+ * decisions. After the first decision no node has the role. The second follows when the old schema node has stored the
+ * first, and the new schema node has caught up with the old one.
  */
 import type pg from 'pg';
 import { TopologyStore } from '../../cluster/control/door.pg.ts';
@@ -87,7 +87,9 @@ export class SchemaCluster implements AsyncDisposable {
       throw refused('the edges between all nodes have not opened in time: pgquorum status says why');
   }
 
-  /** The replicators do the same, but the caller wants it done when the call returns. */
+  /**
+   * Stores the settings for schema changes on the nodes. The replicators would do that too, but only a moment later.
+   */
   async place(sessions: readonly Session[]): Promise<void> {
     await awaitAll(
       sessions.map(({ name, client }) =>
@@ -129,14 +131,14 @@ export async function readSchemaChanges(nodes: readonly NodeAddress[]): Promise<
 }
 
 export interface WantedSchemaChanges {
-  /** These are added to those that are replicated already. */
+  /** Schemas to replicate in addition to those that are replicated already. */
   readonly schemas?: readonly string[] | undefined;
   /** Default: the present schema node, or the oldest node. */
   readonly node?: string | undefined;
   readonly by?: string | undefined;
 }
 
-/** Can be repeated. */
+/** Switches on the replication of schema changes, or moves the role of the schema node. Can be repeated. */
 export async function replicateSchema(
   nodes: readonly NodeAddress[],
   wanted: WantedSchemaChanges,
@@ -158,14 +160,14 @@ export async function replicateSchema(
   return await cluster.view();
 }
 
-/** The tables stay collections. Changes that were made before still reach all nodes. */
+/** Stops replicating schema changes. The tables stay collections. Earlier schema changes still reach all nodes. */
 export async function stopSchemaChanges(nodes: readonly NodeAddress[], by?: string): Promise<void> {
   await using cluster = await SchemaCluster.open(nodes);
   if (schemaChangesOf(cluster.topology) !== null) await cluster.decide(null, by);
   await cluster.place(await cluster.sessions.onLive());
 }
 
-/** Returns when no node accepts schema changes, and `node` has all of them. */
+/** Prepares the move of the role. Returns when no node accepts schema changes, and `node` has all earlier ones. */
 async function takeRole(
   cluster: SchemaCluster,
   { before, node, by }: { before: SchemaChanges | null; node: string; by: string | undefined },
@@ -209,7 +211,7 @@ async function rolesOn(client: pg.Client): Promise<{ isOwn: boolean; migration: 
   return rows[0]!;
 }
 
-/** A statement must have the same effect on all nodes. */
+/** Throws unless the schemas are alike on all nodes, because a statement must have the same effect everywhere. */
 async function requireFit({ sessions }: SchemaCluster, schemas: readonly string[]): Promise<void> {
   const system = schemas.find((name) => /^(pg_|pgquorum(_ddl)?$|information_schema$)/.test(name));
   if (system !== undefined) throw invalid(`schemas: ${system} is a system schema`);

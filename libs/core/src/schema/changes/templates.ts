@@ -1,7 +1,7 @@
 /**
- * The event trigger makes a table a collection inside the user's transaction, where none of our processes takes part.
- * So each node keeps the statements of collections/install.ts with placeholders for the names, one set for each kind
- * of key. pgquorum.fill_template puts the names in. Pure.
+ * The event trigger turns a table into a collection inside the user's transaction, where none of our processes takes
+ * part. So each node keeps the statements of collections/install.ts with placeholders for the names, one set for each
+ * kind of key. pgquorum.fill_template puts the names in. Pure.
  */
 import { anyType } from '../../collections/key-types.ts';
 import {
@@ -24,7 +24,7 @@ export interface InstallTemplate {
   readonly stamp: string | null;
 }
 
-/** pgquorum.definition_for adds the columns for embeddings and metadata. */
+/** The definition that all templates share. pgquorum.definition_for adds the columns for embeddings and metadata. */
 const definition: CollectionDefinition = {
   dimension: 0,
   metric: 'cosine',
@@ -37,8 +37,9 @@ const definition: CollectionDefinition = {
 };
 
 /**
- * A template for `any` type has what any type needs, and pgquorum.fill_template removes the rest. The most common key
- * types have their own templates, because they need no check of their length.
+ * The key types that get a template. A template for `any` has the code for every type, and pgquorum.fill_template
+ * removes what the actual type does not need. The most common key types have their own templates, because they need no
+ * check of their length.
  */
 const keys: readonly (readonly string[])[] = [
   ['bigint'],
@@ -59,7 +60,7 @@ const tableWith = (types: readonly string[]): CollectionTable => ({
   })),
 });
 
-/** An epoch whose digits appear nowhere else in the statements. */
+/** A placeholder for the epoch. Its digits appear nowhere else in the statements, so it can be replaced as text. */
 const someEpoch = 987_654_321;
 
 export function installTemplates(ownRole: string): InstallTemplate[] {

@@ -1,11 +1,12 @@
 /**
  * Creates, changes and drops collections. A change is first made in one open transaction on each node that can be
- * reached. If a node refuses it, nothing has happened. Otherwise it is proposed, and the transactions commit when it is
- * decided. A node that is down, cannot write, has its table locked, or loses its commit catches up by itself
- * (schema/reconcile-node.pg.ts).
+ * reached. If a node refuses it, nothing has happened. Otherwise the change is proposed to the cluster, and the
+ * transactions commit when it is decided. A node that is down, cannot write, has its table locked, or loses its commit
+ * catches up by itself (schema/reconcile-node.pg.ts).
  *
  * All nodes work at once. On open connections, a creation takes one round trip for the locks and the state, one for the
- * statements, those of the decision, and one for the commit. A gateway lends its open connections to far nodes.
+ * statements, and one for the commit, plus the round trips of the decision. For distant nodes, a gateway lends the
+ * connections that it already has open.
  */
 import type pg from 'pg';
 import { edgesOn } from '../../cluster/edges/cluster.pg.ts';
@@ -64,7 +65,7 @@ export interface CollectionRequest {
   readonly name: string;
   /** Who asks for it, for the history. */
   readonly by?: string | undefined;
-  /** This and `onCommitted` save round trips. Work that needs all nodes uses neither: it may run for long. */
+  /** `lend` and `onCommitted` save round trips. Work that needs all nodes uses neither, because it may run for long. */
   readonly lend?: Lender;
   readonly onCommitted?: (committed: Committed) => void;
 }
@@ -86,7 +87,7 @@ export function createCollection(options: CreateOptions): Promise<{ created: boo
     throw new PgquorumError('internal', 'a collection with a replication factor needs a shard map');
   return changing(options, async (change) => {
     const { live } = change.decided;
-    // A request to create cannot say `readOnly`.
+    // A request to create a collection cannot set `readOnly`, so ignore that flag when comparing the definitions.
     const asked =
       live?.definition.readOnly === true ? { ...definition, readOnly: true as const } : definition;
     if (live !== null && !sameDefinition(live.definition, asked))
@@ -102,7 +103,7 @@ export function createCollection(options: CreateOptions): Promise<{ created: boo
 
 export interface ChangeOptions extends ChangingOptions {
   readonly change: (before: CollectionDefinition) => CollectionDefinition;
-  /** Required for a change that gives a collection its first replication factor: all nodes, for each shard. */
+  /** Returns all nodes, in order, for each shard. Required if the collection gets its first replication factor. */
   readonly order?: ((definition: CollectionDefinition) => readonly (readonly string[])[]) | undefined;
   readonly check?: DefinitionCheck | undefined;
 }
@@ -127,7 +128,7 @@ export function changeCollection(options: ChangeOptions): Promise<void> {
   });
 }
 
-/** Drops the collection with its table and all its versions. After `table_busy` nothing is decided. */
+/** Drops the collection with its table and all its versions. If this throws `table_busy`, nothing was changed. */
 export function dropCollection(options: CollectionRequest): Promise<void> {
   return changing(options, async (change) => {
     if (change.live.definition.attached !== undefined)
@@ -141,15 +142,20 @@ export function dropCollection(options: CollectionRequest): Promise<void> {
 }
 
 export interface ChangingOptions extends CollectionRequest {
-  /** Set if the work is impossible without every node. It says why. */
+  /** Set if the work needs every node. The text says why, and becomes the error message. */
   readonly needsAll?: string;
 }
 
 const transientTries = 5;
-/** After this time the change is made anyway. The edges then copy what they have missed. */
+/**
+ * How long to wait for new edges to open. Then the change is made anyway, and the edges later copy what they missed.
+ */
 const edgesWithinMs = 10_000;
 
-/** A slot is created only when the open transactions have ended. So those of the change are rolled back first. */
+/**
+ * Thrown to roll back the change, so that the edges that it needs can be opened first. Postgres creates a replication
+ * slot only after all open write transactions have ended, including those of the change.
+ */
 class EdgesNeeded extends Error {
   readonly needed: ReturnType<typeof edgesFor>;
 
@@ -194,7 +200,7 @@ export async function changing<T>(
       throw cause;
     } finally {
       const closed = Promise.all([sessions.close(), store.release()]);
-      // After a commit the sessions hold nothing, so the caller does not wait another round trip for their end.
+      // After a commit the sessions hold no locks, so do not spend another round trip waiting for them to close.
       if (!isCommitted) await closed;
     }
   };
@@ -231,7 +237,7 @@ export class OpenChange {
   readonly #options: Attempt;
   readonly #store: TopologyStore;
   readonly #locked = new Map<Open, Locked>();
-  /** The states of the nodes whose collection this has not changed yet. */
+  /** The state of the collection on each node, as long as this change has not modified it there. */
   readonly #states = new Map<Open, CollectionState>();
   /** The statements that a node runs with its commit. */
   readonly #last = new Map<Open, readonly string[]>();
@@ -255,7 +261,8 @@ export class OpenChange {
       change.open = await (needsAll === undefined ? sessions.onLive() : sessions.onAll(needsAll));
       return change.#lockAll();
     };
-    // Work that needs all nodes locks out users. So the store opens its connections before that.
+    // Work that needs all nodes locks out users later. Open the connections of the store now, so that users do not wait
+    // for them.
     await awaitAll([lock(), needsAll === undefined ? undefined : store.read()]);
     const locked = change.open.map((one) => ({ one, ...change.#locked.get(one)! }));
     const unready = locked.find(({ isReady }) => !isReady);
@@ -289,7 +296,7 @@ export class OpenChange {
     const { client, name } = one;
     const { nodes, name: collection } = this.#options;
     const requireWritable = async (): Promise<void> => {
-      // A full disk may have the space for this change, and dropping a collection frees space.
+      // Try even if the disk is full: there may be enough space for this change, and dropping a collection frees space.
       const why = await readUnwritable(client);
       if (why !== null && why !== 'disk_full') throw cannotWrite(name, why);
     };
@@ -306,7 +313,7 @@ export class OpenChange {
     if (isHeld) this.#locked.set(one, { isReady, status, state });
   }
 
-  /** A process that has not heard of a new node yet would leave it out. */
+  /** Throws if a node is being removed, or if the topology has a new node that this process has not heard of yet. */
   #refuseMissing(): void {
     for (const { name, role, change } of presentNodes(this.#topology)) {
       if (role === 'witness') continue;
@@ -363,7 +370,9 @@ export class OpenChange {
     }
   }
 
-  /** Returns the state that was read with the lock, to the first caller only: that caller changes it. */
+  /**
+   * The first call returns the state that was read with the lock. Later calls read it again, because it has changed.
+   */
   async #takeState(one: Open): Promise<CollectionState> {
     const state = this.#states.get(one);
     this.#states.delete(one);
@@ -401,7 +410,7 @@ export class OpenChange {
     });
   }
 
-  /** Makes the change on the nodes, and has it decided. */
+  /** Makes the change in the open transactions, and then proposes it to the cluster. */
   make(change: CollectionChange): Promise<void> {
     return this.#decideAfter(change, async (one, next) =>
       reconcileCollection(one.client, next, {
@@ -413,8 +422,8 @@ export class OpenChange {
   }
 
   /**
-   * Like `make`, for dropping the collection. That locks out readers, and does not depend on the rows. So the nodes
-   * only try it before the decision, and do it with their commit.
+   * Like `make`, for dropping the collection. A drop locks out readers, and its success does not depend on the rows. So
+   * before the decision the nodes only try it and roll back. They drop the table with their commit.
    */
   drop(): Promise<void> {
     return this.#decideAfter({ kind: 'drop-collection', epoch: this.nextEpoch }, async (one, next) => {
@@ -453,7 +462,7 @@ export class OpenChange {
     );
   }
 
-  /** `work` gets the collection as it will be. Throws before that if the change is not allowed. */
+  /** Runs `work` with the collection as it will be, and then proposes the change. Throws first if it is not allowed. */
   async #decideAfter(
     change: CollectionChange,
     work: (one: Open, next: DecidedCollection) => Promise<void>,
@@ -474,7 +483,7 @@ export class OpenChange {
     this.#topology = await this.#store.propose(command, this.#options.by);
   }
 
-  /** Rolls back the work so far, when the connections close. */
+  /** Commits nothing. The work so far is rolled back when the connections close. */
   discard(): void {
     this.open = [];
   }

@@ -3,8 +3,8 @@
  * The decision names the restore, and the node then takes these tables instead of new ones
  * (reconcile-collection.pg.ts). So no crash between the decision and the commits loses the rows.
  *
- * The label is the comment of the version table. Until the table has its triggers, a constraint refuses new rows, which
- * would get no version.
+ * The comment of the version table labels the tables as loaded. Until the table has its triggers, a constraint refuses
+ * new rows, which would get no version.
  */
 import type pg from 'pg';
 import { tableNameOf, type CollectionTable } from '../../collections/definition.ts';
@@ -15,7 +15,7 @@ import { runAll } from '../tables/own-tables.pg.ts';
 
 export interface Loaded {
   readonly restore: string;
-  /** The epoch of the collection that its versions have. */
+  /** The collection epoch with which the loaded versions were written. */
   readonly epoch: number;
   readonly table: TableName;
 }
@@ -46,12 +46,14 @@ export async function readLoaded(client: pg.Client, collection: string): Promise
   return label?.startsWith(labelPrefix) ? (JSON.parse(label.slice(labelPrefix.length)) as Loaded) : null;
 }
 
-/** Must run in the transaction that installs the triggers. That also replaces the label. */
+/**
+ * Lets the table accept rows. Must run in the transaction that installs the triggers, which also replaces the label.
+ */
 export async function openLoaded(client: pg.Client, { table }: Loaded): Promise<void> {
   await client.query(`alter table ${quoteTable(table)} drop constraint ${guard}`);
 }
 
-/** Leaves the table alone if somebody has replaced it. */
+/** Drops the loaded tables. Leaves the user's table alone if somebody has replaced it. */
 export async function dropLoaded(client: pg.Client, collection: string, { table }: Loaded): Promise<void> {
   const guarded = await client.query(
     'select from pg_constraint c where c.conrelid = to_regclass($1) and quote_ident(c.conname) = $2',

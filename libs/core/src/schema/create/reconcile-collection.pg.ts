@@ -1,7 +1,8 @@
 /**
- * Makes a collection on one node what the cluster has decided: drops an earlier collection of the name, creates the
- * table, changes the definition, and runs the statements that the node has missed. The caller has a transaction open
- * and holds the collections lock. pgquorum.reconciled records in the same transaction how far the node is.
+ * Brings a collection on one node to the state that the cluster has decided: drops an earlier collection of the name,
+ * creates the table, changes the definition, and runs the statements that the node has missed. The caller has a
+ * transaction open and holds the collections lock. pgquorum.reconciled records in the same transaction how far the node
+ * is.
  *
  * The node may be far away. So its state is read in one round trip, and the usual changes are sent in another one.
  *
@@ -52,7 +53,7 @@ import { followEmbedder } from '../tables/embedder.pg.ts';
 export interface Reconciled {
   readonly epoch: number;
   readonly revision: number;
-  /** How many statements of the collection have run here. */
+  /** How many `alter table` statements of the collection have run on this node. */
   readonly statements: number;
 }
 
@@ -68,7 +69,7 @@ export interface ReconcileContext {
   /** A node that has the collection, in a transaction with its collections lock. A new table is made like its table. */
   readonly like?: pg.Client | undefined;
   readonly logger?: Logger;
-  /** Set if the caller has read it in this transaction, and has changed nothing since. */
+  /** Set if the caller has read the state in this transaction, and has changed nothing since. */
   readonly state?: CollectionState | undefined;
 }
 
@@ -120,7 +121,7 @@ export async function reconcileCollection(
   const { name, live } = decided;
   const state = context.state ?? (await readState(client, name));
   if (state.done.revision >= decided.revision) return;
-  // A schema change has dropped the collection here, and the topology has not followed yet.
+  // A schema change has dropped the collection here, and the topology does not record that yet.
   if (state.done.epoch > decided.epoch)
     return runAll(client, [markReconciledSql({ ...decided, epoch: state.done.epoch })]);
   const dropping = await prepareDrop(client, decided, context.when, state);
@@ -145,9 +146,9 @@ export const tableChanged = (collection: string, node: string): PgquorumError =>
   );
 
 /**
- * Returns the statements that drop or detach the collection of this node if it is an earlier one of the name, and saves
- * the losing rows first. Any time may have passed since a decision that is applied late. So a table is then dropped
- * only if it is still ours, and not wanted again.
+ * If the node has an earlier collection of this name, saves its losing rows and returns the statements that drop or
+ * detach it. A node may apply the decision long after it was made. In that case the table is dropped only if it is
+ * still the collection's table, and has not been attached again.
  */
 export async function prepareDrop(
   client: pg.Client,
@@ -170,8 +171,8 @@ export async function prepareDrop(
 }
 
 /**
- * Detaches the table and admits its readers meanwhile. The revision stays behind until the triggers are dropped, so
- * `reconcileCollection` drops them if `finishDetachSql` does not.
+ * Detaches the table without blocking readers, and leaves its triggers. The node keeps its old revision until the
+ * triggers are dropped, so `reconcileCollection` drops them if `finishDetachSql` does not.
  */
 export async function beginDetach(
   client: pg.Client,
@@ -185,7 +186,9 @@ export async function beginDetach(
   ]);
 }
 
-/** SQL, for a session with the collections lock. It does nothing if the table is attached again. */
+/**
+ * SQL: drops the triggers of a detached table. Needs the collections lock. Does nothing if the table is attached again.
+ */
 export const finishDetachSql = (decided: DecidedCollection): string =>
   `do ${quoteText(`begin
   if exists (select from pgquorum.reconciled c where c.collection = ${quoteText(decided.name)}
@@ -214,7 +217,7 @@ async function redefine(
   if (isOurs && refusesMore) await client.query(`lock table ${targetOf(here)} in exclusive mode`);
   if (here.map === undefined && map.length > 0) {
     await runAll(client, [
-      // Waits for the requests that count on all nodes (pgquorum.check_members).
+      // Waits for running requests that assume that every node holds every shard (pgquorum.check_members).
       'lock table pgquorum.member_lock in exclusive mode',
       `alter publication ${thinPublicationName} drop table ${targetOf(here)}, ${versionTable(table)}`,
       guardFunction(table, role),
@@ -240,8 +243,8 @@ type Live = DecidedCollection & { readonly live: LiveCollection };
 type Creating = ReconcileContext & { readonly state: CollectionState };
 
 /**
- * Returns how many statements of the collection the new table already reflects. If these are all, it also marks the
- * collection as reconciled.
+ * Creates the collection on the node. Returns how many of its `alter table` statements the new table already reflects.
+ * If it reflects all of them, this also marks the collection as reconciled.
  */
 async function create(client: pg.Client, decided: Live, context: Creating): Promise<number> {
   const { name, live } = decided;
@@ -327,7 +330,10 @@ async function copyTable(
   return failure === null ? { model, ran: there.statements } : null;
 }
 
-/** Foreign keys are left to the owner, because copied rows do not arrive in the order that they need. */
+/**
+ * Copies the constraints and indexes that users have added on the other node. Foreign keys are left to the owner,
+ * because a copied row may arrive before the row that it refers to.
+ */
 async function copyAdditions(
   client: pg.Client,
   model: CollectionRow,
@@ -350,7 +356,7 @@ async function copyAdditions(
 const targetOf = ({ table }: Pick<LiveCollection, 'table'>): string =>
   quoteTable({ schema: table.schema, name: table.table });
 
-/** Only the owner can say what happens to rows that the table has here. */
+/** Throws if the table has rows on this node, because only its owner can decide what happens to them. */
 async function refuseRows(client: pg.Client, { name, live }: Live, node: string): Promise<void> {
   await client.query(`lock table ${targetOf(live)} in share row exclusive mode`);
   if ((await client.query(`select from ${targetOf(live)} limit 1`)).rowCount === 0) return;
@@ -379,7 +385,9 @@ function explainFailure(cause: unknown, node: string, live: LiveCollection): unk
   return refusedText(cause, live.definition);
 }
 
-/** There is no such column, there is no such language, or `to_tsvector` does not accept the type. */
+/**
+ * The errors of a wrong `textSearch`: no such column, no such language, or a type that `to_tsvector` does not accept.
+ */
 const refusals: readonly Condition[] = ['undefined_column', 'undefined_object', 'undefined_function'];
 
 /** Refuses a `textSearch` whose language or column does not exist on this node, or whose column contains no text. */
@@ -415,8 +423,8 @@ const refusedText = (cause: unknown, { textSearch }: CollectionDefinition): unkn
     : cause;
 
 /**
- * Whether the node may have collections. A joining node may have none until the others have their slots on it. It gets
- * all collections at that moment (startup/join.pg.ts).
+ * Whether the node may have collections. A joining node may have none until the other nodes have their slots on it. It
+ * gets all collections at that moment (startup/join.pg.ts).
  */
 export async function takesCollections(client: pg.Client): Promise<boolean> {
   const { rows } = await client.query(

@@ -3,10 +3,10 @@
  * The nodes commit when all of them have run it, so users do not write to the new form of the table on one of them
  * while another one has the old form.
  *
- * Each node first tries the statement and rolls it back, in one message. If it has read no rows, later writes cannot
- * make it fail. Then it is decided while the table is free, and readers wait for one round trip: from the statement to
- * the commit. A statement that checks or rewrites rows keeps the table locked from its start until it is decided
- * (docs/internals/decisions.md says why), unless it only validates constraints.
+ * Each node first tries the statement and rolls it back, in one message. If the statement has read no rows, later
+ * writes cannot make it fail. Such a statement is decided while the table is unlocked, and readers wait for only one
+ * round trip: from the statement to the commit. A statement that checks or rewrites rows keeps the table locked from
+ * its start until it is decided (docs/internals/decisions.md says why), unless it only validates constraints.
  *
  * A node that is down, or whose commit is lost, runs the statement later (schema/reconcile-node.pg.ts). Until
  * then its edges pause for this collection, as for any table that differs.
@@ -46,19 +46,24 @@ import {
 import { failedOn, type OpenNode, type Place } from './nodes.pg.ts';
 import { settleIfInDoubt } from '../../cluster/transactions/door.pg.ts';
 
-/** Users have to wait behind a lock request that waits, so it must not wait long. */
+/** The lock timeout is short, because users queue behind a waiting lock request. */
 export const lockTimeoutMs = 1000;
 const lockPauseMs = (pauses: number): number => jittered(backoffMs({ firstMs: 200, maxMs: 3000 }, pauses));
 /** How long one run of the job tries to get the locks. After that, the job pauses for a longer time. */
 const lockWithinMs = 120_000;
-/** The same limit, after the decision. A node whose table is still busy then runs the statement later. */
+/**
+ * How long to try to get the locks after the decision. A node whose table is still busy then runs the statement later.
+ */
 const decidedLockWithinMs = 10_000;
 /** A trial that takes longer is cancelled, and the statement counts as one that reads rows. */
 const trialWithinMs = 1000;
-/** After a statement that took longer, the connections may be lost. */
+/** If a statement takes longer than this, the connections are checked afterwards, because they may have been lost. */
 const quickMs = 1000;
 const catchUpWithinMs = 30_000;
-/** A third of the time that our sessions may be idle in a transaction (postgres/connect.pg.ts). */
+/**
+ * The interval of keep-alive queries: a third of the time that our sessions may be idle in a transaction
+ * (postgres/connect.pg.ts).
+ */
 const awakeEveryMs = 20_000;
 
 export interface AlterOptions {
@@ -70,7 +75,7 @@ export interface AlterOptions {
   /** The statement with the full name of the table. */
   readonly statement: string;
   readonly table: string;
-  /** Changes that are still on their way can be applied after the statement too. */
+  /** True if changes that are still on their way can also be applied after the statement. */
   readonly additive: boolean;
   /** The statement needs no lock that blocks readers or writers. */
   readonly admitsUsers?: boolean;
@@ -82,7 +87,8 @@ export async function alterOnAll(place: Place, options: AlterOptions): Promise<v
   const { open } = place;
   const { job, collection: name, additive } = options;
   await job.report({ done: 0, total: open.length, unit: 'nodes' });
-  // A prepared transaction would keep its lock on the table, and a redo should find the table as it was.
+  // Settle transactions in doubt first. A prepared transaction would keep its lock on the table, and one that must be
+  // redone needs the table in its old form.
   await settleIfInDoubt(open, { collection: name, signal: job.signal });
   // Changes that are still on their way in the old form would have to be fetched again, so wait for them.
   if (!additive) {
@@ -92,7 +98,7 @@ export async function alterOnAll(place: Place, options: AlterOptions): Promise<v
     for (let left = conflicts && mergesColumns(conflicts) ? drainsOfMerges : 1; left > 0; left--)
       await drain(logsOf(open), logsOf(open), { collections: [name], keys: [], ...patience });
   }
-  // Some nodes may have to rewrite the table for hours after others are done.
+  // Keep the sessions alive: some nodes may still rewrite the table for hours after others are done.
   using _awake = keepAwake(
     open.map(({ client }) => client),
     options.awakeEveryMs ?? awakeEveryMs,
@@ -175,7 +181,9 @@ async function send<R>(
   return rows as R[];
 }
 
-/** Runs the statement and rolls it back, which releases the table. Returns whether it may depend on the rows. */
+/**
+ * Runs the statement and rolls it back, which releases the table. Returns whether its success may depend on the rows.
+ */
 async function readsRows(node: OpenNode, options: AlterOptions): Promise<boolean> {
   const scansSql = `select case when current_setting('track_counts')::boolean
     then pg_stat_get_xact_numscans(${quoteText(options.table)}::regclass) end as scans`;
@@ -214,8 +222,8 @@ async function runLocked(
 }
 
 /**
- * Runs the statement after the decision, and returns the nodes that can commit. While somebody holds the table on one
- * node, this releases it on the others, and tries again.
+ * Runs the statement after the decision, and returns the nodes that can commit. If another session has the table locked
+ * on one node, this releases the locks on the other nodes, and tries again.
  */
 async function runDecided(open: readonly OpenNode[], options: Running): Promise<OpenNode[]> {
   const statements = ['savepoint run', lockSql(options), options.statement, markReconciledSql(options.next)];

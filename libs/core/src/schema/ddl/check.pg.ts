@@ -71,12 +71,12 @@ const readShape = async (client: pg.ClientBase): Promise<TableShape> =>
   (await client.query<TableShape & pg.QueryResultRow>(shapeSql)).rows[0]!;
 
 /**
- * The copy is empty, so errors are about names and types. But an expression in the statement may have read values, and
- * an error about these must not show them.
+ * Runs the statement on the empty copy, so errors are normally about names and types. But an expression in the
+ * statement may read values from elsewhere, and the error message must not show them.
  */
 async function run(client: pg.ClientBase, text: string): Promise<void> {
   try {
-    // The server accepts only one statement in a prepared statement, whatever the text contains.
+    // Use the extended protocol, in which the server refuses a text with more than one statement.
     await client.query({ text, values: [], queryMode: 'extended' } as pg.QueryConfig);
   } catch (cause) {
     const sqlstate = sqlStateOf(cause);

@@ -26,10 +26,10 @@ export const ddlWork: JobWork<DdlJob> = async (job, { nodes }) => {
   const result = { collection: name, statement: asked, nodes: nodes.map((node) => node.name) };
   const topology = await newestTopology(nodes);
   const decided = collectionNamed(topology, name);
-  // An earlier run got this far. Nodes that it did not reach run the statement by themselves.
+  // An earlier run of the job had the statement decided. Nodes that it did not reach run the statement by themselves.
   if (hasStatement(decided, job.id)) return result;
   const [changes, live] = [schemaChangesOf(topology), decided.live?.table];
-  // If a migration has just created the table, the nodes have it a moment before the topology does.
+  // A collection that the topology lacks may be a table that a migration has just created: the nodes have it first.
   if (changes !== null && (live === undefined || (live.attached && changes.schemas.includes(live.schema)))) {
     await runAsMigration({ job, nodes, schemaNode: changes.node, statement });
     return result;

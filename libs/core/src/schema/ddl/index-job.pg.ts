@@ -55,7 +55,8 @@ export const indexWork: JobWork<IndexJob> = async (job, { nodes }) => {
         const place = `${one.name} ${part}`;
         if (done.includes(place)) continue;
         const report = (share: number): Promise<void> => job.report(progress(share));
-        // pgvector's index is dropped only when the asynchronous one can take over.
+        // Wait until the asynchronous vector index is built. Only then may the pgvector index that it replaces be
+        // dropped.
         if (part === 'embedding') await awaitIndexer(one, name, { signal: job.signal, report });
         await changeIndexes(
           one,
@@ -73,7 +74,7 @@ export const indexWork: JobWork<IndexJob> = async (job, { nodes }) => {
             const hasBuilt = await reconcileIndexes(client, table, wanted, {
               monitor: { node: node.address, onProgress: report },
             });
-            // The planner knows nothing about the keys of a new index until then.
+            // The planner has no statistics for the expressions of a new index until the table is analyzed.
             if (hasBuilt && part === 'ranges') await client.query(`analyze ${quoteTable(table)}`);
           },
         );
@@ -85,7 +86,7 @@ export const indexWork: JobWork<IndexJob> = async (job, { nodes }) => {
   });
 };
 
-/** Waits for ten seconds. Then the job lets others run, and comes back later. */
+/** Waits up to ten seconds for the asynchronous index. After that the job lets other jobs run, and is retried later. */
 async function awaitIndexer(
   { name: node, client }: OpenNode,
   collection: string,
@@ -127,8 +128,8 @@ export async function changeIndexes(
 }
 
 /**
- * Nobody may wait for this lock. A concurrent build waits for all sessions that are in a statement, also for one that
- * waits for the lock. The two would block each other.
+ * Tries the lock, and never waits for it. The holder's concurrent build waits for all running statements, including one
+ * that waits for this lock. The two would block each other.
  */
 async function tryLockIndexes(client: pg.Client, collection: string): Promise<boolean> {
   const { rows } = await client.query<{ locked: boolean }>(

@@ -1,8 +1,10 @@
 /**
  * Runs the statement of a job as a migration, for a table whose schema changes are replicated: on the schema node, as
- * the migration role. The event triggers write it to pgquorum.schema_change, in its place among the application's own.
+ * the migration role. The event triggers write it to pgquorum.schema_change, in order with the application's own schema
+ * changes.
  *
- * The text ends with the id of the job. So a job that runs again finds its statement in that table.
+ * The statement ends with a comment that has the id of the job. So a job that runs again finds its statement in that
+ * table.
  */
 import type pg from 'pg';
 import { lockCollections, readCollection } from '../../collections/catalog.pg.ts';
@@ -24,7 +26,7 @@ import { sqlOf, type DdlStatement } from './statement.ts';
 export interface LoggedOptions {
   readonly job: JobHandle<DdlJob>;
   readonly nodes: readonly JobNode[];
-  /** Null while the role moves. */
+  /** Null while the role of the schema node moves to another node. */
   readonly schemaNode: string | null;
   readonly statement: DdlStatement;
 }
@@ -51,13 +53,17 @@ export function runAsMigration(options: LoggedOptions): Promise<void> {
   return withNodes(nodes, job.signal, run, 'live');
 }
 
-/** Returns the number of the last schema change. Closes the other nodes meanwhile, if the statement needs that. */
+/**
+ * Runs the statement on the schema node, and returns the number of the last schema change. Quiesces the other nodes
+ * meanwhile, if the statement needs that.
+ */
 async function writeToLog({ name, client }: OpenNode, options: LoggedOptions): Promise<number> {
   const { job, nodes, statement } = options;
   const run = () => whenTableIsFree(() => runOnce(client, options), job.signal);
   const addresses = nodes.map(({ address }) => address);
   const runQuiesced = async () => (await whileQuiesced(addresses, { without: [], waitMs }, run)).result;
-  // The event triggers demand a quiesce only at the end of a statement, which may have read all rows by then.
+  // Quiesce at once if the statement may read rows. The event triggers would demand that only at its end, when the long
+  // work is done.
   const mayReadRows = statement.kind === 'alter' && (!statement.additive || statement.onlyValidates);
   try {
     if (mayReadRows && !(await isLogged(client, job))) return await runQuiesced();
@@ -82,14 +88,14 @@ async function isLogged(client: pg.Client, job: JobHandle<DdlJob>): Promise<bool
 
 const runOnce = (client: pg.Client, { job, statement }: LoggedOptions): Promise<number> =>
   transaction(client, async () => {
-    // This waits for the transaction of an earlier run.
+    // The lock waits for the transaction of an earlier run of this job, if that is still open.
     await lockCollections(client);
     if (!(await isLogged(client, job))) {
       const name = job.arguments.collection;
       const collection = await readCollection(client, name);
       if (collection === null) throw new PgquorumError('collection_not_found', `collection ${name}`);
       const sql = sqlOf(statement, tableNameOf(collection.table), { keepsCondition: true });
-      // The event triggers ignore our sessions, which they know by the name of the application.
+      // Change application_name, because the event triggers ignore sessions that have the usual name of pgquorum.
       await client.query(`set local application_name = 'a job of pgquorum'; set local lock_timeout = ${lockTimeoutMs};
         select set_config('role', pgquorum_ddl.role_of('as_migration_role'), true)`);
       await client.query(`${sql} ${commentOf(job)}`);

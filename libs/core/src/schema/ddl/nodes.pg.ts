@@ -14,7 +14,10 @@ export type OpenNode = Session<JobNode>;
 
 export interface Place {
   open: readonly OpenNode[];
-  /** True while some nodes may have committed and others not. This must be finished, even if the job is cancelled. */
+  /**
+   * True while some nodes may have committed and others not. The commits must be finished, even if the job is
+   * cancelled.
+   */
   committing: boolean;
 }
 
@@ -73,11 +76,17 @@ export function waitForOthers(nodes: readonly JobNode[], open: readonly OpenNode
     throw jobWaits(`${away.join(', ')} cannot take part now: the job continues there later`);
 }
 
-/** The message of such an error may contain values from rows, or from whatever an expression has read. */
+/**
+ * Whether the message of an error with this SQLSTATE may contain values from rows, or from whatever an expression has
+ * read.
+ */
 export const isAboutValues = (sqlstate: string): boolean =>
   isCondition(sqlstate, 'any_data_exception', 'any_integrity_constraint_violation', 'any_plpgsql_error');
 
-/** Never shows data from rows: for an error about values, the text contains only the SQLSTATE. */
+/**
+ * Describes a failure on a node. Never shows data from rows: for an error about values, the text contains only the
+ * SQLSTATE.
+ */
 export function failedOn(node: string, cause: unknown): string {
   const sqlstate = sqlStateOf(cause);
   if (sqlstate === null)

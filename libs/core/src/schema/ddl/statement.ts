@@ -96,7 +96,7 @@ export function sqlOf(statement: DdlStatement, target: TableName, { keepsConditi
 
 function onlyStatement(parser: typeof Parser, text: string): Parser.Node {
   try {
-    // The parser does not take an empty text.
+    // Append a semicolon, because the parser refuses an empty text.
     const { stmts = [] } = parser.parseSync(`${text}\n;`);
     if (stmts.length !== 1) throw refused('send one statement at a time');
     return stmts[0]!.stmt!;
@@ -122,8 +122,8 @@ function textAfter(parser: typeof Parser, text: string, { location }: Parser.Ran
 }
 
 /**
- * For each action that is offered, whether it is additive. All others (owner, triggers, row-level security, replica
- * identity, partitions…) are refused, because they are not meant for all nodes at once.
+ * For each supported action of `alter table`, whether it is additive. All others (owner, triggers, row-level security,
+ * replica identity, partitions…) are refused, because they are not meant for all nodes at once.
  */
 const isAdditive: Partial<Record<Parser.AlterTableType, boolean>> = {
   AT_AddColumn: true,

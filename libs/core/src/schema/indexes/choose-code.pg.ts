@@ -1,7 +1,8 @@
 /**
- * Chooses what the asynchronous index holds of each vector: the smallest code by which searches find the nearest rows.
- * That depends on the data, so it is measured. Some rows serve as query vectors. Their nearest rows by the real metric
- * are looked up in the order of the codes, and their ranks there say how many candidates a search needs.
+ * Chooses the code, which is the quantized form in which the asynchronous index stores each vector. It takes the
+ * smallest code with which searches still find the nearest rows. That depends on the data, so it is measured: some rows
+ * serve as query vectors, and all rows are sorted by the distance of their codes. The ranks of the truly nearest rows
+ * in that order show how many candidates a search needs.
  */
 import type pg from 'pg';
 import {
@@ -34,19 +35,24 @@ const questions = 24;
 const rowsMax = 50_000;
 /** The share of the nearest rows that must be among the candidates. */
 const recall = 0.98;
-/** The graph misses some codes too, and the table grows until the next measurement. */
+/**
+ * A safety factor for the number of candidates. The graph is approximate too, and the table grows until the next
+ * measurement.
+ */
 const margin = 1.5;
 /** All ranks above this count as equal. */
 const rankMax = 1000;
 /**
- * A row of the table is an easy query vector, because it often has very near neighbours. So a search takes at least as
- * many candidates as real queries on text embeddings need (bench/vector-index.bench.ts).
+ * The minimum number of candidates: as many as real queries on text embeddings need (bench/vector-index.bench.ts). The
+ * measurement alone would give too few, because a row of the table often has very near neighbours.
  */
 const usualCandidates = (rows: number): number =>
   Math.ceil(Math.max(60, 150 * (rows / 10_000) ** candidatesPower));
 /** With fewer dimensions, a binary code saves little. */
 const binaryDimensionMin = 64;
-/** Half precision may change the order of a few rows. */
+/**
+ * Half precision is good enough if the ten nearest rows are within this rank. It may change the order of a few rows.
+ */
 const halfRankMax = 14;
 
 export interface Measured extends Defined {
@@ -60,7 +66,7 @@ export async function chooseCode(client: pg.Client, measured: Measured): Promise
   const known = quantizationsOf[vectors.vectorType];
   const fits = (one: Quantization): boolean =>
     vectors.dimension <= indexDimensionMax[indexedAs(vectors, one).vectorType];
-  // The column of an attached table may have changed since the quantization was asked for.
+  // Use the requested quantization only if it still fits: the column of an attached table may have changed since.
   const asked = known.filter((one) => one === definition.quantization && fits(one));
   const possible =
     asked.length > 0
@@ -70,7 +76,7 @@ export async function chooseCode(client: pg.Client, measured: Measured): Promise
   if (possible.includes('binary')) {
     const needed = Math.ceil(margin * (await rankOf(client, measured, 'binary')));
     const usual = usualCandidates(rows);
-    // In a small table any code finds the nearest rows among a few hundred candidates.
+    // Limit the candidates to a tenth of the rows: in a small table, a few hundred candidates make any code look good.
     const affordable = Math.min(3 * usual, Math.max(usual, rows / 10));
     if (needed <= affordable || mostPrecise === 'binary')
       return { quantization: 'binary', candidates: Math.max(usual, needed) };
@@ -84,7 +90,10 @@ export async function chooseCode(client: pg.Client, measured: Measured): Promise
   return { quantization: isHalfEnough ? 'halfvec' : 'none', candidates: 0 };
 }
 
-/** How far a search must go in the order of the codes to find the ten nearest rows. Ties count against the code. */
+/**
+ * How many candidates, in the order of their codes, a search must read to find the ten nearest rows. Ties count against
+ * the code.
+ */
 async function rankOf(
   client: pg.Client,
   { table, vectors, rows }: Measured,

@@ -14,15 +14,15 @@ import { reconcileIndexes, type ReconcileOptions } from './reconcile.pg.ts';
 import type { PresentIndex } from './wanted.ts';
 
 /**
- * Must run in the transaction that has created the table. Creates each index once while the table is empty, to check
- * that this is possible.
+ * Stores the definitions of the indexes. Must run in the transaction that has created the table. Creates each index
+ * once while the table is empty, to check that this is possible.
  */
 export async function deferIndexes(
   client: pg.Client,
   table: TableName,
   indexes: readonly PresentIndex[],
 ): Promise<void> {
-  // The OID may have belonged to a table that does not exist any more.
+  // Delete what dropped tables have left behind. One of them may have had the same OID.
   await client.query(
     `delete from pgquorum.deferred_index d
      where d.relation = $1::regclass or not exists (select from pg_class c where c.oid = d.relation)`,
@@ -47,7 +47,7 @@ export async function deferredIndexes(client: pg.Client, table: TableName): Prom
   return rows;
 }
 
-/** May be repeated. No other process may do this at the same time. */
+/** Builds the deferred indexes of the table. May be repeated. No other process may do this at the same time. */
 export async function buildDeferredIndexes(
   client: pg.Client,
   table: TableName,

@@ -1,6 +1,7 @@
 /**
- * The statements by which the indexer (indexer.pg.ts) reads and changes the generations of one node. Each function is
- * a short step, except for `buildGraph`.
+ * The statements by which the indexer (indexer.pg.ts) reads and changes the generations of one node. A generation is
+ * one build of an asynchronous vector index: an HNSW graph, and a tail of new entries that are not yet in the graph.
+ * Each function is a short step, except for `buildGraph`.
  */
 import type pg from 'pg';
 import { readCollection, tryLockCollections } from '../../collections/catalog.pg.ts';
@@ -50,7 +51,7 @@ export interface State extends Generation, Code, Progress {
   readonly needsCount: boolean;
   readonly buildWaits: boolean;
   readonly hasGraph: boolean;
-  /** How often the graph was read, by the statistics. */
+  /** How often the graph was scanned, according to the statistics of Postgres. */
   readonly searches: number;
 }
 
@@ -69,7 +70,7 @@ export interface Indexed {
   readonly estimatedRows: number;
   readonly problem: string | null;
   readonly isWanted: boolean;
-  /** The index is no longer wanted, and searches have what replaces it. */
+  /** The asynchronous index is no longer wanted, and its replacement, if there is one, is ready for searches. */
   readonly isReplaced: boolean;
   readonly buildBytes: number;
   readonly generations: readonly State[];
@@ -116,7 +117,10 @@ export async function listIndexed(client: pg.Client): Promise<Indexed[]> {
   return (await client.query<Indexed>({ name: 'indexed collections', text: listSql })).rows;
 }
 
-/** pg_dump fails if a table is dropped before it has locked it. So nothing is listed while one runs. */
+/**
+ * Returns the generations to drop. Returns none while pg_dump runs, because pg_dump fails if a table is dropped before
+ * it has locked it.
+ */
 export async function listRetired(client: pg.Client): Promise<{ number: number; relation: string }[]> {
   const { rows } = await client.query<{ number: number; relation: string }>(
     `select g.number, g.relation::oid::text as relation from pgquorum.index_generation g
@@ -134,20 +138,21 @@ const withTriggers = (client: pg.Client, name: string, work: () => Promise<boole
     return true;
   });
 
-/** A transaction that a crash may undo, because it is then repeated. Its commit does not wait for the disk. */
+/** Runs a transaction whose commit does not wait for the disk. If a crash undoes it, the indexer repeats the work. */
 const locally = <T>(client: pg.Client, work: () => Promise<T>): Promise<T> =>
   transactionWith(client, { settings: { synchronous_commit: 'off', enable_seqscan: 'off' } }, work);
 
 /**
- * While the new generation is being filled, writers skip its tail and insert into its graph. That is cheap, because the
- * graph has no index yet.
+ * Creates a new generation. While it is being filled, writers skip its tail and insert into its graph. That is cheap,
+ * because the graph has no index yet.
  */
 export async function beginGeneration(
   client: pg.Client,
   { name, wanted: vectors, source, writes }: Indexed,
 ): Promise<boolean> {
   const collection = await readCollection(client, name);
-  // A migration may hold the lock for long, and the measurement would be in vain each time.
+  // Check the collections lock before measuring. A migration may hold it for long, and each measurement would be
+  // wasted.
   if (collection === null || !(await tryLockCollections(client))) return false;
   const rows = await countRows(client, collection.table, vectors);
   const { quantization, candidates } = await chooseCode(client, { ...collection, vectors, rows });
@@ -169,7 +174,7 @@ export async function beginGeneration(
   });
 }
 
-/** `ready` is a generation that serves from now on. Returns false if this has to be repeated. */
+/** Retires generations, and lets `ready` serve searches from now on. Returns false if the call has to be repeated. */
 export function retireGenerations(
   client: pg.Client,
   name: string,
@@ -190,8 +195,8 @@ export function retireGenerations(
 const fillRows = 2000;
 
 /**
- * Copies the next rows in the order of their keys. A row that is written meanwhile gets its entry from the trigger.
- * Returns the generation as it is afterwards.
+ * Copies the next rows into the generation, in the order of their keys. A row that is written meanwhile gets its entry
+ * from the trigger. Returns the generation as it is afterwards.
  */
 export async function fillBatch(
   client: pg.Client,
@@ -243,9 +248,9 @@ export async function saveProgress(
 }
 
 /**
- * A concurrent build has no transaction id. With one, it would hold back all replication slots for as long as it runs.
- * It uses no parallel workers: they would take the cores from the users, and overflow a buffer in pgvector before
- * 0.8.2.
+ * Builds the HNSW index of a generation concurrently, because a concurrent build has no transaction id. A build with
+ * one would hold back all replication slots for as long as it runs. The build uses no parallel workers: they would take
+ * the cores from the users, and overflow a buffer in pgvector before 0.8.2.
  */
 export async function buildGraph(
   client: pg.Client,
@@ -285,7 +290,10 @@ export async function readTail(client: pg.Client, { number, watermark }: State):
 
 const linkRows = 50;
 
-/** One statement moves an entry, so every snapshot has it exactly once. Returns true if the tail is empty now. */
+/**
+ * Moves a batch of entries from the tail into the graph. A single statement does that, so every snapshot sees each
+ * entry exactly once. Returns true if the tail is empty now.
+ */
 export async function linkBatch(
   client: pg.Client,
   { keyLength }: Indexed,
@@ -305,7 +313,7 @@ export async function linkBatch(
 
 /**
  * Counts the rows and the entries. Returns the generation as it is afterwards. If entries are missing, rows were
- * written while the triggers were off. The generation then loses its source, and is replaced.
+ * written while the triggers were off. The generation's `source` is then cleared, which makes the indexer replace it.
  */
 export async function recount(
   client: pg.Client,
@@ -315,7 +323,7 @@ export async function recount(
   const { number, vectors } = generation;
   const collection = await readCollection(client, name);
   if (collection === null) return generation;
-  // With one snapshot, rows that arrive meanwhile do not look like outdated entries.
+  // Count both in one snapshot. Otherwise the entries of rows that are inserted meanwhile would look outdated.
   const { rows, entries } = await transactionWith(client, { isolation: 'repeatable read' }, async () => ({
     rows: await countRows(client, collection.table, vectors),
     entries:
@@ -330,7 +338,10 @@ export async function recount(
   return { ...generation, rows, entries };
 }
 
-/** A larger table needs more candidates. Returns true if another code would serve it better. */
+/**
+ * Measures again how many candidates a search needs, because the table has grown. Returns true if another quantization
+ * would serve it better.
+ */
 export async function remeasure(
   client: pg.Client,
   { name }: Indexed,
@@ -340,7 +351,7 @@ export async function remeasure(
   if (collection === null) return false;
   const code = await chooseCode(client, { ...collection, vectors, rows });
   const isSame = code.quantization === quantization;
-  // Without its source, the generation is replaced.
+  // If another quantization is better, clear `source`. That makes the indexer replace the generation.
   await client.query(
     `update pgquorum.index_generation set measured_rows = $2, candidates = greatest(candidates, $3),
        source = case when $4 then source else '' end where number = $1`,
@@ -358,7 +369,7 @@ const countRows = (
   { column }: Generation['vectors'],
 ): Promise<number> => countIn(client, quoteTable(tableNameOf(table)), quoteName(column));
 
-/** The values in a column that are not null. For a large table it is an estimate. */
+/** Counts the values in a column that are not null. For a large table the result is an estimate. */
 async function countIn(client: pg.Client, table: string, column: string): Promise<number> {
   const { rows } = await client.query<{ count: number }>(
     `with sample as (select least(1, ${countedPages} * 8192.0 / greatest(1, sum(pg_relation_size(r)))) as share
@@ -372,7 +383,7 @@ async function countIn(client: pg.Client, table: string, column: string): Promis
 
 /**
  * Whether the collection is large enough for a generation. The indexer relies on the statistics, which are lost in a
- * crash. So this renews them if they are wrong.
+ * crash. So this analyzes the table if its statistics show too few rows.
  */
 export async function checkLarge(client: pg.Client, name: string): Promise<boolean> {
   const table = (await readCollection(client, name))?.table;
@@ -395,7 +406,7 @@ export interface IndexProgress {
   readonly problem: string | null;
 }
 
-/** For those who wait for the indexer of a node. A collection without an asynchronous index counts as built. */
+/** Reads the progress of the indexer on one node. A collection without an asynchronous index counts as built. */
 export async function readIndexProgress(client: pg.Client, name: string): Promise<IndexProgress> {
   const { rows } = await client.query<Omit<IndexProgress, 'isBuilt'> & { isBuilt: boolean | null }>(
     `select coalesce(i.build_progress, 0) as share, i.problem, (
@@ -409,7 +420,7 @@ export async function readIndexProgress(client: pg.Client, name: string): Promis
   return { ...rows[0], isBuilt: rows[0].isBuilt ?? !(await checkLarge(client, name)) };
 }
 
-/** Before a switch to another model: whether searches will find an index for its column, if they need one. */
+/** For a switch to another embedding model: whether the column of that model has its vector index, or needs none. */
 export async function hasNextGraph(client: pg.Client, name: string): Promise<boolean> {
   const { rows } = await client.query(
     `select from pgquorum.collection c where c.name = $1 and ${isWantedSql} and not exists (

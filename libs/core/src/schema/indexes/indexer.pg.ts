@@ -2,7 +2,8 @@
  * The loop `indexer` of a replicator. It maintains the asynchronous vector indexes of one node
  * (collections/vector-index.ts).
  *
- * A generation goes through these steps. Each is short and is stored, so the collections take turns, and a crash loses
+ * A generation is one build of an index: an HNSW graph, and a tail of new entries that are not yet in the graph. It
+ * goes through the steps below. Each step is short and is stored, so the collections take turns, and a crash loses
  * little. Only the build of a graph is long. It has a connection of its own, and there is one at a time.
  * 1. It is created, and the triggers begin to write to it.
  * 2. When the writers that knew only the old triggers have ended, the rows are copied into its table.
@@ -45,7 +46,7 @@ import {
 } from './generations.pg.ts';
 import { indexedRowsMin, planTail, type Tail } from './tail-plan.ts';
 
-/** Users have to wait behind a lock request that waits. This is also below deadlock_timeout. */
+/** The lock timeout is short, because users queue behind a waiting lock request. It is also below deadlock_timeout. */
 const lockWithinMs = 100;
 /** How long one collection may fill or link before the indexer moves on to the next one. */
 const turn = { everyMs: 0, withinMs: 500 };
@@ -55,7 +56,7 @@ const afterFailures = { firstMs: 10_000, maxMs: 1_800_000 };
 export interface IndexerOptions {
   readonly node: NodeAddress;
   readonly logger: Logger;
-  /** Called when a new graph serves. */
+  /** Called when a new graph begins to serve searches. */
   readonly onBuilt?: (collection: string) => void;
 }
 
@@ -88,7 +89,7 @@ export function runIndexer(options: IndexerOptions, schedule: Schedule): Promise
   });
 }
 
-/** The use of a generation, from two readings of its counters. */
+/** How a generation is written and searched, computed from two readings of its counters. */
 interface Use {
   readonly atMs: number;
   readonly appended: number;
@@ -108,7 +109,7 @@ class Indexer implements AsyncDisposable {
   readonly #options: IndexerOptions;
   readonly #lock: NodeLock;
   readonly #uses = new Map<number, Use>();
-  /** `<step> <generation>` -> the writers that it waits for, and the last number that was drawn before. */
+  /** `<step> <generation>` -> the writers that the step waits for, and the last entry number drawn before the wait. */
   readonly #awaited = new Map<string, { readonly writers: readonly string[]; readonly appended: number }>();
   /** Collection -> how often it has failed since its last new graph, and when it may begin a generation again. */
   readonly #failures = new Map<
@@ -129,7 +130,7 @@ class Indexer implements AsyncDisposable {
     this.#lock = lock;
   }
 
-  /** Work that the database does not show. */
+  /** Whether the indexer has work that `hasIndexWorkSql` cannot see in the database. */
   get hasWork(): boolean {
     return this.#isFirst || this.#build !== null;
   }
@@ -146,7 +147,7 @@ class Indexer implements AsyncDisposable {
       build.cancel.abort();
       if (build.outcome !== undefined) this.#build = null;
     }
-    // This comes first, because it frees space.
+    // Drop retired generations first, because that frees disk space.
     await this.#dropRetired();
     let goesOn = false;
     this.#metLock = false;
@@ -238,7 +239,7 @@ class Indexer implements AsyncDisposable {
     await this.#client.query(sql, [name, text]).catch(unlessRefused);
   }
 
-  /** After a change of the options, the next attempt comes at once. */
+  /** False during the backoff after a failure. A change of the index options ends the backoff. */
   #mayBegin({ name, source }: Indexed): boolean {
     const failed = this.#failures.get(name);
     return failed?.source !== source || monotonicMs() >= failed.retryAtMs;
@@ -249,8 +250,8 @@ class Indexer implements AsyncDisposable {
   }
 
   /**
-   * Lists the writers of the table at the first call for a step. Returns null until they have all ended. Then it
-   * returns the `appended` of that first call, and the next call begins again.
+   * Polls for the end of the transactions that were writing to the table at the first call for `step`. Returns null
+   * while one of them runs. Then returns the `appended` of that first call, and the next call starts a new wait.
    */
   async #afterWriters(step: string, table: string, appended = 0): Promise<number | null> {
     const awaited = this.#awaited.get(step);
@@ -279,12 +280,12 @@ class Indexer implements AsyncDisposable {
     return true;
   }
 
-  /** Starts the build, and lets the generation serve when that has ended. */
+  /** Starts the build, and lets the generation serve searches when the build has ended. */
   async #finishBuild(indexed: Indexed, generation: State): Promise<boolean> {
     const { name, generations } = indexed;
     const { number, quantization, rows } = generation;
     if (generation.hasGraph && !isFor(generation, indexed.vectors)) {
-      // This generation serves only after the switch to its model. Until then, other collections may build.
+      // This generation serves only after the switch to its embedding model. Until then, other collections may build.
       if (this.#build?.number === number && this.#build.outcome !== undefined) this.#build = null;
       return false;
     }
@@ -325,7 +326,10 @@ class Indexer implements AsyncDisposable {
     return build;
   }
 
-  /** Links waiting entries, moves the watermark, and finds out whether a new generation is due. */
+  /**
+   * Moves waiting entries from the tail into the graph, advances the watermark, and finds out whether a new generation
+   * is due.
+   */
   async #maintain(
     indexed: Indexed,
     given: State,
@@ -341,7 +345,8 @@ class Indexer implements AsyncDisposable {
     });
     const goesOn = links && !(await until(() => linkBatch(client, indexed, generation), turn));
     if (appended > watermark || waitingMax !== generation.waitingMax) {
-      // The order matters. A writer locks the tail before it draws a number, and unlocks it after its commit.
+      // Check the writers before reading the tail. A writer locks the tail before it draws an entry number, and unlocks
+      // it after its commit. So when the writers have ended, all their entries are visible.
       const ended = (await this.#afterWriters(`link ${number}`, tailTable(number), appended)) ?? watermark;
       const tail = await readTail(client, generation);
       await saveProgress(client, generation, {
@@ -419,7 +424,10 @@ class Indexer implements AsyncDisposable {
 const isFor = ({ vectors }: State, wanted: State['vectors']): boolean =>
   JSON.stringify(vectors) === JSON.stringify(wanted);
 
-/** The server may be locked, full or read-only. A later round tries again. */
+/**
+ * Ignores an error of a statement, such as a lock timeout, a full disk or a read-only server. A later round tries
+ * again.
+ */
 function unlessRefused(cause: unknown): void {
   if (!isStatementError(cause)) throw cause;
 }

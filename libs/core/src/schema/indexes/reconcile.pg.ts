@@ -42,7 +42,7 @@ export interface ReconcileOptions {
   readonly monitor?: BuildMonitor | undefined;
 }
 
-/** Users have to wait behind a lock request that waits, so it must not wait long. The caller tries again. */
+/** The lock timeout is short, because users queue behind a waiting lock request. The caller tries again. */
 const swapWithinMs = 1000;
 const monitorEveryMs = 500;
 
@@ -74,7 +74,7 @@ export async function reconcileIndexes(
         const cleanUp = async (): Promise<void> => {
           for (const drop of planCleanup(index, await readIndexes(client, table))) await run(drop);
         };
-        // If this fails too, the next attempt drops the invalid index.
+        // If the cleanup fails too, the next attempt drops the invalid index.
         if (options.inTransaction !== true) await cleanUp().catch(() => undefined);
         throw cause;
       }
@@ -144,7 +144,10 @@ const buildSql = `select (
 const cancelSql = `select pg_cancel_backend($1) where $2 or exists (
   select from pg_locks l where not l.granted and l.locktype = 'relation' and $1 = any(pg_blocking_pids(l.pid)))`;
 
-/** `done`: how many indexes came before this one. A short build ends before the monitor connects. */
+/**
+ * Runs `build` under the monitor. `done` is the number of indexes before this one. A short build ends before the
+ * monitor connects.
+ */
 async function monitored(
   client: pg.ClientBase,
   monitor: BuildMonitor | undefined,

@@ -1,11 +1,11 @@
 /**
- * Decides what happens to the entries that wait for the graph. Pure.
+ * Decides what happens to the tail of a vector index: the new entries that are not yet in its HNSW graph. Pure.
  *
- * Linking an entry costs several times as much as its share of a build in memory. So a large tail gets a new
- * generation, and a load that nobody searches is left alone until it ends.
+ * Linking an entry (inserting it into the graph) costs several times as much as its share of a new build in memory. So
+ * a large tail leads to a new build. During a bulk load that nobody searches, the tail is left alone.
  */
 
-/** A smaller collection has no generation. Comparing all its rows takes no longer than a search through a graph. */
+/** A collection with fewer rows gets no index. Comparing all its rows takes no longer than a search through a graph. */
 export const indexedRowsMin = 500;
 /** Up to this many entries, a tail may grow beyond its usual bound, because a build soon replaces it. */
 const smallRows = 200_000;
@@ -18,7 +18,7 @@ const burstRowsPerS = 20;
 const linkPerBuild = 4;
 /** A search reads a tail of this size about as fast as it reads the graph. */
 const tailBytes = 4_000_000;
-/** A build begins when there are this many entries for each row. */
+/** Updates and deletes leave outdated entries. A new build begins when there are this many entries for each row. */
 const entriesPerRowMax = 4 / 3;
 
 export interface Tail {
@@ -40,7 +40,7 @@ export interface Tail {
 export interface TailPlan {
   readonly links: boolean;
   readonly rebuilds: boolean;
-  /** A load is under way, which nothing should slow down. */
+  /** A bulk load is running, which nothing should slow down. */
   readonly isLoading: boolean;
   /** While this many entries wait in the tail, writers insert directly into the graph. */
   readonly waitingMax: number;

@@ -114,7 +114,8 @@ function statementOf(
 
 function methodOf(definition: CollectionDefinition, part: SinglePart, vectors: number): string | null {
   const { index, dimension, quantization, metadataIndex, textSearch } = definition;
-  // With `fastupdate`, each lookup would read a list of recent rows, and now and then a write would have to empty it.
+  // Turn `fastupdate` off. With it, each lookup reads GIN's pending list, and now and then a write must flush that
+  // list.
   if (part === 'metadata')
     return metadataIndex === true ? 'gin (metadata jsonb_path_ops) with (fastupdate = off)' : null;
   if (part === 'text')

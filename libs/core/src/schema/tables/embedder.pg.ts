@@ -1,4 +1,4 @@
-/** Makes a table follow the embedder of its collection, and checks that the embedder fits the table. */
+/** Adapts the triggers of a table to the embedder of its collection, and checks that the embedder fits the table. */
 import type pg from 'pg';
 import {
   definedInTable,
@@ -12,11 +12,14 @@ import { columnsFrom } from '../../postgres/columns.pg.ts';
 import { quoteTable, quoteText } from '../../postgres/identifier.ts';
 import { runAll } from './own-tables.pg.ts';
 
-/** The endpoint and the model are not a part of the triggers. */
+/** The parts of the embedder on which the triggers depend. The endpoint and the model are not among them. */
 const watchedIn = ({ embedded }: CollectionTable): string | undefined =>
   embedded && JSON.stringify([embedded.text, embedded.columns.map(({ name }) => name)]);
 
-/** For the transaction that changes the definition. The node then scans the table for rows that need an embedding. */
+/**
+ * Updates the triggers, in the transaction that changes the definition. The node then scans the table for rows that
+ * need an embedding.
+ */
 export async function followEmbedder(
   client: pg.Client,
   {

@@ -11,7 +11,7 @@ import { isUsersTriggerSql } from '../../collections/guard-trigger.ts';
 import { columnNameSql, columnsFrom, declaredFacts } from '../../postgres/columns.pg.ts';
 
 const collections = 'pgquorum.collection';
-/** Replaces the table of collections on a database that is not a node yet. */
+/** Stands in for pgquorum.collection on a database that is not a node yet. */
 const noCollections =
   '(select null::text as name, null::text as table_schema, null::text as table_name where false)';
 
@@ -48,7 +48,7 @@ const foreignKeysSql = (side: 'conrelid' | 'confrelid'): string =>
    join pg_class tc on tc.oid = k.confrelid join pg_namespace tn on tn.oid = tc.relnamespace
    where k.contype = 'f' and k.conparentid = 0 and k.${side} = r.oid)`;
 
-/** The table with its partitions. The functions of pgquorum are missing in a database that is not a node yet. */
+/** SQL: the table with its partitions. Uses no function of pgquorum, because the database may not be a node yet. */
 const treeSql = `(with recursive tree (oid, parent, level) as (select r.oid, 0::oid, 0
   union all select i.inhrelid, t.oid, t.level + 1 from tree t join pg_inherits i on i.inhparent = t.oid
   where r.relkind = 'p') select * from tree)`;
@@ -181,8 +181,9 @@ async function withPositions(
 }
 
 /**
- * Also returns false if the role does not own the table, or may not read it. Attach refuses such a table anyway. Even
- * planning a query runs functions of the table's owner, such as in an index, with the rights of the reader.
+ * Whether the table has rows. Returns false if the role does not own the table, or may not read it; attach refuses such
+ * a table anyway. Querying it would be unsafe: even planning runs functions of the table's owner, such as those in an
+ * index, with the rights of the reader.
  */
 async function hasRows(client: pg.Client, table: Omit<ExistingTable, 'hasRows'>): Promise<boolean> {
   if (!['r', 'p'].includes(table.kind) || !table.isOwned) return false;

@@ -29,9 +29,9 @@ export interface SequenceStart {
 }
 
 export interface KeySequenceOptions {
-  /** Set if the last node is joining. */
+  /** How many nodes the cluster has had. Set only if the last node of the list is joining. */
   readonly nodesEver?: number;
-  /** The table was a collection, so its sequences may have the steps of pgquorum. */
+  /** The table was a collection, so pgquorum may have changed the increments of its sequences already. */
   readonly wasCollection?: boolean;
 }
 
@@ -84,7 +84,7 @@ export function keySequences(
       const [name, first] = [quoteTable(sequence), base + remainders[place]!];
       const steps = `increment by ${step} start with ${first} restart with ${first}`;
       const cycle = sequence.cycle ? ' no cycle' : '';
-      // Two columns may use one sequence.
+      // The key of the map avoids a second statement if two columns use the same sequence.
       statements.set(`${node} ${name}`, { node, statement: `alter sequence ${name} ${steps}${cycle}` });
     }
     const starts = remainders.slice(drawn.length).map((one) => ({ start: base + one, increment: step }));
@@ -93,7 +93,7 @@ export function keySequences(
   return { statements: statements.size === 0 ? null : [...statements.values()], created };
 }
 
-/** The nodes without the table come last, each with a copy of the first sequence. */
+/** Returns one sequence for each node. The nodes without the table come last, and get a copy of the first sequence. */
 const withCopies = (sequences: readonly ColumnSequence[], missing: number): BoundedSequence[] =>
   [...sequences, ...Array<ColumnSequence>(missing).fill(sequences[0]!)].map((one) => ({
     increment: BigInt(one.increment),
@@ -102,7 +102,7 @@ const withCopies = (sequences: readonly ColumnSequence[], missing: number): Boun
     max: BigInt(one.max),
   }));
 
-/** If the present steps have no place for a node, all nodes get new ones. */
+/** Returns the increment and each node's remainder. If no remainder is free for a node, all nodes get new ones. */
 function stepsOf(
   sequences: readonly ColumnSequence[],
   { all, isApart, nodesEver }: { all: BoundedSequence[]; isApart: boolean; nodesEver: number | undefined },

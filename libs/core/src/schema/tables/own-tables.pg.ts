@@ -114,7 +114,7 @@ export async function createAddition(
 
 /** Sends the statements together, so they cost one round trip. Those after a failure do not run. */
 export async function runAll(client: pg.Client, statements: readonly string[]): Promise<void> {
-  // A statement may end with a comment.
+  // The line break comes before the semicolon, because a statement may end with a `--` comment.
   if (statements.length > 0) await client.query(statements.join('\n;'));
 }
 

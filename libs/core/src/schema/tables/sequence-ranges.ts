@@ -4,10 +4,10 @@
  * numbers, and Postgres keeps each node inside its range. A node that has used most of its range continues twenty
  * ranges later.
  *
- * The catalog has all that must be known: the start is in the node's range, and the maximum ends in 98,999,997. The
- * minimum is up to 19 below the range, and so names the place of the very first node. The nth node that the cluster has
- * ever had gets the nth place after that one. pgquorum.skip_numbers and pgquorum.step_sequences have the rule in SQL.
- * Pure.
+ * The place of a range is its number modulo twenty, and each node has its own place. All state is in the catalog: the
+ * start value is in the node's range, and the maximum ends in 98,999,997. The minimum is up to 19 below the range, and
+ * this distance is the place of the very first node. The nth node that the cluster has ever had gets the nth place
+ * after that one. pgquorum.skip_numbers and pgquorum.step_sequences have the rule in SQL. Pure.
  */
 import { places, remainder, type NodeSequence } from './sequence-steps.ts';
 
@@ -35,10 +35,13 @@ const rangeOf = (number: bigint): bigint => (number < 0n ? 0n : number / size);
 export const isRanged = ({ increment, max }: Pick<BoundedSequence, 'increment' | 'max'>): boolean =>
   increment > 1n && max === endOf(rangeOf(max));
 
-/** The maximum that says: this sequence takes ranges, but has none yet. */
+/** The special maximum of a sequence that uses ranges, but has no range yet. */
 export const openEnd = (type: string): bigint => endOf(rangeOf(typeMax[type]!) - 1n);
 
-/** `isStepped`: an increment of twenty is the step of pgquorum. Steps that a user has chosen stay too. */
+/**
+ * Whether the sequence gets ranges instead of steps. `isStepped` says that an increment of twenty was set by pgquorum,
+ * so the sequence keeps its steps. It also keeps steps that a user has chosen.
+ */
 export function takesRanges(nodes: readonly BoundedSequence[], isStepped: boolean): boolean {
   const { increment, start } = nodes[0]!;
   const isCopy = (one: BoundedSequence): boolean =>
@@ -50,8 +53,9 @@ export function takesRanges(nodes: readonly BoundedSequence[], isStepped: boolea
 }
 
 /**
- * For each node, whether it has a range that no node before it has. On the schema node, the range of a new sequence has
- * no end yet. After a restore no range has an end, and no node keeps its range.
+ * For each node, whether it keeps its range: it must have one at a place that no earlier node in the list has. On the
+ * schema node, the range of a new sequence has no end yet. After a restore no range has an end, and no node keeps its
+ * range.
  */
 export function keepRanges(nodes: readonly BoundedSequence[], isJoining: boolean): boolean[] {
   const isKnown = isJoining || nodes.some((one) => isRanged(one) && one.max === endOf(rangeOf(one.start)));
@@ -76,7 +80,7 @@ export function rangesFor(
   const ranges = kept.map(({ start }) => rangeOf(start)).toSorted((a, b) => Number(a - b));
   const taken = new Set(ranges.map((range) => range % places));
   const above = kept.length === 0 ? highest + nodes[0]!.increment : 0n;
-  // A place that is used again begins above the ranges of all nodes.
+  // After twenty nodes, the places of removed nodes are used again. A new range then begins above those of all nodes.
   const lowest = ranges.at(nodesEver < places ? 0 : -1) ?? rangeOf(above + size / 5n);
   const zero =
     kept[0] === undefined ? lowest % places : kept[0].min < size / 2n ? 0n : remainder(-kept[0].min, size);

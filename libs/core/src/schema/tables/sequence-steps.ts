@@ -18,7 +18,7 @@ export interface Steps {
 }
 
 export interface StepOptions {
-  /** The increment of the first sequence is a step already, even if no other node shows that. */
+  /** True if the increment of the first sequence is already multiplied, even if no other node shows that. */
   readonly isStepped?: boolean;
   /**
    * How many nodes the cluster has had, also removed ones. The search for a free place begins there, so that a new node
@@ -32,21 +32,22 @@ export const places = 20n;
 
 export const remainder = (value: bigint, step: bigint): bigint => ((value % step) + step) % step;
 
-/** Whether an attach has given this sequence its step, perhaps before it failed. It must not be multiplied again. */
+/** Whether an earlier attach, even a failed one, has multiplied the increment. That must not be done twice. */
 export const looksStepped = ({ increment, start }: NodeSequence): boolean =>
   increment === places && start > 1n && start % places === 1n;
 
 const divisor = (a: bigint, b: bigint): bigint => (b === 0n ? a : divisor(b, a % b));
 
-/** `width` is the distance between two places. */
+/** Returns the common increment (`step`), and the distance between the numbers of two neighbouring nodes (`width`). */
 function measure(nodes: readonly NodeSequence[], isStepped: boolean): { step: bigint; width: bigint } {
   const { increment: step, start: own } = nodes[0]!;
-  // The copy of a sequence has the increment and the start of its original.
+  // The greatest common divisor of the distances between the start values. It equals `step` if the sequences are still
+  // plain copies of each other.
   const unit = nodes
     .filter(({ increment }) => increment === step)
     .reduce((found, { start }) => divisor(found, remainder(start - own, step)), step);
   if (unit === step && !isStepped) {
-    // A run that was interrupted has changed only the first nodes.
+    // The smallest increment is the original one: an interrupted run may have changed only the first nodes.
     const width = nodes.map(({ increment }) => increment).reduce((a, b) => (a < b ? a : b));
     return { step: width * BigInt(Math.max(Number(places), nodes.length)), width };
   }
@@ -55,7 +56,10 @@ function measure(nodes: readonly NodeSequence[], isStepped: boolean): { step: bi
   return { step, width: unit < step ? unit : 1n };
 }
 
-/** Nodes keep their remainders, and the earlier node wins a tie. Returns null if there is no place for a node. */
+/**
+ * Gives each node a remainder. A node keeps the one that it has; if two have the same, the earlier node keeps it.
+ * Returns null if no remainder is free for a node.
+ */
 export function stepsFor(
   nodes: readonly NodeSequence[],
   { isStepped = false, nodesEver = 0 }: StepOptions = {},

@@ -95,7 +95,7 @@ const indexesAndPartitions = (table: ExistingTable): string[] => [
   ),
 ];
 
-/** Postgres cannot build the index of a partitioned table concurrently. */
+/** Vector indexes are built later, except on a partitioned table, where Postgres cannot build them concurrently. */
 const isDeferred = ({ kind }: ExistingTable, index: TableIndex): boolean =>
   kind !== 'p' && isVectorIndex(index);
 

@@ -1,5 +1,5 @@
 /**
- * The job `attach-schema`. It plans, prepares the tables, gives the other nodes what they lack, makes the tables
+ * The job `attach-schema`. It plans, prepares the tables, gives the other nodes what they lack, turns the tables into
  * collections, and copies their rows. Until the copying it needs no checkpoint: a new run plans again, and finds less
  * to do. The rows of each table are copied by the work of the job `attach`, several tables at a time.
  */
@@ -57,7 +57,7 @@ async function attach(job: Job, options: PlanOptions): Promise<Copying> {
   await separateSequences(planned.sequences);
   const topology = await newestTopology(options.nodes);
   const replicated = planned.tables.filter(isReplicated);
-  // The collections that pgquorum has created have all their rows on their nodes.
+  // Skip the collections that pgquorum has created: their rows are already on all their nodes.
   const tables = replicated.filter(({ collection }) => {
     const { live } = collectionNamed(topology, collection!);
     return live === null || live.definition.attached !== undefined;
@@ -99,7 +99,9 @@ function requireReady(planned: Planned): Planned {
   return planned;
 }
 
-/** Empties the tables whose rows do not count, and runs the fixes. Returns false if there was nothing to do. */
+/**
+ * Empties the tables whose rows `merge` discards, and runs the plan's fixes. Returns false if there was nothing to do.
+ */
 async function prepare(
   tables: readonly TableWork[],
   { nodes, request, signal }: PlanOptions,
@@ -136,7 +138,10 @@ function explained(node: string, cause: unknown): unknown {
   return refuse([{ node, reason, wayOut: 'run the statement yourself, or exclude the table' }]);
 }
 
-/** A schema whose tables were all attached one by one has no collection yet that marks it as attached. */
+/**
+ * Sets `withSchema` on one collection of each schema, which marks the schema as attached. No collection has that flag
+ * yet if all tables of the schema were attached one by one.
+ */
 async function markSchemas(
   tables: readonly TableWork[],
   topology: Topology,
@@ -155,7 +160,10 @@ async function markSchemas(
   }
 }
 
-/** Leaves out the tables that are empty everywhere and lack no index. What is written to them now has versions. */
+/**
+ * Leaves out the tables that are empty everywhere and lack no index. Rows that are written from now on get their
+ * versions from the triggers.
+ */
 async function withWork(open: readonly Place[], tables: readonly TableWork[]): Promise<TableWork[]> {
   const hasWork = async ({ client }: Place, { schema, name }: TableWork): Promise<boolean> =>
     (await hasRows(client, { schema, table: name })) ||

@@ -1,6 +1,6 @@
 /**
- * The tables of schemas, and why one of them is not a collection. A schema counts as attached while one of its
- * collections has `withSchema` in its definition. Pure.
+ * Lists the tables of schemas that are not collections, each with the reason. A schema counts as attached while one of
+ * its collections has `withSchema` in its definition. Pure.
  */
 import type { TableName } from '../../postgres/identifier.ts';
 

@@ -1,5 +1,5 @@
 /**
- * Gives a database the objects of some schemas as another one has them: types, functions, tables, indexes, constraints,
+ * Copies the objects of some schemas from one database to another: types, functions, tables, indexes, constraints,
  * views, triggers, policies, comments and grants. Attaching a schema calls this, and so does adding a node. All objects
  * of a database are created in one transaction, each by its owner.
  */
@@ -29,7 +29,9 @@ export interface Place {
 
 export interface DumpOptions {
   readonly schemas: readonly string[];
-  /** The tables of the collections that pgquorum has created. It brings them to a node by itself. */
+  /**
+   * The tables of the collections that pgquorum has created. They are not dumped: pgquorum creates them on each node.
+   */
   readonly own: readonly TableName[];
   readonly pgBin: string | undefined;
   readonly signal?: AbortSignal | undefined;
@@ -65,7 +67,7 @@ const databaseSql = `select current_database() as name, current_user::text as ro
 
 const tocOptions = ['--schema-only', '--compress=0', '--encoding=UTF8', '--no-security-labels'];
 
-/** One version of pg_dump reads all databases, so that equal objects have equal texts. */
+/** Reads the objects of all databases with the same version of pg_dump, so that equal objects have equal texts. */
 export async function readDatabases(places: readonly Place[], options: DumpOptions): Promise<Database[]> {
   type Found = Omit<Database, 'node' | 'entries'> & { major: number; foreign: TableName[] };
   const found = await awaitAll(
@@ -106,11 +108,11 @@ export async function findLack(
 export interface Creation {
   readonly node: NodeAddress;
   readonly lack: Lack;
-  /** A session on the node whose objects these are. */
+  /** A session on the node from which the objects are copied. */
   readonly source: pg.Client;
   /** The tables that are collections, or will be. Their vector indexes are built once the rows are there. */
   readonly replicated: readonly TableName[];
-  /** A joining node finds these indexes by itself. For an attach they are noted (indexes/deferred.pg.ts). */
+  /** A joining node finds the vector indexes by itself. An attach stores them for later (indexes/deferred.pg.ts). */
   readonly isJoining?: boolean;
   readonly signal?: AbortSignal | undefined;
 }
@@ -180,7 +182,10 @@ const vectorIndex = new RegExp(
   String.raw`^CREATE INDEX ${namePart} ON (${namePart}\.${namePart}) USING (?:hnsw|ivfflat) [^\n]*;\n$`,
 );
 
-/** Returns the indexes that can wait for the rows, each with its table. An index with a comment cannot wait. */
+/**
+ * Returns the vector indexes that can be built after the rows, each with its table. An index with a comment is left
+ * out, because the comment needs the index at once.
+ */
 function vectorIndexes({ lack: { missing }, replicated }: Creation): Map<Missing, string> {
   const tables = new Set(replicated.map(quoteTable));
   return new Map(
@@ -196,8 +201,8 @@ function vectorIndexes({ lack: { missing }, replicated }: Creation): Map<Missing
 }
 
 /**
- * A tool that finds no record of its migrations would run all of them again. So a new table of such records gets the
- * present rows, unless replication brings them.
+ * Returns the statements that copy the rows of a migration tool's history table, unless replication brings them. A tool
+ * that found this table empty would run all its migrations again.
  */
 async function migrationRecords({ lack, source, replicated }: Creation): Promise<OwnedStatement[]> {
   const statements: OwnedStatement[] = [];

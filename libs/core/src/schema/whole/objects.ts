@@ -15,7 +15,7 @@ export interface Role {
   /** Whether it is a superuser, or can become one. */
   readonly reachesSuper: boolean;
   readonly canLogIn: boolean;
-  /** Whether pgquorum's role has its rights. */
+  /** Whether pgquorum's role has the rights of this role. */
   readonly isOurs: boolean;
   /** Whether it is a member of pgquorum's role, as the administrator of a managed server is. */
   readonly isOurMember: boolean;
@@ -53,7 +53,9 @@ export interface Lack {
   readonly node: string;
   /** In an order in which they can be created. */
   readonly missing: readonly Missing[];
-  /** The owners need these grants for their statements. A grant that the source lacks too is revoked afterwards. */
+  /**
+   * The grants that the owners need to create their objects. A grant that the source lacks too is revoked afterwards.
+   */
   readonly grants: readonly { readonly role: string; readonly schema: string; readonly stays: boolean }[];
   /** Statements for a superuser. */
   readonly script: readonly string[];
@@ -78,7 +80,7 @@ function chosen({ entries }: Database, schemas: readonly string[]) {
   const ids = new Set<number>();
   for (const { id, kind, schema, tag } of usable)
     if (schemas.includes(kind === 'SCHEMA' ? tag : (schema ?? ''))) ids.add(id);
-  // Postgres does not know which extensions the body of a function uses.
+  // Take all extensions of these schemas, because Postgres does not record which ones the body of a function uses.
   const homes = [...schemas, 'public', 'pg_catalog'].flatMap((name) => [name, quoteName(name)]);
   const needed = new Set<number>();
   for (const { id, kind, create } of usable)
@@ -107,7 +109,7 @@ function compare(wanted: readonly TocEntry[], target: Database) {
       ? newSchemas.some(({ id }) => id === one.id || one.needs.includes(id))
       : true,
   );
-  // Each node has its own steps of sequences.
+  // Sequences are not compared, because each node has its own start value and range.
   const differs = (one: TocEntry): boolean =>
     one.kind !== 'SEQUENCE' && !isSameStatement(there.get(keyOf(one))?.create ?? one.create!, one.create!);
   return { absent: compared.filter((one) => !there.has(keyOf(one))), different: compared.filter(differs) };
@@ -118,7 +120,8 @@ function makerOf(entry: TocEntry, source: Database, target: Database): string | 
   // A cast has no owner. The owner of its function or type creates it.
   const owner = entry.owner || source.entries.find((one) => entry.needs.includes(one.id) && one.owner)?.owner;
   if (!owner || owner === source.role) return target.role;
-  // Only for a schema: a function or a view would run with the rights of pgquorum.
+  // pgquorum's role stands in for pg_database_owner only as the owner of a schema. A function or a view would run with
+  // the rights of pgquorum.
   if (owner === 'pg_database_owner' && (entry.kind === 'SCHEMA' || isAbout('SCHEMA', entry)))
     return target.role;
   return source.roles.find(({ name }) => name === owner)?.isSuper === true ? null : owner;
@@ -169,7 +172,10 @@ const createSchemaSql = ({ tag, maker }: Missing): string =>
 export const statementOf = (one: Missing): string =>
   one.kind === 'SCHEMA' ? createSchemaSql(one) : one.create!.trim().replace(/;$/, '');
 
-/** A superuser's script runs before the job. So its objects can need nothing that the job creates, except schemas. */
+/**
+ * Returns the script for the objects that only a superuser can create. The script runs before the job, so these objects
+ * must not depend on anything that the job creates, except schemas.
+ */
 function superusersPart(missing: readonly Missing[], { node, extensions }: Database) {
   const byId = new Map(missing.map((one) => [one.id, one]));
   const scripted = new Set<Missing>();
@@ -205,7 +211,7 @@ function rolesPart(
   const granting = missing.filter(({ kind }) => ['ACL', 'DEFAULT ACL', 'POLICY'].includes(kind));
   const isNamed = ({ quoted }: Role): boolean =>
     granting.some(({ create }) => new RegExp(`(TO|FROM|,) ${escaped(quoted)}[ ,;]`).test(create!));
-  // The dump lacks the tables that pgquorum may not read yet. Their roles belong in the same script.
+  // The dump lacks the tables that pgquorum may not read yet. Include their roles too, so that one script is enough.
   const isBlind = source.hidden.some(({ schema }) => schemas.includes(schema));
   const script: string[] = [];
   const refusals: Refusal[] = [];

@@ -53,7 +53,7 @@ export interface Planned {
   readonly sequences: SequencesOptions;
   /** Null if schema changes cannot be replicated. */
   readonly schemaNode: string | null;
-  /** Whether triggers and foreign keys leave replicated rows alone on all nodes. */
+  /** Whether all nodes can switch off triggers and foreign keys while they apply replicated rows. */
   readonly switchesOff: boolean;
 }
 
@@ -116,7 +116,10 @@ export async function planSchemas(open: readonly Place[], options: PlanOptions):
   return { plan, tables, creations, source, sequences, schemaNode, switchesOff };
 }
 
-/** A node that lacks an object only because its schema change is still on the way must not get it from us. */
+/**
+ * Runs `read`, and throws if a schema change was on its way meanwhile. A node that has not run the change yet would
+ * seem to lack its objects, and the attach would create them a second time.
+ */
 async function betweenChanges<T>(places: readonly Place[], read: () => Promise<T>): Promise<T> {
   const numbers = (): Promise<number[]> => awaitAll(places.map(({ client }) => readSchemaNumber(client)));
   const before = await numbers();
@@ -162,7 +165,7 @@ const creates = ({ missing }: Lack, { schema, name }: Pick<ListedTable, 'schema'
       quoteTable(tableOf(one)) === quoteTable({ schema, name }),
   );
 
-/** These kinds of pg_dump are parts of another object. */
+/** These kinds of pg_dump entries are not counted, because they are parts of another object. */
 const uncounted = / ATTACH$|^DEFAULT$|OWNED BY$|^SHELL TYPE$|^ROW SECURITY$/;
 const kindNames: Readonly<Record<string, string>> = {
   ACL: 'grant',
@@ -186,7 +189,7 @@ const nodeSql = `select (select coalesce(json_agg(t order by t.schema, t.name), 
   (select coalesce(json_agg(t), '[]') from pgquorum.changed_table t join pgquorum.collection c on c.name = t.collection
     where c.table_schema = any ($1::text[])) as changed`;
 
-/** Returns the places with the source first, and the tables that any node has. */
+/** Returns the nodes, with the one whose objects are copied first, and the tables that any node has. */
 async function survey(open: readonly Place[], request: SchemaRequest) {
   type Found = { tables: ListedTable[]; changed: ChangedTable[] };
   const found = await awaitAll(
@@ -316,7 +319,10 @@ async function rowRefusals(
 /** Each table that is worked on takes a connection to each node. */
 const tablesAtOnce = 6;
 
-/** After a failure no further table is begun, and this throws once the others have ended. */
+/**
+ * Runs `work` for several tables at once. After a failure it begins no further table, and throws when the running ones
+ * have ended.
+ */
 export async function inLanes<T>(tables: readonly T[], work: (table: T) => Promise<void>): Promise<void> {
   const left = [...tables];
   const lane = async (): Promise<void> => {

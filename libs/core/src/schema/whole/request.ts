@@ -30,7 +30,7 @@ export const schemaRequest = z.strictObject({
 });
 export type SchemaRequest = z.output<typeof schemaRequest>;
 
-/** For the collections that the request creates. */
+/** The defaults for the collections that the request creates. */
 export interface CollectionDefaults {
   readonly shards: number;
   readonly strategy: Strategy;
@@ -46,7 +46,7 @@ export interface PlannedTable {
   readonly collection: string | null;
   /** The estimate of Postgres. Null if it has none. */
   readonly rows: number | null;
-  /** The nodes on which it is created. */
+  /** The nodes on which the table is created. */
   readonly created: readonly string[];
   readonly notes: readonly string[];
   /** The statements that `fix` runs. */
@@ -56,7 +56,7 @@ export interface PlannedTable {
 export interface PlannedNode {
   readonly node: string;
   readonly creates: readonly { readonly kind: string; readonly count: number }[];
-  /** For psql. A superuser must run it before the job can start. */
+  /** A script for psql. A superuser must run it before the job can start. */
   readonly script: string | null;
 }
 
@@ -72,7 +72,7 @@ export interface SchemaPlan {
 export const isReady = ({ refusals, nodes }: Pick<SchemaPlan, 'refusals' | 'nodes'>): boolean =>
   refusals.length === 0 && nodes.every(({ script }) => script === null);
 
-/** There is a checkpoint once all tables are collections. */
+/** The checkpoint of the job. It is first stored when all tables are collections. */
 export interface Copying {
   /** The collections whose rows must be copied. Each tier begins when the one before it has ended. */
   readonly tiers: readonly (readonly string[])[];

@@ -18,7 +18,7 @@ export interface SequencesOptions {
   readonly schemas: readonly string[];
   /** The sequence of a column counts only if its table is one of these. */
   readonly replicated: readonly TableName[];
-  /** Set if the last place is a joining node: how many nodes the cluster has had before it. */
+  /** Set if the last of `places` is a joining node: how many nodes the cluster has had before it. */
   readonly nodesEver?: number;
 }
 
@@ -34,7 +34,7 @@ interface Found {
   readonly highest: string;
 }
 
-/** Columns without an index are read only if $4 is set. */
+/** SQL: the sequences of the schemas. `highest` scans a column without an index only if $4 is true. */
 const sequencesSql = `select format('%I.%I', n.nspname, c.relname) as name, s.seqincrement::text as increment,
     s.seqstart::text as start, s.seqmin::text as min, s.seqmax::text as max,
     s.seqincrement > 0 and not s.seqcycle as "isUpwards",
@@ -58,7 +58,7 @@ const sequencesSql = `select format('%I.%I', n.nspname, c.relname) as name, s.se
     where t.oid = d.refobjid and r.schema = n.nspname))
   order by 1`;
 
-/** A node that lacks a sequence will get a copy of the first one. */
+/** Reads the sequences of all nodes. A node that lacks a sequence counts as having a copy of the first node's. */
 async function read({ places, schemas, replicated, nodesEver }: SequencesOptions) {
   const mayReusePlace = (nodesEver ?? 0) >= placesMax;
   const values = [
@@ -140,7 +140,9 @@ async function highestOf(places: readonly Place[], sequences: readonly Sequence[
   );
 }
 
-/** The first statement locks the sequence. `first` is SQL, which may use its last value. */
+/**
+ * SQL: locks a sequence by altering it, and restarts it at `first`. That is an expression, which may use `last_value`.
+ */
 const restartSql = (
   name: string,
   { increment, bounds = '', first }: Readonly<Record<string, string>>,
@@ -166,7 +168,9 @@ const rangeSql = ({ name, increment }: Sequence, range: Range): string =>
     first: `greatest(${range.start}, case when last_value < ${range.max} then last_value + ${increment} end)`,
   });
 
-/** One node after the other, because the first one may draw any number until it is changed. */
+/**
+ * Changes the sequences on one node after the other, because the first node may draw any number until it is changed.
+ */
 export async function separateSequences(options: SequencesOptions): Promise<void> {
   const { places, nodesEver } = options;
   const all = (await read(options)).filter(({ changes }) => changes.includes(true));

@@ -43,7 +43,7 @@ export function collectionNameOf({ schema, name }: TableName, taken: ReadonlySet
   return `${fit.slice(0, 39)}_${createHash('sha256').update(quoteTable({ schema, name })).digest('hex').slice(0, 8)}`;
 }
 
-/** Returns the statements that make the table fit, and the table as it is after them. */
+/** Returns the statements that make the table attachable, and the table as it is after them. */
 export function fixed(table: ExistingTable): { statements: string[]; table: ExistingTable } {
   const target = quoteTable(table);
   const always = table.columns.filter(
@@ -59,7 +59,8 @@ export function fixed(table: ExistingTable): { statements: string[]; table: Exis
   const columns = table.columns.map((one) => (always.includes(one) ? { ...one, identity: 'd' } : one));
   const after = { ...table, replicaIdentity: 'd', columns };
   if (table.key !== null) return { statements, table: after };
-  // Another node may have the key already, from a job that was interrupted. The tables must compare as equal then.
+  // Describe the new key too. Another node may have it already from an interrupted job, and the two tables must then
+  // compare as equal.
   const parts = [addedKey.name, ...table.partitionColumns.flatMap((name) => name ?? [])];
   const key = { name: '', columns: parts, deferrable: false, definition: '' };
   const keyed = columns.map((one) => (parts.includes(one.name) ? { ...one, notNull: true } : one));
@@ -123,7 +124,7 @@ function planTable(
     const fixes = why === localReasonTexts.no_key ? fixed(like).statements : [];
     return { ...work, action: 'local', collection: null, notes: [why], fixes };
   }
-  // The script of the plan gives pgquorum the rights of the owner.
+  // Check the table as it will be after the fixes, and after the plan's script has given pgquorum the owner's rights.
   const after = one.nodes.map(({ table, ...node }) => ({
     ...node,
     table: table && {
@@ -144,7 +145,7 @@ function planTable(
   };
 }
 
-/** Where pgquorum may not switch triggers off, the plan asks for that right (plan.pg.ts). */
+/** No trigger is refused here. If pgquorum may not switch triggers off, the plan asks for that right (plan.pg.ts). */
 const harmlessTriggers = ({ nodes }: Surveyed, { allowTriggers = [] }: SchemaRequest): string[] => [
   ...allowTriggers,
   ...nodes.flatMap(({ table }) => table?.triggers ?? []),
@@ -165,7 +166,10 @@ function whyLocal(one: Surveyed, { request, replicatesDdl }: TablesContext): str
   return isDoubled(one, request) ? 'no primary key, and rows on several nodes' : null;
 }
 
-/** If such a table got a key, equal rows on two nodes would get different keys, and exist twice afterwards. */
+/**
+ * Whether a table keeps rows on several nodes. If it got a generated key, equal rows on two nodes would get different
+ * keys, and exist twice afterwards.
+ */
 const isDoubled = ({ nodes }: Surveyed, { merge }: SchemaRequest): boolean =>
   nodes.filter(({ table }) => table?.hasRows).length > 1 && merge?.startsWith('only:') !== true;
 
@@ -184,7 +188,7 @@ export const isReplicated = ({ action }: TableWork): boolean => action !== 'loca
 export const modelOf = ({ nodes }: Surveyed): ExistingTable =>
   nodes.find(({ table }) => table !== null)!.table!;
 
-/** Puts parents before their children. `circle` has the tables that refer to each other, and those below them. */
+/** Puts parents before their children. `circle` has the tables that refer to each other, and their descendants. */
 export function inTiers(tables: readonly TableWork[]): { tiers: TableWork[][]; circle: TableWork[] } {
   const tiers: TableWork[][] = [];
   for (let left = [...tables]; ;) {

@@ -5,8 +5,9 @@
  * holds the shard. So a change is proposed only after the nodes of the shard have shown that no long transaction holds
  * it.
  *
- * The transactions of gateways are stopped first, which does not delay plain writes. If the shard gets other replicas,
- * these have applied all such transactions before the change is proposed. So locks and conditions stay strict.
+ * First the shard is closed to the transactions of gateways, which does not delay plain writes. If the shard gets other
+ * replicas, the change is proposed only after they have applied all such transactions. So the locks and conditions of
+ * transactions keep their guarantees during a move.
  */
 import { cutover } from '../../cluster/edges/door.ts';
 import { type ShardEntry, holdersOf } from '../../model/shards/entry.ts';
@@ -29,7 +30,7 @@ export interface ChangeEntryOptions {
   readonly signal?: AbortSignal | undefined;
 }
 
-/** How long the new replicas may take to apply the transactions. The limit is short while new ones are blocked. */
+/** How long the new replicas may take to apply the transactions. `closed` is short, because new transactions wait. */
 const catchUpMs = { open: 30_000, closed: 3000 };
 const triesMax = 8;
 
@@ -72,9 +73,10 @@ async function tryChange<R extends ShardReplica>(
   const among = (names: readonly string[]): R[] => live.filter(({ name }) => names.includes(name));
   const before = among(from.replicas);
   const isSwitch = replicas.toSorted().join() !== from.replicas.toSorted().join();
-  // An old replica may lack a committed part, which the new ones could then not get from its log.
+  // Settles transactions in doubt first. An old replica may lack its part of a committed transaction, and the new
+  // replicas could then not get that part from its log.
   if (isSwitch) await cluster.settleTransactions(live, collection, signal);
-  // Plain writes go on, and arrive by the edges. So only the logs of nodes with transactions are waited for.
+  // Plain writes go on, and arrive by replication. So the switch waits only for the logs of nodes with transactions.
   const origins = async (): Promise<R[]> => {
     const found = isSwitch ? await awaitAll(before.map((one) => one.hasTransactions())) : [];
     return before.filter((_, at) => found[at] === true);
@@ -119,8 +121,9 @@ async function isFree(
 }
 
 /**
- * Makes sure that the future replicas and at least half of the present ones have adopted the entry. A majority of
- * the voters is not enough: until then, a write may reach a majority of the old replicas and none of the new ones.
+ * Makes sure that the future replicas and at least half of the present ones have adopted the entry. The decision alone
+ * is not enough: until these nodes have the entry, a write may reach a majority of the old replicas and none of the new
+ * ones.
  */
 export async function requireAdopted(cluster: ShardCluster, entry: ShardEntry): Promise<void> {
   const holders = cluster.nodes.filter(({ name }) => holdersOf(entry).includes(name));

@@ -1,11 +1,11 @@
 /**
- * Copies a shard to a node whose role for the shard is `joining`. These are the changes that the node has skipped
- * before. Then it verifies the copy against the replicas of the shard.
+ * Copies a shard to a node whose role for the shard is `joining`. The copy brings the changes that the node has skipped
+ * before it had that role. Then the copy is verified against the replicas of the shard.
  *
- * The rule: the role of the node was committed before this begins, so its lanes apply everything that comes after that.
- * The changes that they skipped were read from their origins before that commit. So they are before a barrier that is
- * taken on each origin now. A source may be used only when it has applied everything up to the barriers of all origins,
- * and has no parked changes of the collection.
+ * The rule: the role of the node was committed before this begins, so replication applies all later changes to the
+ * node. The changes that it skipped were read from their origins before that commit. So they lie before a barrier (an
+ * LSN) that is taken on each origin now. A source may be used only when it has applied everything up to the barriers of
+ * all origins, and has no parked changes of the collection.
  *
  * The origins are the holders of the shard, also the former ones. If one cannot be reached, the copy waits until the
  * leader has declared it down. Then the target records that it has missed changes of that origin, and copies them when

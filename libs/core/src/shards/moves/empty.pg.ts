@@ -1,6 +1,6 @@
 /**
- * Empties a node before it leaves the cluster. Deletes what it still has of shards that other nodes hold. Something is
- * left only if a replica has not seen it yet, or if a foreign key of a user keeps it.
+ * Empties a node before it leaves the cluster. Deletes its remaining rows of shards that other nodes hold. A row stays
+ * only if a replica has not received it yet, or if a foreign key of a user keeps it.
  */
 import type pg from 'pg';
 import { listCollections } from '../../collections/catalog.pg.ts';

@@ -1,7 +1,8 @@
 /**
  * Checks that a node held some shards while it was read. The check runs after the read. A node deletes the data of a
  * shard only after it has stopped being a replica. So if it is still a replica now, it had all data of the shard during
- * the read. Writers check before they write (pgquorum.check_shards), and hold a lock on the answer.
+ * the read. Writers check before they write (pgquorum.check_shards), and hold a lock that keeps the node's role from
+ * changing.
  */
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { runPrepared, type Querying } from '../../postgres/driver/statements.pg.ts';

@@ -1,6 +1,7 @@
 /**
- * A node is a holder of a shard from when a move to it is planned until a decision releases it. During that time it has
- * edges to the current replicas. So writes that it has accepted while it was cut off still reach them.
+ * A node is a holder of a shard from the time when a move of the shard to the node is planned, until a decision
+ * releases the node. During that time it replicates to the current replicas. So writes that it has accepted while it
+ * was cut off still reach them.
  *
  * Invariant: a node is released only if it refuses writes to the shard, has deleted its rows, and its log is applied.
  * It deletes a row only when all replicas have it (replication/purging/cleaner.pg.ts). A node that has rows again,
@@ -17,7 +18,10 @@ const drainMs = 5000;
 export const isFormerHolder = (topology: Topology, name: string): boolean =>
   [...shardMaps(topology).values()].some((map) => map.some(({ former }) => former?.includes(name)));
 
-/** `topology` is the one that the node is reconciled with. So it has its roles, and the triggers that refuse writes. */
+/**
+ * `topology` must be the one that the node is reconciled with. Then the node already has its roles in that topology,
+ * and the triggers that refuse writes.
+ */
 export async function reconcileHolder(
   cluster: ShardCluster,
   {

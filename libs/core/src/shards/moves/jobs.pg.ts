@@ -25,7 +25,7 @@ import { shardsOn } from './shards.pg.ts';
 
 export type ShardJobSettings = MoverSettings & RebalanceSettings;
 
-/** Makes a job wait however long a node is down. No other job would continue the shards that have moved halfway. */
+/** Makes a job wait for as long as a node is down, instead of failing. No other job would finish its started moves. */
 function waitIfNodeDown(cause: unknown): never {
   if (!isUnreachable(cause) && !hasCode(cause, 'replicas_unavailable')) throw cause;
   throw jobWaits('a node is away: the job continues when that node is back', cause);
@@ -49,7 +49,7 @@ export const moveWork =
       return job.report({ done: keys, unit: 'keys' }, { copies, keys });
     };
     await mover.run(goal, { copies, onCopied: report });
-    // The cleaning waits for every replica, so other shards may move in the meantime.
+    // Releases the lease before the cleaning, which waits for every replica. Other shards may move in the meantime.
     await mover.release();
     await awaitCleaning({ shards: shardsOn(nodes), move, signal, onPhase: report });
     return move;
@@ -77,9 +77,10 @@ export const takeShardsWork =
       signal: job.signal,
     });
     if (job.isRollback) await mover.rollBack(goal);
-    // Once it has begun, it finishes in any mode.
+    // A job that has begun finishes, even if the rebalance mode is no longer `on`.
     else if (job.checkpoint !== null || modeOf(await newestTopology(nodes), settings) === 'on') {
-      // The map also shows the switches that were decided after a run had failed or stopped.
+      // Counts from the map, because it also shows switches that were decided after an earlier run had failed or
+      // stopped.
       const onRound = (topology: Topology): Promise<void> => {
         const held = [...shardMaps(topology).values()]
           .flat()
@@ -101,7 +102,10 @@ export const takeShardsWork =
 // change-factor
 // -----------------------------------------------------------------------------
 
-/** A gateway may read any node by the former definition for a second (data/collections/directory.pg.ts). */
+/**
+ * The job waits this long before it moves shards. For a second, gateways may still use the former definition, and read
+ * from any node (data/collections/directory.pg.ts).
+ */
 const formerDefinitionMs = 3000;
 
 export const changeFactorWork =
@@ -189,7 +193,7 @@ async function beginRebalance(
   const topology = await readChecked();
   const last = stored(topology, 'rebalance-job');
   if (last?.job === job.id) return;
-  // The job whose place this one takes may have left moves that have begun.
+  // The previous rebalance job has not ended properly. Roll back the moves that it has begun.
   if (last?.ended === false) await mover.update(movingEntries(topology).map(rollbackOf));
   await decideOn(nodes, storing(topology, 'rebalance-job', { job: job.id, ended: false })).catch(
     (cause: unknown) => {
@@ -199,7 +203,7 @@ async function beginRebalance(
   );
 }
 
-/** Reports the progress in keys. The last key of a step is its switch. */
+/** Reports the progress in keys. The last key of a step counts only when the shard is switched. */
 function trackSteps(job: JobHandle<RebalanceJob>) {
   const { steps } = job.arguments;
   const copies = job.checkpoint?.copies ?? {};

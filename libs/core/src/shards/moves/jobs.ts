@@ -54,7 +54,9 @@ export interface RebalanceJob {
   readonly arguments: {
     readonly by: Measure;
     readonly steps: readonly RebalanceStep[];
-    /** The revision of `rebalance-job` when the plan was made. Only one job can raise it. */
+    /**
+     * The revision of the setting `rebalance-job` when the plan was made. Only one job can start from this revision.
+     */
     readonly revision: number;
   };
   readonly unit: 'keys';
@@ -65,6 +67,6 @@ export interface RebalanceJob {
 }
 /**
  * Executes the steps of a plan. The topology names the last rebalance that has begun, and a plan that is older than
- * that is refused. A job whose home is down cannot be asked, so a later job may take its place.
+ * that is refused. A job that is stored on a node that is down cannot be queried, so a later job may take its place.
  */
 export const rebalanceJob = defineJob<RebalanceJob>({ kind: 'rebalance', unit: 'keys', rollsBack: true });

@@ -4,12 +4,12 @@
  *
  * The state of a move is read from the shard map itself. So any process can continue after a kill at any step, and two
  * processes that do the same do no harm:
- * - planned: the entry names the old replicas, and the new ones in `next`. The edges of the target open first. It
- *   gets the role `joining` before anything is copied (copy-shard.ts explains the rule).
+ * - planned: the entry names the old replicas, and the new ones in `next`. Replication to the target starts first. The
+ *   target gets the role `joining` before anything is copied (copy-shard.ts explains the rule).
  * - switching: the target becomes a replica, and the old replica becomes `leaving`. From then on, the old replica
  *   refuses gateways because of the epoch, and they go to the new one.
- * - cleaning: the replicator of the old replica deletes what all replicas have (replication/purging/cleaner.pg.ts). It
- *   keeps its edges until it is released (holders.ts).
+ * - cleaning: the replicator of the old replica deletes the rows that all replicas have
+ *   (replication/purging/cleaner.pg.ts). The old replica goes on replicating until it is released (holders.ts).
  *
  * If the move is cancelled before the switch, the map becomes as it was before, and what the target has copied is
  * deleted there. After the switch there is nothing to cancel.
@@ -41,7 +41,7 @@ export interface MoveOptions {
   readonly move: ShardChange;
   readonly by?: string | undefined;
   readonly signal: AbortSignal;
-  /** The position of an earlier run in the copy. */
+  /** The position that an earlier run has reached in the copy. */
   readonly copied: CopyPlace | null;
   readonly onPhase: (phase: MovePhase, copied: CopyPlace | null) => Promise<void>;
 }
@@ -142,7 +142,7 @@ export async function awaitCleaning(
     await using reached = await shards.reach([move.from!]);
     const [old] = reached.live;
     if (old === undefined) throw new PgquorumError('node_unreachable', `node ${move.from}`);
-    // A node that was down during the switch still has the role of a replica.
+    // Checks the epoch too: a node that was down during the switch still has the role `replica`.
     const isCleaned = async (): Promise<boolean> => {
       const now = await old.stateOf(entry);
       // The collection was dropped, the data was deleted, or the node is a replica again.

@@ -38,7 +38,7 @@ import { KeptConnections } from '../../postgres/kept-connections.pg.ts';
 
 export const moverLease = 'pgquorum:shard-mover';
 
-/** The most urgent one comes first. The name of a holder of the lease begins with its task. */
+/** The tasks that can hold the lease, the most urgent one first. The name of a holder begins with its task. */
 const tasks = [
   'lost-node',
   'leaving-node',
@@ -170,7 +170,7 @@ export class Mover implements AsyncDisposable {
   async #readFacts(kept: KeptConnections): Promise<ClusterFacts> {
     const { nodes, placement } = this.#options;
     await using store = new TopologyStore(nodes, kept);
-    // A new replica must have heard of its switch before its shard changes again (`roleAfter`).
+    // Reconciles the nodes first: a new replica must know of its switch before its shard changes again (`roleAfter`).
     if (this.#held !== null) await store.reconcileNodes();
     const reachable = (await store.members()).map(({ name }) => name);
     return { topology: await store.read(), reachable, placement, nowMs: wallClockMs() };
@@ -246,7 +246,7 @@ export class Mover implements AsyncDisposable {
     if (!isPgquorumError(cause) || cause.entry.retry) return cause;
     if (cause.code === 'membership_busy' && goal.kind !== 'move')
       return new PgquorumError('not_ready', `${cause.message}: another node will be chosen`, { cause });
-    // Edges of earlier moves close in a moment. Otherwise an operator must raise the setting.
+    // Slots become free in a moment, when the edges of earlier moves close. If not, an operator must allow more slots.
     if (cause.code === 'too_few_slots' && goal.kind !== 'move') return jobWaits(cause.detail, cause);
     if (cause.code === 'collection_not_found')
       return shardMaps(await newestTopology(nodes)).has(move.collection)

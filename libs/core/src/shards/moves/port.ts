@@ -21,17 +21,17 @@ export interface ShardState {
 export interface ShardReplica extends EdgeReplica {
   /** Null if the node does not have the collection. */
   stateOf(place: ShardPlace): Promise<ShardState | null>;
-  /** Like `stateOf`, at a moment when no writer has the shard. Returns `busy` if one holds it for long. */
+  /** Like `stateOf`, at a moment when no transaction writes to the shard. Returns `busy` if a writer takes too long. */
   stateUnlocked(place: ShardPlace): Promise<ShardState | null | 'busy'>;
   /** The shards that the node does not hold, but has not finished cleaning. */
   leftovers(): Promise<readonly (ShardPlace & { readonly epoch: number })[]>;
-  /** The node copies the collection from that origin when it can. */
+  /** Records that the node has missed changes of an origin. It copies the collection from that origin when it can. */
   recordMissed(missed: {
     readonly collection: string;
     readonly origin: number;
     readonly reason: string;
   }): Promise<void>;
-  /** Whether it has run transactions of gateways lately. */
+  /** Whether the node has run transactions of gateways lately. */
   hasTransactions(): Promise<boolean>;
 }
 
@@ -44,7 +44,7 @@ export interface ShardCluster<R extends ShardReplica = ShardReplica> extends Clu
   withTravel(nodes: readonly R[], ms: number): number;
   /** Ends the transactions of the collection that are in doubt. */
   settleTransactions(nodes: readonly R[], collection: string, signal?: AbortSignal): Promise<void>;
-  /** See cluster/transactions/gate.pg.ts. */
+  /** Runs `work` while the shard is closed to the transactions of gateways (cluster/transactions/gate.pg.ts). */
   withoutTransactions<T>(
     closed: {
       readonly nodes: readonly R[];

@@ -20,7 +20,9 @@ import type { ShardCluster, ShardCopier, ShardPlace, ShardReplica, ShardState } 
 import type { Logger } from 'pino';
 import type { KeptConnections } from '../../postgres/kept-connections.pg.ts';
 
-/** How long to wait for writers. Short, because new writers wait behind this. */
+/**
+ * How long to wait for the writers of a shard. The time is short, because new writers queue behind our lock request.
+ */
 const briefWait = { settings: { lock_timeout: 2000, statement_timeout: 2000 } };
 
 export class PostgresShardReplica extends PostgresEdges implements ShardReplica {
@@ -61,7 +63,7 @@ export class PostgresShardReplica extends PostgresEdges implements ShardReplica 
     await recordMissed(this.client, missed);
   }
 
-  /** Whether the node has had transactions recently. It keeps their markers for many minutes. */
+  /** Whether the node has had transactions recently. Their markers stay in the table for many minutes. */
   async hasTransactions(): Promise<boolean> {
     return (await this.client.query('select from pgquorum.transaction_marker limit 1')).rows.length > 0;
   }

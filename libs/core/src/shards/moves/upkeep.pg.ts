@@ -1,12 +1,13 @@
 /**
  * The loop `shards` of a replicator makes one node agree with the shard map. Only one process runs it for a node.
- * - It deletes the data of shards that the node does not hold, and then has it released as their holder (holders.ts).
+ * - It deletes the data of shards that the node does not hold, and then proposes that the node is no longer their
+ *   holder (holders.ts).
  * - The map may name the node as a replica of a shard that it has never copied, because a change of the map was
  *   interrupted, or because the node was restored to an earlier state. The node then gives up its place at once.
  *   Otherwise others would ask it for data that it does not have. The other replicas serve the shard, until the leader
  *   has added another one (rebalance/automatic.pg.ts).
- * - A mover may have died after it has sealed a shard against transactions. Its switch could still be decided. So the
- *   entry gets a new epoch, which rules that out and opens the shard.
+ * - A mover may have died after it has closed a shard to transactions for a switch of replicas. That switch could still
+ *   be decided. So the loop gives the entry a new epoch, which rules out the switch and opens the shard again.
  */
 import type pg from 'pg';
 import { readTopology } from '../../cluster/control/door.pg.ts';
@@ -41,7 +42,9 @@ export interface ShardUpkeepOptions extends MoverSettings {
 const idleMs = 2000;
 /** How often to search for rows of shards for which the node has no role. A cancelled copy may have left them. */
 const strayEveryMs = 60_000;
-/** Each release is a decision, so all shards that are cleaned within this time are released together. */
+/**
+ * Releasing this node from a shard needs a Raft decision. So all shards cleaned within this time share one decision.
+ */
 const releaseEveryMs = 2000;
 
 /** SQL: the index of the topology, or -1 if the node has something to do anyway, or null if no collection has a map. */
@@ -155,7 +158,9 @@ async function renew({ nodes }: ShardUpkeepOptions, entry: ShardEntry, signal: A
 // Shards that the node should have, but has not copied
 // -----------------------------------------------------------------------------
 
-/** `shared` are those that have another replica. */
+/**
+ * Returns the shards that list this node as a replica, but are not copied to it. `shared` ones have another replica.
+ */
 async function uncopiedShards(
   client: pg.Client,
   me: string,
@@ -184,7 +189,7 @@ async function resign({ node, nodes, logger }: ShardUpkeepOptions, entry: ShardE
   await changeEntry(shardsOn(nodes), { from: entry, to: { replicas, next: null } });
 }
 
-/** No other node is a replica of the shard. The rows that other nodes still have of it are all that is left. */
+/** Recovers a shard that has no other replica, from the rows that other nodes still have of it. */
 async function recover(options: ShardUpkeepOptions, entry: ShardEntry, signal: AbortSignal): Promise<void> {
   const { collection, shard, replicas } = entry;
   const { node, nodes } = options;
@@ -235,7 +240,7 @@ class Cleaning {
         isClean = false;
         const entry = collection.map!.find((one) => one.shard === shard);
         if (entry === undefined || this.#isPostponed(entry)) continue;
-        // The shard has too few replicas, and may need the copy that is here. It gets another replica first.
+        // Keeps the rows while the shard has too few replicas, because they may still be needed.
         if (entry.replicas.length < wanted) continue;
         tasks.push({ entry, work: (signal) => this.#clean(collection, entry, signal) });
       }

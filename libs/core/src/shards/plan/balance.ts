@@ -29,7 +29,7 @@ export interface PlanShard {
   readonly bytes: number;
   readonly writesPerSecond: number;
   readonly readsPerSecond: number;
-  /** Another job moves it. It counts, but gets no step. */
+  /** Another job moves this shard. It counts for the load of its nodes, but the plan has no step for it. */
   readonly isMoving?: boolean;
   /** The replica sets of its collection. Default: all nodes are one set. */
   readonly sets?: readonly ReplicaSet[];
@@ -45,22 +45,25 @@ export interface PlanInput {
 
 interface Placed extends PlanShard {
   replicas: readonly string[];
-  /** The nodes that a step has named. They take part in no further step for this shard. */
+  /** The nodes that a step for this shard has named. They take part in no further step for it. */
   readonly used: Set<string>;
-  /** The nodes of the set in which it should be, of the set that lends to it, and of all sets. */
+  /**
+   * The nodes that may hold the shard, in three lists by preference: its own replica set, the set that fills the vacant
+   * places of its own, and all sets.
+   */
   readonly circles: Circles;
 }
 
 type Circles = readonly [own: readonly string[], lenders: readonly string[], all: readonly string[]];
 
-/** 0 for a node of the shard's set. 3 for a node that takes no shards. */
+/** The index of the first list in `circles` that has the node: 0 for the shard's own set, 3 for a node in no set. */
 const distance = ({ circles }: Placed, name: string): number =>
   [...circles, [name]].findIndex((circle) => circle.includes(name));
 
 type Pair = Pick<PlanStep, 'kind' | 'from' | 'to'>;
 
 const movedMax = 1.2;
-/** A node that is this close to its share is left alone. Sizes and rates are estimates, and change all the time. */
+/** A node may differ from its share by this fraction. Sizes and rates are estimates, and change all the time. */
 const tolerance: Readonly<Record<Measure, number>> = { count: 0, bytes: 0.05, load: 0.1 };
 /** Differences below this come from rounding. */
 const tiny = 1e-6;
@@ -103,7 +106,7 @@ class Balancer {
   plan(): RebalancePlan {
     const { by, nodes, shards, repairsOnly = false } = this.#input;
     const lacking = repairsOnly ? 0 : sum(this.#up, (name) => Math.max(0, -this.#over.get(name)!));
-    // The large ones first, so that the small ones can fill the gaps.
+    // The large shards go first, so that the small ones can fill the gaps.
     const free = this.#shards
       .filter(({ isMoving }) => isMoving !== true)
       .toSorted((a, b) => ofReplica(b, by) - ofReplica(a, by));
@@ -189,13 +192,16 @@ class Balancer {
       )[0];
   }
 
-  /** Each step is between the two nodes whose surplus differs most, among the pairs that a shard can make more even. */
+  /**
+   * Adds steps until the nodes are even. Each step is between the two nodes whose surplus differs most, among the pairs
+   * for which a fitting shard exists.
+   */
   #balance(kind: PlanStep['kind'], shards: readonly Placed[], budget: number): void {
     const { by } = this.#input;
     const pairs = new Set(this.#up.flatMap((from) => this.#up.map((to): Pair => ({ kind, from, to }))));
     const held = new Map(this.#up.map((name) => [name, heldBy(shards, name)]));
     const gap = ({ from, to }: Pair): number => this.#over.get(from)! - this.#over.get(to)!;
-    // A shard that is almost idle is not worth its copy.
+    // Shards with almost no load are not worth a step.
     const least =
       by === 'load' ? (tolerance.load * sum(shards, (one) => ofPrimary(one, by))) / shards.length : 0;
     for (;;) {
@@ -218,7 +224,10 @@ class Balancer {
     return this.#over.get(from)! > tiny && this.#over.get(to)! < -tiny && (isOff(from) || isOff(to));
   }
 
-  /** The shard that fits best. Of equal ones, a small one of the collection that is most uneven between the two. */
+  /**
+   * The shard that best evens out the two nodes. Ties go to the collection that is most uneven between them, and then
+   * to the smaller shard.
+   */
   #bestShard(
     pair: Pair,
     held: ReadonlyMap<string, readonly Placed[]>,
@@ -336,7 +345,7 @@ function byRoute(a: Placed, b: Placed): number {
   return routeOf(a).localeCompare(routeOf(b), 'en');
 }
 
-/** Chooses the set of each shard: the set that has most of its replicas, unless the sets are uneven. */
+/** Chooses the replica set of each shard: the set that has most of its replicas, unless the sets must be balanced. */
 function circlesOf({ nodes, shards, by, repairsOnly = false }: PlanInput): Map<PlanShard, Circles> {
   const names = nodes.map(({ name }) => name);
   const whole = [{ name: '', nodes: names, weight: 1 }];
@@ -370,7 +379,10 @@ function circlesOf({ nodes, shards, by, repairsOnly = false }: PlanInput): Map<P
 
 function sharesOf({ nodes, by }: PlanInput, shards: readonly Placed[]): Map<string, number> {
   const shares = new Map(nodes.map(({ name }) => [name, 0]));
-  /** If a circle has too few nodes, the remaining replicas go to the next circle. */
+  /**
+   * Adds to the shares of the nodes. If a list in `circles` has too few nodes, the remaining replicas go to the next
+   * list.
+   */
   const give = (circles: Circles, amount: number, replicas: number): void => {
     let left = replicas;
     for (const [at, circle] of circles.entries()) {

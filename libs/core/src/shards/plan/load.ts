@@ -43,7 +43,7 @@ interface Rates {
 }
 
 const timesMin = 2;
-/** A shard with fewer requests is no burden, however idle the others are. */
+/** A shard with fewer requests per second is never hot, however idle the other shards are. */
 const perSecondMin = 5;
 
 export const requestsOf = ({ writesPerSecond, readsPerSecond }: Rates): number =>

@@ -5,7 +5,7 @@ export const measures = ['count', 'bytes', 'load'] as const;
 export type Measure = (typeof measures)[number];
 
 export interface PlanNode extends WeightedNode {
-  /** `away`: it keeps its shards, and gets none. `failed`: it has been down for long, and other nodes replace it. */
+  /** `away`: the node keeps its shards, and gets no new ones. `failed`: it has been down for long, and is replaced. */
   readonly state: 'up' | 'away' | 'failed';
 }
 

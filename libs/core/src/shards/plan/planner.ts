@@ -58,13 +58,13 @@ export interface ClusterFacts {
   readonly nowMs: number;
 }
 
-/** A change that copies nothing: the rollback of a move, or another primary. Afterwards the shard does not move. */
+/** A change that copies nothing: the rollback of a move, or another primary. It ends any move of the shard. */
 export interface EntryUpdate {
   readonly entry: ShardEntry;
   readonly replicas: readonly string[];
 }
 
-/** If there are updates, the mover makes only these, and plans again. Each move is for another shard. */
+/** If there are updates, the mover makes only these, and plans again. No two moves are for the same shard. */
 export interface Round {
   readonly updates: readonly EntryUpdate[];
   readonly moves: readonly ShardChange[];
@@ -158,9 +158,9 @@ type PlacingGoal = Extract<Goal, { kind: 'join' | 'leave' | 'factor' }>;
 
 interface Placing {
   readonly placed: SetPlacement;
-  /** These nodes get their share. */
+  /** The new nodes, which get their share of the shards. */
   readonly joined: readonly string[];
-  /** These nodes keep nothing. */
+  /** The nodes that give up all their shards. */
   readonly leaving: readonly string[];
 }
 
@@ -181,14 +181,15 @@ function planPlacing(goal: PlacingGoal, { topology, placement }: ClusterFacts): 
       leaving,
     };
     return map.map((entry) => {
-      // The other nodes outside the sets have their own jobs, or got their shards by hand.
+      // Other nodes that take no shards have their own jobs, or got their shards by hand. A removal leaves their shards
+      // alone, unless a leaving node is a replica too.
       const isOthers = entry.replicas.some((name) => !takers.includes(name) && !leaving.includes(name));
       const isOwn =
         !isOthers || goal.kind !== 'leave' || entry.replicas.some((name) => leaving.includes(name));
       return { entry, ...(isOwn ? nextStep(entry, placing) : { move: null, route: '' }) };
     });
   });
-  // A removal also ends the moves of other jobs, because such a job may be stored on the node that goes.
+  // A removal also ends the moves of other jobs, because such a job may be stored on the node that is removed.
   const inTheWay = planned.filter(
     ({ entry, move }) =>
       entry.next !== null &&
@@ -232,7 +233,10 @@ function nextStep(
   return { move, route: `${source === set ? '' : (source?.name ?? '')} ${set?.name}` };
 }
 
-/** Replicas change one at a time. A node is replaced by one of its zone, so that no step crowds a zone. */
+/**
+ * Returns the next change towards `target`. Replicas change one at a time. The new replica is taken from the zone that
+ * has the fewest of the other replicas.
+ */
 function stepTowards(
   entry: ShardEntry,
   target: readonly string[],
@@ -241,7 +245,7 @@ function stepTowards(
   const { replicas } = entry;
   const lacking = target.filter((name) => !replicas.includes(name)).toSorted();
   const surplus = replicas.filter((name) => !target.includes(name));
-  // The primary goes last, unless it leaves.
+  // The primary is replaced last, unless its node leaves the cluster.
   const from = surplus.find((name) => leaving.includes(name)) ?? surplus.at(-1);
   if (from === undefined) return lacking.length === 0 ? null : changeOf(entry, null, lacking[0]!);
   if (target.length === 0) throw new PgquorumError('last_node', `no other node takes the shards of ${from}`);
@@ -256,7 +260,7 @@ function stepTowards(
 
 const downForLongMs = 120_000;
 
-/** A replica that is not a node of the cluster any more does not count. */
+/** The shards with too few replicas. A replica on a node that has left the cluster does not count. */
 export function underReplicated(topology: Topology): ShardEntry[] {
   const present = presentNodes(topology).map(({ name }) => name);
   const active = shardTakers(topology).length;
@@ -269,7 +273,7 @@ export function underReplicated(topology: Topology): ShardEntry[] {
 }
 
 /**
- * A copy costs more while a node is down (moves/copy-shard.ts), so none begins then. A move to a node that stays
+ * A copy costs more while a node is down (moves/copy-shard.ts), so no copy begins then. A move to a node that stays
  * down is rolled back, because writes to a moving shard also go to its new replicas.
  */
 function planRepair(facts: ClusterFacts): Round {
@@ -340,7 +344,7 @@ function planSteps(topology: Topology, steps: readonly RebalanceStep[], failed: 
     });
   const isSkipped = (entry: ShardEntry): boolean =>
     steps.some((step) => step.kind === 'move' && !due.has(step) && hasBegun(entry, step));
-  // Another move of the shard may be waiting for the failed node. Its job plans it again.
+  // Another move of the shard may be stuck on the failed node. It is rolled back, and its job plans it again.
   const blocksReplacement = (entry: ShardEntry): boolean =>
     moves.some(
       (step) => step.cause === 'failure' && shardText(step) === shardText(entry) && !hasBegun(entry, step),

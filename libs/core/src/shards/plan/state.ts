@@ -1,4 +1,4 @@
-/** The state of rebalancing in the topology, and the occasions for an automatic rebalance. Pure. */
+/** The state of rebalancing in the topology, and the events that start an automatic rebalance. Pure. */
 import type { RebalanceMode } from '../../platform/config/settings.ts';
 import {
   downNodes,
@@ -13,7 +13,7 @@ export interface RebalanceSettings {
   readonly rebalanceAfterMs: number;
 }
 
-/** The facts whose change is a reason to plan. */
+/** The facts about the cluster that matter for rebalancing. When they change, the leader makes a new plan. */
 export interface Situation {
   readonly mode: RebalanceMode;
   readonly nodes: readonly string[];
@@ -24,7 +24,7 @@ export interface Situation {
 
 /** Settings of the topology. */
 interface Stored {
-  /** Overrides the setting of the processes, unless it is null. */
+  /** Overrides the rebalance mode in the settings of the processes, unless it is null. */
   readonly 'rebalance-mode': RebalanceMode | null;
   /** The last job that has begun. */
   readonly 'rebalance-job': { readonly job: string; readonly ended: boolean };
@@ -38,7 +38,7 @@ export const stored = <N extends keyof Stored>({ settings }: Topology, name: N):
 export const revisionOf = ({ settings }: Topology, name: keyof Stored): number =>
   settings.get(name)?.revision ?? 0;
 
-/** The command is refused if the setting has changed since this topology. */
+/** The command that stores a setting. It is refused if the setting has changed since this topology. */
 export const storing = <N extends keyof Stored>(topology: Topology, name: N, value: Stored[N]): Command => ({
   kind: 'set',
   name,
@@ -82,8 +82,9 @@ export interface Occasion {
   /** Empty for the first situation of a cluster, unless a node has failed. */
   readonly causes: readonly string[];
   /**
-   * A join or a leave has already moved what placement asks for, and a failure needs only the replacements. Any further
-   * move would copy more than these need.
+   * If true, the plan only replaces failed nodes and spreads replicas over zones. A join or a leave has already moved
+   * the shards that placement asks for, and a failure needs only replacements. Further moves would copy data without
+   * need.
    */
   readonly repairsOnly: boolean;
 }

@@ -36,7 +36,10 @@ const hasWorkSql = `(exists (select from pgquorum.topology t where t.leader = t.
   and exists (select from pgquorum.shard_map))`;
 /** An event has only the first steps of a large plan. */
 const eventStepsMax = 100;
-/** Each attempt interrupts a rebalance, so an error that will not go away by itself gets a longer pause. */
+/**
+ * The pause between attempts to add missing replicas. Each attempt interrupts a running rebalance, so the pause is
+ * longer after an error that will not go away by itself.
+ */
 const repairPauseMs = { usual: 5000, afterRefusal: 60_000 };
 
 /** Runs until the signal aborts or an error occurs. */
@@ -54,7 +57,7 @@ export async function runAutomaticRebalance(options: AutomaticOptions, schedule:
     const client = await own.on(node.name);
     const newer = await client.query('select from pgquorum.topology t where t.index > $1', [topology.index]);
     if (newer.rowCount === 1) topology = await readTopology(client);
-    // The next move may need an edge again. So it is closed only if it was not needed in the round before either.
+    // An edge is closed only if it was unneeded in two rounds in a row, because the next move may need it again.
     const [before, unneeded] = [surplus, surplusEdges(topology, wallClockMs())];
     surplus = new Set(unneeded.map(({ nodes }) => nodes.join()));
     const due = unneeded.filter(
@@ -93,14 +96,14 @@ async function repair(options: AutomaticOptions, copies: CopyPlaces, signal: Abo
 
 async function react(options: AutomaticOptions, signal: AbortSignal): Promise<void> {
   const { node, nodes } = options;
-  // The lease keeps this from planning while shards move, or while a former leader plans.
+  // The lease prevents planning while shards move, or while a former leader plans.
   await using mover = new Mover({ ...options, task: 'planning', owner: node.name, signal });
   await mover.acquire();
   const survey = await RebalanceSurvey.of(nodes);
   const { topology } = survey;
   const situation = situationOf(topology, options, wallClockMs());
   const occasion = occasionOf(stored(topology, 'rebalance-situation'), situation);
-  // This process may not know a new node yet. Its loops start again when it does.
+  // This process may not know a new node yet. Its loops restart when it learns of the node, and it plans then.
   if (occasion === null || !situation.nodes.every((name) => nodes.some((one) => one.name === name))) return;
   if (situation.mode !== 'off' && occasion.causes.length > 0) {
     if (survey.obstacle !== null) return;

@@ -1,6 +1,6 @@
 /**
- * Asks the nodes, measures the shards, and plans a rebalance from that. Gateways and the leader both use it. It also
- * reads the open jobs once, to refuse a rebalance that could not run.
+ * Asks the nodes, measures the shards, and plans a rebalance from that. Gateways and the leader both use this survey.
+ * It also reads the open jobs once, to refuse a rebalance that could not run.
  */
 import { shardConnection } from '../../collections/shard-map.pg.ts';
 import type { JobRequest } from '../../jobs/job.ts';
@@ -32,7 +32,7 @@ export interface PlanRequest extends Pick<RebalanceSettings, 'rebalanceAfterMs'>
   readonly readsPerSecond?: (collection: string, shard: number) => number;
 }
 
-/** Measuring reads all versions of a collection. */
+/** The timeout is long, because measuring reads all versions of a collection. */
 const measuring = { ...shardConnection, answerWithinMs: 300_000 };
 
 export class RebalanceSurvey {
@@ -44,7 +44,7 @@ export class RebalanceSurvey {
     this.#reports = reports;
   }
 
-  /** Reads the topology first. So a job that the topology names is found among the jobs, if its home can be reached. */
+  /** Reads the topology before the jobs. So a job that the topology names is always found, if its node answers. */
   static async of(nodes: readonly ClusterNode[]): Promise<RebalanceSurvey> {
     const topology = await newestTopology(nodes);
     return new RebalanceSurvey(topology, await Promise.all(nodes.map(reportOf)));
@@ -105,7 +105,7 @@ export class RebalanceSurvey {
     });
   }
 
-  /** Leaves out the shards of nodes that join or leave. Their own jobs take care of those. */
+  /** Leaves out the shards of nodes that join or leave, because the jobs of those nodes move them. */
   #shards(
     { map, definition }: LiveCollection,
     measured: readonly ShardMeasure[],

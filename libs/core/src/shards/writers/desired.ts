@@ -30,19 +30,19 @@ export const isLeased = (collection: DecidedCollection): collection is LeasedCol
 
 /** Leases that nodes claim, open and hand over together: one for each shard. */
 export interface LeaseGroup {
-  /** What only the holder may do. */
+  /** What only the holder of such a lease may run. */
   readonly kind: 'writes' | 'transactions';
-  /** With the epoch, it names the leases. For writes it is the name of the collection. */
+  /** The leases are named after `name` and `epoch`. For the kind `writes`, `name` is the name of the collection. */
   readonly name: string;
   readonly epoch: number;
   readonly shards: number;
-  /** Null for the one lease that the collections on all nodes share. */
+  /** Null for the single lease that all collections without a replication factor share. */
   readonly collection: LeasedCollection | null;
   /** The names of the collections that the leases protect. */
   readonly collections: readonly string[];
 }
 
-/** The groups that the collections can have. */
+/** All lease groups that the collections can have, whether they are needed yet or not. */
 export function possibleGroups({ collections }: Topology): LeaseGroup[] {
   const shared: string[] = [];
   const groups = [...collections.values()].flatMap(({ live, ...decided }): LeaseGroup[] => {
@@ -68,9 +68,9 @@ export function leaseGroups(topology: Topology): LeaseGroup[] {
   return possibleGroups(topology).filter((one) => one.kind === 'writes' || needed.includes(groupText(one)));
 }
 
-/** The value of a setting of the topology. */
+/** The writers that an operator has chosen for a collection. Stored as a setting in the topology. */
 export interface DesiredWriters {
-  /** The desired writers of a dropped collection of this name do not count. */
+  /** The epoch of the collection. It keeps the choices for a dropped collection of the same name from counting. */
   readonly epoch: number;
   /** The writer of the shards that `shards` does not name. Null if none is desired. */
   readonly all: string | null;
@@ -87,7 +87,7 @@ export function desiredWritersOf({ settings }: Topology, { name, epoch }: Decide
 export const desiredWriterOf = ({ all, shards }: DesiredWriters, shard: number): string | null =>
   shards[shard] === undefined ? all : shards[shard];
 
-/** The nodes of which a majority has each write that was acknowledged at QUORUM. */
+/** The replicas of a shard. Each write that was acknowledged at QUORUM is on a majority of them. */
 export const replicasOf = (
   topology: Topology,
   { live }: LeasedCollection,
@@ -142,8 +142,9 @@ const rankOf = (order: readonly string[], node: string): number =>
 const headStartMs = (shards: number): number => Math.max(300, shards);
 
 /**
- * The nodes start their loops at different times when a transaction lease is first needed. The transaction that asks
- * for it may have written on the first node, and would be aborted if another one were faster.
+ * The head start of the best node when a transaction lease is needed for the first time. It is long because the nodes
+ * start their loops at different times. The transaction that asks for the lease may have written on the best node, and
+ * would be aborted if another node got the lease.
  */
 const firstHeadStartMs = 5000;
 
@@ -153,15 +154,15 @@ export interface LeaseSituation {
   readonly lease: Lease | undefined;
   /** How long the shard has had no writer. */
   readonly freeMs: number;
-  /** The leader counts this node as up, so it has what it had missed. */
+  /** Whether the leader counts this node as up, which means that the node has caught up. */
   readonly isUp: boolean;
-  /** A transaction lease that this node has never seen held, while the first node of the order is up. */
+  /** True for a transaction lease that this node has never seen held, while the first node in `order` is up. */
   readonly isNew?: boolean;
   /** The number of shards of the collection. Many shards take longer to claim. */
   readonly shards?: number;
 }
 
-/** Says whether a node that does not hold the lease should take it, or wait in line for it. */
+/** Says whether a node that does not hold the lease should take it, or queue for it. */
 export function wantOf(
   node: string,
   { order, lease, freeMs, isUp, isNew = false, shards = 1 }: LeaseSituation,

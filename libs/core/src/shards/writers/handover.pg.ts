@@ -2,12 +2,13 @@
  * How the holder of a shard's lease takes over the shard, as its writer or as the node of its transactions.
  *
  * Invariant: a node opens a shard only when it has every write that was acknowledged at QUORUM.
- * - After a hand-over it has them from the writer before it. That one has closed the shard first, and has waited until
- *   the change log had brought its last writes. The lease then stays in its writer generation.
+ * - After a hand-over, the node has these writes from the previous writer. That writer has closed the shard first, and
+ *   has waited until the change log had brought its last writes. The lease then stays in its writer generation.
  * - Otherwise the lease begins a new writer generation, and the node first merges what half of the replicas have. A
  *   majority of the nodes knows the new lease by then. So a write of the old writer generation that arrives later is
  *   not acknowledged any more (data/writes/fencing.ts). The node also redoes the old writer's parts of committed
- *   transactions. It has all their decisions, because the log has them before the new lease.
+ *   transactions. It knows which transactions are committed, because their decisions precede the new lease in the Raft
+ *   log.
  *
  * A transaction lease needs no merge of whole shards. Plain writes go to other replicas too, so a transaction always
  * compares its keys with a majority (data/writes/catch-up.ts).
@@ -46,11 +47,14 @@ export interface WriterContext {
   readonly group: LeaseGroup;
   readonly logger: Logger;
   readonly signal: AbortSignal;
-  /** Also aborts when other shards wait to be opened. A hand-over then stops waiting for transactions. */
+  /**
+   * Like `signal`, but also aborts when other shards wait to be opened. A hand-over then stops waiting for
+   * transactions.
+   */
   readonly yields: AbortSignal;
 }
 
-/** New writers wait while the running ones end, so this must be short. */
+/** How long to wait for running writes when shards are closed. It must be short, because new writes wait meanwhile. */
 const drainWithinMs = 700;
 /** How long the target may take to catch up. The time is short while the shards are closed, because writes wait. */
 const catchUpMs = { open: 10_000, closed: 2000 };
@@ -69,8 +73,9 @@ export async function openShards(
 ): Promise<void> {
   const { node, group } = context;
   const taken = held.flatMap(({ shard, lease }) => (lease.generation!.epoch === lease.epoch ? shard : []));
-  // Redo before the merge: a part that is finished meanwhile is then on the other replicas. Redo after a hand-over too,
-  // because the earlier holder may have failed, or this node may have been away since.
+  // Redoes the missing parts of committed transactions before the merge: a part that is finished meanwhile is then on
+  // the other replicas. This is also needed after a hand-over, because the earlier holder may have failed, or this node
+  // may have been away since.
   const shards = group.collection === null ? null : held.map(({ shard }) => shard);
   await onNode(context, node, (client) =>
     redoLacking(client, { ...context, collections: group.collections, shards }),
@@ -79,7 +84,7 @@ export async function openShards(
   await onNode(context, node, (client) => putOpen(client, group, held));
 }
 
-/** Half of the replicas overlap with every majority. */
+/** Merges the rows of at least half of the replicas, or throws. Any half overlaps with every majority. */
 async function gatherHalf(
   context: WriterContext,
   shards: readonly number[],
@@ -157,13 +162,13 @@ export async function handOver(
 ): Promise<void> {
   const { node, nodes, group, signal } = context;
   const shards = held.map(({ shard }) => shard);
-  // The change log of this node does not have what it has merged from nodes that are down now.
+  // Rows that this node has merged from nodes that are now down are not in its change log. So copy them directly.
   if (group.kind === 'writes') await gather(context, { target, sources: [node], shards });
   const withTravel = (ms: number): number => spreadTimeoutMs([node.address, target.address], 'catchUp', ms);
   await onNode(context, node, (own) =>
     onNode(context, target, (there) => {
       const from = { node, client: own };
-      // The lock of the writers is that of the whole collection, so transactions on all shards are in the way.
+      // The writers' lock covers the whole collection, so transactions must be stopped on all its shards.
       const gates = { nodes: [from], collections: [group.name], signal: context.yields };
       return cutover({
         origins: logsOf([from]),
@@ -192,7 +197,7 @@ async function transfer(held: readonly HeldShard[], target: ClusterNode): Promis
   );
 }
 
-/** Waits for the transactions that write the collection. Later ones find the shards closed. */
+/** Closes the shards to writes. Waits for the transactions that are writing to the collection. */
 async function closeShards(client: pg.Client, collection: string, shards: readonly number[]): Promise<void> {
   await transaction(client, async () => {
     const { rows } = await client.query<{ alone: boolean }>(
@@ -207,7 +212,7 @@ async function closeShards(client: pg.Client, collection: string, shards: readon
   });
 }
 
-/** The transactions that hold the writers' advisory lock, and have asked whether they may write. */
+/** The transactions that hold the writers' advisory lock, and have read pgquorum.shard_writer to check their write. */
 const writingSql = `select l.pid from pg_locks l
   where l.locktype = 'advisory' and l.objsubid = 1 and l.granted
     and ((l.classid::bigint << 32) | l.objid::bigint) = ${locks.writers('$1')}
@@ -215,8 +220,8 @@ const writingSql = `select l.pid from pg_locks l
       select r.virtualtransaction from pg_locks r where r.relation = 'pgquorum.shard_writer'::regclass)`;
 
 /**
- * Any role can hold the writers' advisory lock without writing. Then a lock on the table replaces it. That is not the
- * usual way, because it also makes the writers of other collections wait.
+ * The fallback if the writers' advisory lock cannot be taken: any role can hold that lock without writing. This locks
+ * pgquorum.shard_writer instead. It is only a fallback because it also makes the writers of other collections wait.
  */
 async function lockWriterTable(client: pg.Client, collection: string): Promise<void> {
   const { rows } = await client.query<{ pid: number | null }>(writingSql, [collection]);

@@ -44,7 +44,7 @@ export interface WriterRequest {
 
 export interface WritersView {
   readonly writers: readonly WriterView[];
-  /** False if the time was over first. */
+  /** False if `waitMs` was over before the shards were open on the right nodes. */
   readonly isReached: boolean;
 }
 
@@ -57,14 +57,14 @@ export async function readWriters(request: WriterRequest): Promise<WritersView> 
 }
 
 export interface WriterTransfer extends WriterRequest {
-  /** The default is all shards that the node holds. Then earlier choices for single shards are forgotten. */
+  /** Default: all shards that the node `to` holds. In that case earlier choices for single shards are forgotten. */
   readonly shards?: readonly number[] | undefined;
-  /** Null: the order of placement decides again. */
+  /** The desired writer. Null: the order of placement decides again. */
   readonly to: string | null;
   readonly by: string;
 }
 
-/** Records the desired writer, and waits until it writes the shards. After a timeout it stays the desired writer. */
+/** Records the desired writer, and waits until that node writes the shards. The choice stays even after a timeout. */
 export async function transferWriter(transfer: WriterTransfer): Promise<WritersView> {
   const { shards, to } = transfer;
   await using store = new TopologyStore(transfer.nodes);

@@ -57,10 +57,11 @@ export interface WriterOptions {
 }
 
 /**
- * The pause between two polls: while nothing changes, while shards change their writers, and its minimum per shard.
+ * The pause between two polls. `idle`: while nothing changes. `busy`: while shards change their writers. `perShard`:
+ * the minimum pause for each shard.
  */
 const pollMs = { idle: 250, busy: 20, perShard: 0.1 };
-/** A hand-over makes writers wait, so one that has failed is not repeated soon. */
+/** The pause after a failure. It is long for a hand-over, because each attempt makes writers wait. */
 const retryPauseMs = { opening: 300, handing: 5000 };
 
 /** The `leaseGroups` that this node has reconciled: the `text` of each, and its `collection` unless it is shared. */
@@ -83,7 +84,7 @@ export async function runWriter(options: WriterOptions, schedule: Schedule): Pro
       await NodeLock.hold(address, 'writer', schedule, async (lock) => {
         await using writer = new NodeWriter(options, client);
         while (!schedule.signal.aborted) {
-          // This sends no statement, which would wait longer than the TTL if the server is frozen.
+          // Checks the lock without a statement. On a frozen server, a statement would wait longer than the TTL.
           lock.throwIfLost();
           if (!(await writer.poll())) return;
           schedule.healthy?.();
@@ -94,7 +95,7 @@ export async function runWriter(options: WriterOptions, schedule: Schedule): Pro
   });
 }
 
-/** $1 is the index of the leases that the caller has. */
+/** The leases are returned only if they have changed. $1 is the `leaseIndex` of the previous poll. */
 const pollSql = `select t.index::float8, t.lease_index::float8 as "leaseIndex", ${unwritableSql} as unwritable,
     case when t.lease_index <> $1 then array(select ${leaseJsonSql} from pgquorum.lease l
       where l.resource > '${shardLeasePrefix}' and l.resource < '${shardLeasePrefix}~') end as leases,
@@ -132,7 +133,7 @@ class NodeWriter implements AsyncDisposable {
   readonly #options: WriterOptions;
   readonly #client: pg.Client;
   readonly #store: LeaseStore;
-  /** The keys of these three maps are the resources of the leases. */
+  /** This map and the next two are keyed by the name (`resource`) of the lease. */
   readonly #claims = new Map<string, Claim>();
   #leases = new Map<string, Lease>();
   #freeSinceMs = new Map<string, number>();
@@ -156,7 +157,7 @@ class NodeWriter implements AsyncDisposable {
     client.once('end', () => this.#wake.abort());
   }
 
-  /** Returns false when there is no group any more. */
+  /** Returns false when no lease group is left. */
   async poll(): Promise<boolean> {
     if (this.#failure !== undefined) throw this.#failure;
     this.#wake = new AbortController();
@@ -201,8 +202,9 @@ class NodeWriter implements AsyncDisposable {
   }
 
   /**
-   * The node will not learn of the new writers, and may still accept small writes. So its shards are closed here. The
-   * table is unlogged: this needs no space, and does not wait for the disk or a standby.
+   * Gives up all leases and closes the shards, because the node cannot write. Such a node will not learn of the new
+   * writers, and may still accept small writes. The table is unlogged, so the delete needs no disk space, and does not
+   * wait for the disk or a standby.
    */
   async #resign(why: Unwritable): Promise<never> {
     for (const { stop } of this.#tasks.values()) stop.abort();
@@ -218,7 +220,7 @@ class NodeWriter implements AsyncDisposable {
     this.#wake.abort();
   }
 
-  /** Deletes the rows of ended leases. They let no write pass, but a gateway would still read on this node. */
+  /** Deletes the rows of ended leases. Such a row allows no write, but would still make gateways read on this node. */
   async #forgetEnded(): Promise<void> {
     if (!this.#hasEnded) return;
     this.#hasEnded = false;
@@ -267,7 +269,7 @@ class NodeWriter implements AsyncDisposable {
       void own.release();
       this.#hasEnded = true;
     } catch (cause) {
-      // Leases that this node has stay valid if only this claim has failed.
+      // A failed claim ends the loop only if the node holds no lease, because the valid leases would end with the loop.
       const holdsAny = [...this.#claims.values()].some(({ own }) => own?.isHeld === true);
       if (!signal.aborted && !holdsAny) this.#failure = cause;
     } finally {
@@ -275,16 +277,16 @@ class NodeWriter implements AsyncDisposable {
     }
   }
 
-  /** Opens the shards that this node has got. If there are none, hands over those that belong to one other node. */
+  /** Opens the shards whose leases this node has newly got. If there are none, hands shards over to one successor. */
   #workOn(group: LeaseGroup, able: ReadonlySet<number>): void {
     const { node, nodes, placement } = this.#options;
     const canServe = (peer: string): boolean => this.#options.canServe(peer, group.collections);
     const task = this.#tasks.get(group.name);
     const held = this.#heldShards(group);
     if (held.some(({ claim }) => claim.isOpen === undefined)) task?.yields.abort();
-    // A statement on a node that has fallen silent would wait for long.
+    // Stops the task if a node that it needs cannot serve any more. A statement on that node would wait for long.
     if (task !== undefined) return void (task.needs.every(canServe) || task.stop.abort());
-    // Only a node that has the shard can gather its writes.
+    // Gives up the leases of closed shards that this node does not hold, because it cannot merge their writes.
     for (const { shard, claim } of held) if (claim.isOpen !== true && !able.has(shard)) claim.giveUp.abort();
     const peers = nodes.filter((peer) => peer.name !== node.name && canServe(peer.name));
     const closed = held.filter(({ shard, claim }) => claim.isOpen !== true && able.has(shard));
@@ -315,7 +317,7 @@ class NodeWriter implements AsyncDisposable {
     });
   }
 
-  /** The shards whose leases this process holds, once its node has them too. */
+  /** The shards whose leases this process holds. A lease counts only once the node has stored it too. */
   #heldShards(group: LeaseGroup): (HeldShard & { readonly claim: Claim })[] {
     return Array.from({ length: group.shards }, (_, shard) => shard).flatMap((shard) => {
       const resource = shardLease(group, shard);

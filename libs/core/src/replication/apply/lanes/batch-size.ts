@@ -4,8 +4,9 @@
  * busy long after the others have finished.
  *
  * The fixed cost of a transaction does not count, however high it is (a distant node, a slow disk, a synchronous
- * standby): smaller transactions would only be slower there. To separate the fixed cost from the cost per change,
- * transactions of different sizes are needed, so every eighth limit ignores the time, and is twice the last size. Pure.
+ * standby): smaller transactions would only be slower there. Only transactions of different sizes can separate the
+ * fixed cost from the cost per change. So every eighth limit ignores the time, and is twice the size of the last
+ * transaction. Pure.
  */
 const changesMsMax = 250;
 const changesMin = 16;
@@ -41,7 +42,8 @@ export class BatchSizer {
   }
 
   /**
-   * The slope of a line fitted through the transactions. If all have about the same size, the average time per change.
+   * The time per change: the slope of a line fitted through the sizes and times of the transactions. If all
+   * transactions have about the same size, this is the average time per change.
    */
   #msOfChange(): number {
     const spread = this.#n * this.#xx - this.#x * this.#x;

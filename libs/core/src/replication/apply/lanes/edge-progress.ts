@@ -8,9 +8,9 @@ import { advance, type ReachedByStream, type Watermark, type Reached } from '../
 /** How often an edge that applies changes writes its progress. */
 const busyMsMax = 100;
 /**
- * After `expedite`: how often an edge writes its progress, and for how long. A barrier ends with a commit, whose
- * position is written at once. Other positions must wait, because each write of progress moves the position for the
- * opposite edge.
+ * After `expedite`: how often an edge writes its progress, and for how long. A barrier (drain/drain.ts) ends with a
+ * commit, so the position of a commit is written at once. Other positions wait for `everyMs`: each write of progress
+ * moves the WAL position of this node, and the edge in the opposite direction would then write its progress too.
  */
 const expedited = { everyMs: 25, forMs: 1000 };
 
@@ -59,7 +59,8 @@ export class EdgeProgress {
   }
 
   /**
-   * The watermarks to write if the transaction that writes them also reaches `watermarks`, with `changes` more changes.
+   * Returns the watermarks that an apply transaction must write. `watermarks` are the positions that this transaction
+   * reaches, and `changes` is the number of changes that it applies.
    */
   toWrite(watermarks: ReachedByStream, changes: number): Watermark[] {
     const all = new Map(this.#pending);

@@ -1,6 +1,7 @@
 /**
- * The session for the statements of an edge that no lane runs: its start, its problems, gaps, and records of requests.
- * It shares the lock of the edge. It is opened on demand, and closed when it is not used.
+ * The session on the target for the statements of an edge that no lane runs. They read the start position, and store
+ * problems, gaps in the log, and the records of requests. The session shares the lock of the edge. It is opened on
+ * demand, and closed when it is not used.
  */
 import type pg from 'pg';
 import type { NodeAddress } from '../../../platform/config/settings.ts';
@@ -56,6 +57,6 @@ export class EdgeSession implements AsyncDisposable {
     const opening = this.#opening;
     this.#opening = null;
     clearTimer(this.#timer);
-    await opening?.then(closeClient, () => undefined); // it never opened
+    await opening?.then(closeClient, () => undefined); // the session failed to open, so there is nothing to close
   }
 }

@@ -1,14 +1,14 @@
 /**
  * An edge reads the change log of one origin and applies it to one target. It reads only as fast as its lanes apply,
- * confirms a position once the target holds it, and writes what stops it to pgquorum.source. `run` ends when the signal
- * aborts, after the lanes have emptied the queue.
+ * confirms a position once the target holds it, and writes the error that stops it to pgquorum.source. `run` ends when
+ * the signal aborts, after the lanes have emptied the queue.
  *
  * A lock on the target ensures that only one process runs the edge; other processes stand by. The start position is
- * read after the lock is taken and after all sessions of the previous holder have ended. It therefore covers everything
- * that was confirmed to the log, and which the log may have deleted.
+ * read after the lock is taken and after all sessions of the previous holder have ended. So the position is never
+ * before one that was confirmed to the log. The log may have deleted everything that was confirmed.
  *
- * An idle edge has no session of its own. It sends its regular statements on the session that holds its lock, which the
- * edges of a process into one target share.
+ * An idle edge has no session of its own. It sends its periodic statements on the session that holds its lock. All
+ * edges of a process that have the same target share that session.
  */
 import type { ChangeLogReader } from '../../../changelog/door.ts';
 import { readStart, resyncForGap, setProblem, type EdgeStart } from '../../../changelog/door.pg.ts';
@@ -206,9 +206,9 @@ class RunningEdge {
   }
 
   /**
-   * Lets the lanes apply what has arrived, and write how far they got. This matters most if the log has broken off: the
-   * origin may be lost for good. Or its server may come back without the end of its WAL, and the origin detects that
-   * loss from this progress (membership/identity/identity.ts).
+   * Lets the lanes apply the queued changes and write their progress. This matters most if the log has broken off. The
+   * origin may be lost permanently. Or its server may come back without the end of its WAL, and the origin then detects
+   * that loss from the progress on this node (membership/identity/identity.ts).
    */
   private async drain(lanes: Promise<void>): Promise<void> {
     this.lanes.drain();
@@ -239,7 +239,10 @@ class RunningEdge {
     }
   }
 
-  /** Applies a part of a transaction with schema changes. Returns what is left for the lanes: its position. */
+  /**
+   * Applies one batch of a transaction with schema changes. Returns the batch without changes, so that the lanes get
+   * only its position.
+   */
   private async replay(replay: SchemaReplay, batch: LogBatch, signal: AbortSignal): Promise<LogBatch> {
     const earlier = this.queue.takeIncomplete(batch.stream);
     await this.lanes.waitUntilIdle(signal);
@@ -249,8 +252,8 @@ class RunningEdge {
   }
 
   /**
-   * Call this before any lane can pass the position of the batch. The gap reaches the disk before the lanes' progress
-   * does, because progress is written later to the same WAL.
+   * Records that the log lacks changes. Call this before any lane can pass the position of the batch. The record of the
+   * gap reaches the disk before the lanes' progress does, because progress is written later to the same WAL.
    */
   private async recordGaps({ changes, afterGap }: LogBatch, control: EdgeSession): Promise<void> {
     if (afterGap !== undefined && !this.topicGaps.has(afterGap)) await this.recordTopicGap(afterGap, control);

@@ -28,7 +28,7 @@ export class FlushedPositions {
     this.#confirm = confirm;
   }
 
-  /** Says that everything up to this position is committed. */
+  /** Notes that everything up to this position is committed on the target. */
   record({ stream, position, changes }: Watermark): void {
     this.#held.set(stream, position);
     if (changes > 0) this.#idle.abort();
@@ -57,7 +57,7 @@ export class FlushedPositions {
     }
   }
 
-  /** Confirms at once, at the end of an edge. */
+  /** Flushes the WAL and confirms the recorded positions at once. Call it when the edge ends. */
   finish(): Promise<void> {
     return this.#round(0);
   }

@@ -1,8 +1,8 @@
 /**
  * Pauses a lane after work that took much longer than the fastest recent work. On a busy machine this lets the lane do
  * more per transaction, and leaves users' writes the processor time that many small transactions would take. There is
- * no pause if all work is slow (a slow machine, a distant target) or if the machine has time to spare: a pause would
- * only delay changes.
+ * no pause if the work is always slow (a slow machine, a distant target) or if the machine has time to spare: a pause
+ * would only delay changes.
  */
 import { monotonicMs } from '../../../platform/runtime.ts';
 
@@ -10,14 +10,17 @@ const pauseMsMax = 50;
 /** No pause follows work that is shorter than this. */
 const longMs = 4;
 const pauseFactor = 4;
-/** Work is slow if it took more than this many times the minimum. */
+/** Work is slow if it took more than this many times as long as the fastest recent work. */
 const slowFactor = 2;
 /**
- * This many of the latest runs must all be slow. A single one may have waited for a disk or a lock, which says nothing
- * about the processor.
+ * The lane pauses only if this many of the latest runs were all slow. A single slow run may have waited for a disk or a
+ * lock, which says nothing about the processor.
  */
 const samples = 3;
-/** The minimum grows slowly, because it may stem from a time when the machine was faster. */
+/**
+ * The time of the fastest work grows by this factor with each run, because the machine may have been faster when that
+ * time was measured.
+ */
 const growth = 1.001;
 
 export class LanePause {

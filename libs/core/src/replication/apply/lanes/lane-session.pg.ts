@@ -1,6 +1,6 @@
 /**
- * Owns the database session of a lane. It opens the session on demand, and replaces it after a failure. Changes that a
- * lane cannot apply are stored through it, durably, before the lane continues.
+ * Owns the database session of a lane. It opens the session on demand, and replaces it after a failure. Changes that
+ * the lane cannot apply are stored durably through this session before the lane continues.
  */
 import { PgquorumError } from '../../../platform/errors/error.ts';
 import { failpoint } from '../../../platform/faults/failpoint.ts';
@@ -26,7 +26,7 @@ const refusalsMax = 20;
 export class LaneSession {
   readonly #options: LaneSessionOptions;
   #session: ApplySession | null = null;
-  /** The reason that `reconnect` has logged last, so that it does not repeat it. `open` clears it on success. */
+  /** The problem that `reconnect` logged last, so that it is not logged again. `open` clears it on success. */
   #problem: string | null = null;
   /** Set when the edge is stopping. */
   isDraining = false;

@@ -42,8 +42,8 @@ export interface EdgeState {
   readonly progress: EdgeProgress;
   readonly lockedTables: LockedTables;
   /**
-   * False only while no transaction of the origin is parked, so that runs can skip the query. Only the edge parks
-   * transactions, and only the head run changes this value.
+   * False only while no transaction of the origin is parked. Runs then skip the query for parked transactions. Only the
+   * edge parks transactions, and only the head run (run.ts) changes this value.
    */
   mayHaveParked: boolean;
 }
@@ -51,24 +51,30 @@ export interface EdgeState {
 export interface LaneOptions extends LaneSessionOptions {
   readonly log: string;
   readonly edge: EdgeState;
-  /** The lock of the edge. Its session writes the progress of an idle edge, so that no lane needs a session. */
+  /**
+   * The lock of the edge. The session that holds it also writes the progress of an idle edge, so that no lane needs a
+   * session.
+   */
   readonly lock: NodeLock;
-  /** The total time that a run waits for the base versions of deltas, which other edges may bring. */
+  /**
+   * The total time that a run waits for the base versions of deltas (model/changes/delta.ts). Other edges may bring
+   * these versions.
+   */
   readonly baseWaitMs?: number;
   readonly onApplied: (counts: ApplyCounts, durationMs: number) => void;
   readonly onSetAside?: (outcome: 'parked' | 'dead-letter') => void;
 }
 
-/** The state of a run while it is the head. */
+/** The state of a run while it is the head: the first run of the edge that is not finished. */
 interface Head {
   readonly run: Run;
   readonly signal: AbortSignal;
   waits: Waits<SourceTransaction>;
   hasTies: boolean;
-  /** Changes that go row by row and wait for other rows. They are parked without a transaction. */
+  /** Changes that are applied row by row and wait for other rows. Each is parked alone, without its transaction. */
   readonly loose: ApplyItem[];
   readonly pauses: Map<string, Obstacle>;
-  /** Set when the run first waits for a base. */
+  /** Set when the run first waits for the base version of a delta. */
   baseWait: { readonly untilMs: number; pauses: number } | null;
   /** Set when the run was applied in one transaction. */
   appliedInMs: number | null;
@@ -82,7 +88,10 @@ const baseBackoff = { firstMs: 4, maxMs: 64 };
 const blockingBackoff = { firstMs: 20, maxMs: 100 };
 const blocksSql =
   'select from unnest($1::int[]) p(pid) where pg_backend_pid() = any(pg_blocking_pids(p.pid))';
-/** How long a run waits for the drain to apply what stands in its way, and for how many changes at most. */
+/**
+ * How long a run waits for the drain (unparking/transaction-drain.pg.ts) to apply the parked transactions that block
+ * the run. The run does not wait if these have `changes` changes or more.
+ */
 const movingWait = { everyMs: 10, withinMs: 1000, changes: 5000 };
 
 const turnLost = new Error('an earlier run must go first');
@@ -107,7 +116,7 @@ export class Lane {
 
   /**
    * Applies or parks each transaction of the run, unless the signal aborts. If one attempt applied all of them, returns
-   * how long that took, without the wait for earlier runs to commit.
+   * its duration, without the wait for earlier runs to commit. Otherwise returns null.
    */
   async apply(run: Run, signal: AbortSignal): Promise<number | null> {
     if (!run.isHead) {
@@ -245,7 +254,7 @@ export class Lane {
     };
   }
 
-  /** Holds the transactions that wait behind others or write a locked table. Returns the others. */
+  /** Holds back the transactions that must wait behind others or that write a locked table. Returns the rest. */
   async #passing(
     head: Head,
     transactions: readonly SourceTransaction[],
@@ -272,7 +281,7 @@ export class Lane {
     head.waits.hold(transaction);
   }
 
-  /** Applies the changes in one transaction. `isAll`: they are all the changes of the run. */
+  /** Applies the changes in one transaction. `isAll` is true if they are all the changes of the run. */
   async #attempt(head: Head, changes: readonly DataChange[], isAll: boolean): Promise<void> {
     const { edge, onApplied } = this.#options;
     const { progress } = edge;
@@ -340,7 +349,10 @@ export class Lane {
     await this.#hold(head, one);
   }
 
-  /** Pauses and returns true, unless the run has waited long enough. Everything earlier is committed or held by now. */
+  /**
+   * Pauses so that the base version of a delta can arrive, and returns true. Returns false if the run has waited long
+   * enough. All earlier transactions are committed or held back by now.
+   */
   async #waitForBase(head: Head): Promise<boolean> {
     const { baseWaitMs = baseWaitMsDefault } = this.#options;
     head.baseWait ??= { untilMs: monotonicMs() + baseWaitMs, pauses: 0 };
@@ -383,8 +395,9 @@ export class Lane {
   }
 
   /**
-   * If transactions wait only behind ones that the drain is applying, waits for the drain and tries them again.
-   * Otherwise a key that is written all the time would always have something parked, and never return to the lanes.
+   * Some held transactions may wait only behind parked transactions that the drain is applying now. This method waits
+   * for the drain and tries the held transactions again. Otherwise a key that is written all the time would always have
+   * a parked change, and the lanes would never apply its changes again.
    */
   async #followDrain(head: Head): Promise<void> {
     const held = [...head.waits.held];
@@ -441,10 +454,13 @@ async function waitForTurn(run: Run, session: ApplySession): Promise<void> {
   if (run.isTroubled) throw turnLost;
 }
 
-/** After this time the next change tries the table again. */
+/** A table counts as locked for this time. Then the next change tries the table again. */
 const validMs = 1000;
 
-/** Also finds sessions that still wait for the lock, because later lock requests queue behind theirs. */
+/**
+ * Finds the collections whose tables another session has locked against writes. A session that still waits for such a
+ * lock counts too, because later lock requests queue behind its request.
+ */
 const lockedSql = `select c.name from pgquorum.collection c where c.name = any($1::text[]) and exists (
     select from pg_locks l where l.locktype = 'relation' and l.relation = c.relation::oid and l.pid <> pg_backend_pid()
       and l.database = (select d.oid from pg_database d where d.datname = current_database())
@@ -452,8 +468,8 @@ const lockedSql = `select c.name from pgquorum.collection c where c.name = any($
 
 /**
  * Remembers tables that another session has locked or waits to lock. Each change of such a table would wait for the
- * lock, and the rest of the edge would wait behind it. For a short time their transactions are therefore parked
- * without an attempt to apply them.
+ * lock, and the rest of the edge would wait behind it. So for a short time, transactions that write these tables are
+ * parked without an attempt to apply them.
  */
 export class LockedTables {
   readonly #until = new Map<string, number>();

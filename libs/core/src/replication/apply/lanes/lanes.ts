@@ -1,7 +1,7 @@
 /**
- * Cuts the queue of an edge into runs, and gives them to its lanes (run.ts). As long as one lane keeps up, it gets all
- * of them, because a transaction costs more than a change. Otherwise further lanes work ahead, on runs that share no
- * key with those before them.
+ * Cuts the queue of an edge into runs (run.ts), and gives them to the lanes. As long as one lane keeps up, it gets all
+ * runs, because a few large transactions are cheaper than many small ones. Otherwise further lanes work ahead, on runs
+ * that share no key with the unfinished runs before them.
  */
 import { clearTimer, monotonicMs, setTimer } from '../../../platform/runtime.ts';
 import type { LogBatch } from '../../../model/changes/change.ts';
@@ -20,7 +20,10 @@ export interface LanesOptions {
   readonly syncIntervalMs: number;
 }
 
-/** A run of this size starts at once, and may work ahead. A larger one would hardly be cheaper per change. */
+/**
+ * A run with this many changes starts without a pause, and may work ahead of earlier runs. A larger run would hardly be
+ * cheaper per change.
+ */
 const fullRunChanges = 64;
 /** The most bytes of rows in a run of several transactions. */
 const runBytesMax = 8 * 1024 * 1024;
@@ -38,7 +41,7 @@ export class Lanes {
   readonly #failed = new AbortController();
   /** Concurrent runs get the same size. Otherwise the smaller ones would wait long before they may commit. */
   #round = { runsLeft: 0, changesMax: 0 };
-  /** The next transactions share a key with a run that is under way. */
+  /** True if the next queued transactions share a key with a run that is not finished. */
   #sharesKeys = false;
   #oldestMs = 0;
   #idleSinceMs = monotonicMs();
@@ -116,7 +119,10 @@ export class Lanes {
     this.#failed.signal.throwIfAborted();
   }
 
-  /** Returns true once in each `idleMs` without a change. Heartbeats make sure that this is called. */
+  /**
+   * Returns true once in each `idleMs` without a change. Heartbeats wake the loop of `run`, so it is called on an idle
+   * edge too.
+   */
   #isLongIdle(): boolean {
     const nowMs = monotonicMs();
     const isDue = this.#line.length === 0 && nowMs - this.#idleSinceMs > idleMs;

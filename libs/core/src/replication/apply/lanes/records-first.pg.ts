@@ -1,6 +1,7 @@
 /**
- * Stores the records of requests that an edge reads, before the lanes get their batches. So a node that has the rows of
- * a transaction from the log also has its record, and no position is confirmed before its records are stored.
+ * Stores the records of requests that an edge reads, before the lanes get the batches that contain them. So a node that
+ * has the rows of a transaction from the log also has the record of its request. And no position is confirmed before
+ * the records up to that position are stored.
  *
  * Batches keep their order. The records that arrive during one statement are stored together by the next statement.
  */
@@ -52,7 +53,7 @@ export class RecordsFirst {
       const records = batches.flatMap(({ changes }) =>
         changes.flatMap((change) => (change.kind === 'request' ? [change.record] : [])),
       );
-      // The lanes write their progress later, to the same WAL.
+      // This commit need not wait for the disk: the lanes write their progress later, to the same WAL.
       if (records.length > 0) await insertRecords(this.#target, records, { flushedLater: true });
       for (const batch of batches) this.#pass(batch);
     }

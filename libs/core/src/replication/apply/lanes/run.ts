@@ -3,8 +3,8 @@
  * order. The first one that is not finished is the head.
  *
  * A later run only works ahead: it writes its rows, and commits only after the earlier runs. If it fails, or if an
- * earlier run meets any obstacle, it rolls back and starts again when it is the head. So only the head retries, divides
- * and parks, and no later run keeps a lock that the head needs.
+ * earlier run meets any obstacle, it rolls back and starts again when it is the head. So only the head retries, splits
+ * up and parks transactions, and no later run keeps a lock that the head needs.
  */
 import { clearTimer, setTimer } from '../../../platform/runtime.ts';
 import { changesOf, keyName } from '../parking/waits.ts';
@@ -14,7 +14,7 @@ export class Run {
   readonly taken: Taken;
   /** The process id of the session that applies the run, once it is known. */
   pid: number | null = null;
-  /** Whether this run, or one before it, has met an obstacle. No run works ahead of such a run. */
+  /** Whether this run, or one before it, has met an obstacle. While that is so, no further run starts. */
   isTroubled = false;
   /** The runs of the edge that are not finished, in their order. All of them share this array. */
   readonly #line: Run[];
@@ -54,7 +54,7 @@ export class Run {
     if (head !== undefined) head.#wake?.();
   }
 
-  /** Resolves when the run becomes the head or is troubled, or after this time. */
+  /** Resolves when the run becomes the head, when `isTroubled` is set, or after `withinMs`. */
   changed(withinMs?: number): Promise<void> {
     return new Promise((resolve) => {
       const timer = withinMs === undefined ? undefined : setTimer(resolve, withinMs);

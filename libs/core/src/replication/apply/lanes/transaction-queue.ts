@@ -1,7 +1,8 @@
 /**
  * The queue of an edge: the transactions of the origin in their order, and between them watermarks that say which
- * position of a stream was reached. A transaction enters only when all its batches have arrived. One that goes row by
- * row enters as it arrives, with each change as a transaction of its own. Pure.
+ * position of a stream was reached. A transaction enters only when all its batches have arrived. The exception is a
+ * transaction that is applied row by row: each of its changes enters when it arrives, as a transaction of its own.
+ * Pure.
  */
 import type { Commit } from '../../../changelog/door.ts';
 import {
@@ -18,7 +19,7 @@ export interface SourceTransaction extends Ordered {
   readonly kind: 'transaction';
   readonly commit: Commit;
   readonly bytes: number;
-  /** False for one change of a transaction that goes row by row. */
+  /** False for a single change of a transaction that is applied row by row. */
   readonly isWhole: boolean;
 }
 
@@ -42,7 +43,7 @@ export interface Amount {
 
 export interface QueueOptions {
   readonly origin: number;
-  /** A larger transaction goes row by row. */
+  /** A larger transaction is applied row by row. */
   readonly wholeBytesMax: number;
   readonly onRowByRow: (reason: RowByRow, changes: number) => void;
 }
@@ -54,10 +55,16 @@ interface Incomplete {
   rowByRow: RowByRow | undefined;
 }
 
-/** States that were fetched may be newer than their transaction. They can still be applied together with it. */
+/**
+ * Whether a transaction is applied row by row for this reason. `fetched` is the exception: fetched states may be newer
+ * than their transaction, but can still be applied together with it.
+ */
 const isDivided = (reason: RowByRow | undefined): boolean => reason !== undefined && reason !== 'fetched';
 
-/** In a topic, a later delete may carry the original write. Returns that write, or else the change itself. */
+/**
+ * In a Kafka topic, a later delete may stand in the place of a write, and carry that write in `original`. Returns the
+ * original write if there is one, or else the change itself.
+ */
 export const asWritten = (change: DataChange): DataChange =>
   (change.kind === 'write' ? change.original : undefined) ?? change;
 
@@ -120,8 +127,8 @@ export class TransactionQueue {
   #enter(open: Incomplete, commit: Commit): void {
     const { changes, bytes, rowByRow } = open;
     if (changes.length === 0) return;
-    // `fetched` may concern only outside consumers, who get a later delete where nodes get its `original`. So count
-    // only the states that were read from the table: they have no base.
+    // The reason `fetched` may concern only consumers outside the cluster: they get a later delete, while nodes get its
+    // `original`. So count only the states that were read from the table. These are the writes without a `base`.
     const counted =
       rowByRow === 'fetched'
         ? changes.filter((one) => one.kind === 'write' && one.base === undefined)

@@ -41,7 +41,8 @@ export interface ApplyInPartsOptions<T> {
 }
 
 /**
- * Parts of a batch get fewer retries: each one may wait for a lock, and a key that is locked for long is found quickly.
+ * The parts of a divided batch get fewer retries than the whole batch. Each retry may wait for a lock, so fewer retries
+ * find a key that stays locked sooner.
  */
 const retriesOfPart = 1;
 /** The number of retries if a referenced row is missing. Another session may be writing it right now. */
@@ -107,7 +108,7 @@ export async function applyTogether<T>(
   return found[0] ?? null;
 }
 
-/* Divides changes that cannot be applied together. */
+/* The functions below divide changes that cannot be applied together. */
 
 interface Item {
   readonly change: DataChange;
@@ -144,13 +145,14 @@ export function halves<T>(items: readonly T[]): readonly (readonly T[])[] {
  * Classifies an error that was thrown while changes were applied. Unless the connection is lost, the error concerns one
  * collection and pauses only that one, even if the cause is a bug in pgquorum.
  *
- * A trigger or a foreign table may report that another connection was lost, with the same SQLSTATE as for our own. Only
- * a query on our connection can tell the difference. A session must be replaced if it began while the database was
- * read-only, or if it prepared statements before their table was altered.
+ * A trigger or a foreign table may report that another connection was lost, with the same SQLSTATE as for a loss of our
+ * connection. Only a query on our connection can distinguish the two. Two more cases count as a lost connection, so
+ * that the session is replaced: the session began while the database was read-only, or it prepared statements before
+ * their table was altered.
  */
 export async function failureOf(session: ApplySession | null, error: unknown, tookMs = 0): Promise<Failure> {
   const failure = classifyFailure(error);
-  // The SQLSTATE is the same if somebody has cancelled the statement.
+  // A statement timeout has the same SQLSTATE as a cancel request. Only the duration distinguishes them.
   if (failure.kind === 'retry' && isCondition(failure.sqlstate, 'query_canceled'))
     return tookMs >= (session?.statementMsMax ?? Infinity) ? { ...failure, kind: 'too-slow' } : failure;
   if (failure.kind === 'fatal') {

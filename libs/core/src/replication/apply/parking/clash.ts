@@ -28,7 +28,7 @@ export interface Clash {
   /** The keys of the two rows. */
   readonly keys: readonly string[];
   readonly since: string;
-  /** Why the rule of the collection has not resolved it. */
+  /** Why the rule of the collection has not resolved the clash. */
   readonly problem: string | null;
 }
 
@@ -44,8 +44,8 @@ export const clashColumns = `${clashIdSql} as id, x.collection,
   x.index_name as index, ${msSql('x.since')} as "sinceMs", x.problem`;
 
 /**
- * SQL: the clash `x` needs a decision. It needs none yet if the row in the way waits for a change itself, as rows do
- * that exchange their values.
+ * SQL: the clash `x` needs a decision. It needs none yet if the blocking row has a clash of its own. That happens when
+ * rows exchange their unique values.
  */
 export const needsDecisionSql = `not exists (
   select from pgquorum.clash y where (y.collection, y.key) = (x.collection, x.other))`;
@@ -54,7 +54,9 @@ export const clashesSql = (condition: string): string =>
   `select ${clashColumns} from pgquorum.clash x where ${needsDecisionSql} and ${condition}
    order by x.since, x.collection, x.key limit ${clashesMax}`;
 
-/** $1 the collection, $2 and $3 the key that waits, $4 and $5 the key in its way, $6 the index. */
+/**
+ * $1: the collection. $2 and $3: the key that cannot be applied. $4 and $5: the key of the blocking row. $6: the index.
+ */
 export const noteClashSql = `insert into pgquorum.clash as x
   (collection, key, key_texts, other, other_texts, index_name)
   select c.name, $2, $3::jsonb, $4, $5::jsonb, $6 from pgquorum.collection c where c.name = $1

@@ -1,6 +1,6 @@
 /**
- * Finds out which transaction of several has failed, and which of its collections or rows is the cause. Lanes and the
- * drain of parked transactions share it.
+ * Finds out which transaction of several has failed, and which of its collections or rows is the cause. Used by the
+ * lanes and by the drain of parked transactions.
  */
 import type { DataChange } from '../../../model/changes/change.ts';
 import { applyTransaction } from '../transaction/transaction.pg.ts';
@@ -16,13 +16,14 @@ import type { Ordered } from './waits.ts';
 
 export type Applying<T> = Omit<ApplyInPartsOptions<T>, 'partsOf' | 'left' | 'choose'>;
 
-/** Divides consecutive transactions, only between them and in their order. */
+/** Divides a list of consecutive transactions into parts. Each transaction stays whole, and the order is kept. */
 export function splitTransactions<T extends Ordered>(
   transactions: readonly T[],
   obstacle: Obstacle,
 ): readonly (readonly T[])[] {
   if (obstacle.kind !== 'needs-row') return halves(transactions);
-  // This obstacle names its changes. Each of their transactions is tried alone. The others are tried in groups.
+  // The obstacle names the changes that lack their rows. Each transaction with such a change is tried alone. The other
+  // transactions are tried in groups.
   const needed = new Set<DataChange>(obstacle.needed.map(({ change }) => change));
   const parts: T[][] = [[]];
   for (const one of transactions)
@@ -63,7 +64,8 @@ const trialLockTimeoutMs = 300;
 
 /**
  * Returns the collections that an operator must repair, each with its reason. An error does not always name its table,
- * so the changes of each collection are written alone and rolled back. If none of them fails, all are returned.
+ * so the changes of each collection are written alone and rolled back. If no collection fails alone, all collections
+ * are returned.
  */
 export async function collectionsAtFault(
   { changes }: Ordered,

@@ -28,7 +28,10 @@ export type Failure =
       /** Set if a foreign key would change rows that refer to the written ones. */
       readonly acts?: true;
     }
-  /** The changes must wait for their bases, or be replaced by whole states from another node. */
+  /**
+   * The changes lack values (model/changes/delta.ts). They must wait for their base versions, or be replaced by whole
+   * states from another node.
+   */
   | {
       readonly kind: 'needs-row';
       readonly code: string;
@@ -53,7 +56,7 @@ const typeRoutines = [
 
 /**
  * Whether this node still lacks a definition that the origin has: an enum label, a wider type, a changed domain check,
- * a partition. Errors raised by triggers have none of these fields.
+ * a partition. Errors raised by triggers do not match, because they lack the fields that are checked here.
  */
 function isDefinitionBehind(error: unknown): boolean {
   const { code, routine, dataType, table, constraint } = error as DatabaseAnswer;

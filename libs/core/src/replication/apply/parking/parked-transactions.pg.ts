@@ -2,12 +2,13 @@
  * Stores and reads the transactions that are parked whole. The edge of their origin adds them, in their order, and only
  * the drain of the node applies them (unparking/transaction-drain.pg.ts).
  *
- * A transaction that has failed is a root: its `behind` is 0, and it is tried in each round. Every other one names an
- * earlier one in `behind`, and is not read again until that one is gone. So a long queue costs nothing while it waits.
- * `behind` only saves work: before a transaction is applied, `readWaits` checks what it must wait for.
+ * A transaction that has failed itself is a root: its `behind` is 0, and the drain tries it in each round. Every other
+ * transaction waits for a root, and has the number of that root in `behind`. It is not read again until the root is
+ * gone. So a long queue costs nothing while it waits. `behind` only saves work: before a transaction is applied,
+ * `readWaits` checks what it must wait for.
  *
- * The statements compare rows instead of single columns. That leaves the planner one index, even if it planned them
- * while the table was empty.
+ * The statements use row comparisons, such as `(a, b) > ($1, $2)`. Then the planner can choose only one index, even if
+ * it plans a statement while the table is empty.
  */
 import type { Commit } from '../../../changelog/door.ts';
 import { keyText } from '../../../model/changes/change.ts';
@@ -23,7 +24,7 @@ export interface ParkedTransaction extends Ordered {
 
 const numbersOf = (numbers: Iterable<number>): Buffer => int8Array([...numbers]);
 
-/** Parks the transactions that are held. Call it in a transaction. */
+/** Parks the transactions that a lane has held back (waits.ts). Call it in a transaction. */
 export async function parkHeld<T extends Ordered & { readonly commit: Commit }>(
   session: ApplySession,
   origin: number,
@@ -121,11 +122,14 @@ export interface WaitsWanted<T> {
   readonly transactions: readonly T[];
   /** Whether the transactions are already parked. If not, they are later than everything that is parked. */
   readonly areParked: boolean;
-  /** Collections whose tables are locked. They are tied to themselves (waits.ts), but the node does not store that. */
+  /**
+   * Collections whose tables are locked. Each counts as tied to itself (waits.ts). The node does not store these ties,
+   * so the caller passes them.
+   */
   readonly locked?: readonly string[];
 }
 
-/** Reads which other parked transactions stand in the way of these. */
+/** Reads which other parked transactions block the given transactions. */
 export async function readWaits<T extends Ordered>(
   session: ApplySession,
   { origin, transactions, areParked, locked = [] }: WaitsWanted<T>,
@@ -146,7 +150,7 @@ export async function readWaits<T extends Ordered>(
   return waits;
 }
 
-/** The first values of `behind` after the given one. */
+/** SQL: the lowest value of `behind` that is greater than `after`, for the origin $1. */
 const nextQueueSql = (after: string): string => `(select p.behind from (select p.origin, p.behind
   from pgquorum.parked p where p.transaction > 0 and (p.origin, p.behind) > ($1, ${after}) order by 1, 2 limit 1) p
   where p.origin = $1)`;
@@ -156,7 +160,10 @@ export async function isAnyParked(session: ApplySession, origin: number): Promis
   return (await session.run('any parked', sql, [origin])).rows.length > 0;
 }
 
-/** The first $2 changes of each queue that fulfills the condition, without those of the transactions $3. */
+/**
+ * SQL: the first $2 changes of the queues that fulfill the condition, without the changes of the transactions $3. A
+ * queue consists of the parked transactions with the same `behind`.
+ */
 const queuedSql = (condition: string): string => `with recursive queue (behind) as (
     select ${nextQueueSql('-1')}
     union all select ${nextQueueSql('q.behind')} from queue q where q.behind is not null),
@@ -167,7 +174,7 @@ const queuedSql = (condition: string): string => `with recursive queue (behind) 
         and p.transaction <> all($3::bigint[])
       order by 1, 2, 3 limit $2) p order by p.transaction limit $2)`;
 
-/** Counts the changes whose root is gone, up to a limit. */
+/** Counts, up to a limit, the parked changes that the drain is about to apply because their root is gone. */
 export async function countMoving(session: ApplySession, origin: number, limit: number): Promise<number> {
   const sql = `${queuedSql(isGoneSql('q.behind'))} select count(*)::int as changes from queued`;
   const { rows } = await session.run<{ changes: number }>('moving', sql, [origin, limit, numbersOf([])]);

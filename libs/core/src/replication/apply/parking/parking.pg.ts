@@ -2,9 +2,9 @@
  * Stores changes that cannot be applied now in the target database. Parked changes wait for a paused collection, a
  * long lock or another row. Dead letters wait for an operator.
  *
- * Most changes are parked with their transaction (parked-transactions.pg.ts). The others are loose: copied states, and
- * rows that a constraint keeps out. Nothing waits behind them. Merging is commutative, so a loose change may be applied
- * after later changes of its key.
+ * Most changes are parked with their transaction (parked-transactions.pg.ts). The others are parked alone and are
+ * called loose: copied states, and rows that a constraint refuses. No change waits behind a loose change. Merging is
+ * commutative, so a loose change may be applied after later changes of its key.
  */
 import type pg from 'pg';
 import { keyText, type DataChange, type GapChange, type KeyTexts } from '../../../model/changes/change.ts';
@@ -33,8 +33,8 @@ const encode = (item: ApplyItem | UnsentKey): Buffer =>
   changeCodec().encode(item.change, item.commit, String(item.commit.origin)).value;
 
 /**
- * `origin` is the node number of the edge, which retries the changes. The commit may have another number: a topic can
- * still hold changes that a node made under an earlier number.
+ * `origin` is the number of the edge's origin. The changes are retried under this number. Their commit may have another
+ * number: a topic can still hold changes that a node made under an earlier number.
  */
 export async function park(
   session: ApplySession,
@@ -152,8 +152,8 @@ export interface Flow {
 }
 
 /**
- * The first or the last id of the loose changes of the flow `f`. Only one index has this order. For `min` and `max`,
- * Postgres may choose a smaller one, and read all changes of the flow.
+ * SQL: the first or the last id of the loose changes of the flow `f`. Only one index has this sort order, so Postgres
+ * must use it. For `min` and `max`, Postgres may choose a smaller index and read all changes of the flow.
  */
 const looseIdSql = (side: '>=' | '<=', order: 'asc' | 'desc'): string =>
   `(select case when (p.collection, p.origin, p.transaction) = (f.collection, f.origin, 0) then p.id end

@@ -1,10 +1,10 @@
 /**
  * Decides which transactions of one origin must wait behind others that are not applied. Pure.
  *
- * A transaction waits behind an earlier one if they share a key, or if it writes a collection that is tied to one that
- * the earlier one writes. An attached table is tied to itself and to the tables that a foreign key links it with. A
- * collection that is paused or locked is tied to itself. All other transactions pass. The relation is symmetric, so
- * those that pass may be applied before those that wait are stored.
+ * A transaction waits behind an earlier one in two cases: they write the same key, or they write collections that are
+ * tied to each other. An attached table is tied to itself, and to the tables that a foreign key links it with. A
+ * collection that is paused or locked is tied to itself. All other transactions pass, which means that they need not
+ * wait. The relation is symmetric, so the transactions that pass may be applied before the waiting ones are parked.
  */
 import { keyText, type DataChange } from '../../../model/changes/change.ts';
 
@@ -18,14 +18,14 @@ export interface Blocker<T> {
   readonly order: number;
   /** The failed transaction that causes the wait. If it is already parked, this is its number. */
   readonly root: T | number;
-  /** The root is gone, so the blocker is about to be applied. */
+  /** True if the root is no longer parked, so that the blocker is about to be applied. */
   readonly isMoving: boolean;
 }
 
 /** Maps a collection to the collections that it is tied to. */
 export type Ties = ReadonlyMap<string, readonly string[]>;
 
-/** The name of a key among those of all collections. The name of a collection has no space. */
+/** Identifies a key across all collections. This is unambiguous, because the name of a collection has no space. */
 export const keyName = ({ collection, key }: DataChange): string => `${collection} ${keyText(key)}`;
 
 export const changesOf = (transactions: readonly Pick<Ordered, 'changes'>[]): DataChange[] =>
@@ -59,7 +59,7 @@ export class Waits<T extends Ordered> {
     }
   }
 
-  /** Takes transactions in their order. Holds those that must wait, and returns the others. */
+  /** Takes transactions in their order. Adds those that must wait to `held`, and returns the others. */
   passing(transactions: readonly T[]): readonly T[] {
     if (this.#claims.size === 0) return transactions;
     return transactions.filter((transaction) => {
@@ -69,7 +69,7 @@ export class Waits<T extends Ordered> {
     });
   }
 
-  /** Prefers a blocker that is not moving, because the wait for it is longer. */
+  /** If there are several blockers, prefers one without `isMoving`, because the wait for such a blocker is longer. */
   #blockerOf({ order, changes }: T): Blocker<T> | null {
     const tied = [...collectionsOf(changes)].flatMap((collection) => [...(this.#ties.get(collection) ?? [])]);
     let found: Blocker<T> | null = null;

@@ -1,6 +1,6 @@
 /**
- * Runs the schema changes that no change log will deliver to a node. It reads them from the table of another node. They
- * run without the rows of their transactions, which a resync copies afterwards.
+ * Runs the schema changes that no change log will deliver to a node. They are read from pgquorum.schema_change on
+ * another node. They run without the rows of their transactions: a resync copies those rows afterwards.
  *
  * If there is an edge from the node that made a schema change, the change is left to that edge: only that edge has the
  * rows that were written before and after it.
@@ -37,7 +37,7 @@ export interface CatchUpOptions {
 
 const connection = { application: 'pgquorum schema change', answerWithinMs: 60_000 };
 const pageChanges = 100;
-/** After this time the wait ends with an error, which health shows. */
+/** The wait for another edge to bring a schema change. After `withinMs` it ends with an error, which health shows. */
 const otherEdge = { everyMs: 50, withinMs: 15_000 };
 
 /** Returns when the target has the schema changes that the origin has, up to this number. */

@@ -1,12 +1,13 @@
 /**
- * Applies the transactions of an edge that have schema changes: rows and statements in the order of the origin, in one
- * transaction with the progress, however large it is. The lanes are idle meanwhile.
+ * Applies those transactions of an edge that contain schema changes. Rows and statements are applied in the order of
+ * the origin, in one transaction together with the progress, however large that transaction is. The lanes are idle
+ * meanwhile.
  *
  * A node that has replayed a schema change has it in its own log too. An edge from that node does not run the change,
  * but waits until the target has it. So no row arrives before the schema under which it was written.
  *
- * If a statement fails, everything is rolled back and the edge stops with the reason. It is started again, so it goes
- * on when the obstacle is gone.
+ * If a statement fails, everything is rolled back and the edge stops with the reason. The edge is then started again,
+ * so it continues when the obstacle is gone.
  */
 import type { EdgeStart } from '../../../changelog/door.pg.ts';
 import { versionTable } from '../../../collections/trigger.ts';
@@ -52,7 +53,10 @@ interface OpenTransaction {
   hasAltered: boolean;
 }
 
-/** The changes of a paused collection do not fit its table. They are fetched again when the tables are equal. */
+/**
+ * Finds parked changes of the origin $1 for the tables $2. A schema change must wait for them. Paused collections do
+ * not count: their changes do not fit the table, and are fetched again when the tables are equal.
+ */
 const parkedSql = `select c.name from pgquorum.collection c
   where format('%I.%I', c.table_schema, c.table_name) = any($2::text[])
   and exists (select from pgquorum.parked p where p.collection = c.name and p.origin = $1 and p.transaction > 0)
@@ -76,7 +80,10 @@ export class SchemaReplay {
     options.signal.addEventListener('abort', this.#abort);
   }
 
-  /** Until this is true, health keeps showing why the edge had stopped, although the edge reads again. */
+  /**
+   * Whether the target now has the schema change at which the edge stopped before. Until then health keeps showing that
+   * problem, although the edge reads again.
+   */
   async isPastProblem(): Promise<boolean> {
     return this.#stoppedAt === 0 || (await readSchemaNumber(this.#options.control)) >= this.#stoppedAt;
   }
@@ -119,7 +126,9 @@ export class SchemaReplay {
     else if (this.#open !== null) this.#awake = keepAwake([this.#open.session.client], awakeEveryMs);
   }
 
-  /** Catches up with earlier schema changes first, so that the transaction does not wait for them holding locks. */
+  /**
+   * Catches up with earlier schema changes first, so that the transaction does not hold locks while it waits for them.
+   */
   async #begin({ number }: SchemaChangeRow): Promise<void> {
     if ((await readSchemaNumber(this.#options.control)) < number - 1)
       await catchUp(this.#options, number - 1);
@@ -188,9 +197,10 @@ export class SchemaReplay {
   }
 
   /**
-   * Handles writes that reached the target, by a copy or a gateway, before the schema change that they follow. A change
-   * with `using price * 100` has then multiplied their values a second time. So these rows get a version from before
-   * the change, and are written or copied again. The target's own writes stay. Returns true if any were found.
+   * Handles writes that were made after a schema change, but reached the target before it, by a copy or a gateway. The
+   * schema change may then have converted their values a second time, for example with `using price * 100`. So these
+   * rows get a version from before the schema change, and are written or copied again. The target's own writes stay.
+   * Returns true if any such rows were found.
    */
   async #distrustEarly(session: ApplySession, changes: readonly DataChange[]): Promise<boolean> {
     const { number: origin } = this.#options.origin;

@@ -37,7 +37,7 @@ export async function readSchemaNumber(client: Querying): Promise<number> {
     .number;
 }
 
-/** Health recognizes these texts (health/problems/causes.ts), and so does `stoppedAt`. */
+/** Health recognizes the texts of these two errors (health/problems/causes.ts), and so does `stoppedAt`. */
 export const failed = ({ number, tag }: SchemaChangeRow, why: string, cause?: unknown): PgquorumError =>
   new PgquorumError('schema_drift', `schema change ${number} (${tag}) has failed: ${why}`, { cause });
 export const awaited = ({ number }: SchemaChangeRow, what: string): PgquorumError =>
@@ -47,12 +47,15 @@ export const awaited = ({ number }: SchemaChangeRow, what: string): PgquorumErro
 export const stoppedAt = (problem: string | null): number =>
   Number(/^\w+: schema change (\d+) /.exec(problem ?? '')?.[1] ?? 0);
 
-/** A statement may rewrite a large table. */
+/** The timeout is long, because a statement may rewrite a large table. */
 const statementMsMax = 7 * 24 * 3_600_000;
 /** Short, because users' statements queue behind a waiting lock request. */
 export const lockTimeoutMs = 2000;
 
-/** The session has no replication origin, because third nodes must find the schema changes in the log of this one. */
+/**
+ * The session has no replication origin, so that the schema changes appear in this node's change log. Other nodes must
+ * find them there.
+ */
 export const openSchemaSession = (
   options: Pick<SessionOptions, 'node' | 'join' | 'started'>,
 ): Promise<ApplySession> =>
@@ -64,7 +67,10 @@ export async function beginSchemaTransaction(client: pg.Client): Promise<void> {
   await client.query(`set local pgquorum.apply = on; set local lock_timeout = ${lockTimeoutMs}`);
 }
 
-/** An apply session looks up rows by key. A statement that validates a foreign key needs the other plans. */
+/**
+ * An apply session disables these plan types, because it only looks up rows by key. A schema change needs them, for
+ * example to validate a foreign key.
+ */
 const plansSql = (value: 'on' | 'off'): string =>
   ['seqscan', 'hashjoin', 'mergejoin', 'bitmapscan']
     .map((plan) => `set local enable_${plan} = ${value}`)
@@ -109,7 +115,7 @@ async function statementOf(client: pg.Client, change: SchemaChangeRow): Promise<
 
 /**
  * Throws if the node has a different change under this number. This happens if a change was lost together with the
- * schema node, and the next schema node has used its number again.
+ * schema node (the node on which clients run schema changes), and the next schema node has used the number again.
  */
 export async function hasSchemaChange(client: Querying, change: SchemaChangeRow): Promise<boolean> {
   const { rows } = await client.query<{ node: string; isSame: boolean }>(

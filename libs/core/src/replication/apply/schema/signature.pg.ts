@@ -1,6 +1,7 @@
 /**
  * Distinguishes the schema changes that a node has made from those that somebody else has written to a Kafka topic. A
- * forged one would run as the migration role, and its entries for collections as pgquorum's role.
+ * forged statement would run as the migration role, and the collections that it lists would be set up with pgquorum's
+ * role.
  *
  * The schema node signs each row with a key of pgquorum.signing_key. The other nodes get the keys beforehand, so they
  * can check a change while its origin is down.

@@ -1,6 +1,6 @@
 /**
  * Finds the one statement of a schema change in the text that its client has sent. That text may have many statements,
- * and those that write rows must not run again: their rows travel as rows.
+ * and those that write rows must not run again: their rows are replicated separately.
  */
 import type * as LibPgQuery from 'libpg-query';
 import { PgquorumError } from '../../../platform/errors/error.ts';
@@ -15,7 +15,7 @@ export interface StatementPlace {
 
 type Parser = typeof LibPgQuery;
 
-/** The kinds of statements that never fire an event trigger themselves, or that ours do not count. */
+/** The kinds of statements that never fire an event trigger themselves, or that pgquorum's event triggers ignore. */
 const silentKinds = new Set(
   `Insert Update Delete Merge Transaction VariableSet VariableShow Do Call Lock Truncate Copy Vacuum Explain Prepare
   Execute Deallocate DeclareCursor Fetch ClosePortal Notify Listen Unlisten ConstraintsSet Discard Load CheckPoint
@@ -51,8 +51,9 @@ function firingStatements(parser: Parser, query: string): readonly string[] {
 }
 
 /**
- * The context of a nested statement does not escape its quotes. The statement ends at the first of the possible ends
- * up to which the text is valid: an earlier one is inside a string.
+ * The error context of Postgres shows a nested statement in double quotes, and does not escape the quotes inside it. So
+ * each double quote at the end of a line may end the statement. The right one is the first up to which the text parses;
+ * an earlier one is inside a string.
  */
 function nestedStatements(parser: Parser, context: string): readonly string[] {
   for (const { index } of context.matchAll(/"(?=\n|$)/g))
@@ -66,7 +67,7 @@ function nestedStatements(parser: Parser, context: string): readonly string[] {
 
 /**
  * The statement has to run in a transaction, so `concurrently` is removed from it. A concurrent build that fails leaves
- * an index on the schema node only, so a drop of an index gets `if exists`.
+ * an index that only the schema node has. So `drop index` gets `if exists`.
  */
 export async function findStatement({ tag, query, nested, ordinal }: StatementPlace): Promise<string> {
   const parser = await import('libpg-query');

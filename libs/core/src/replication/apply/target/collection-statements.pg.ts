@@ -3,7 +3,10 @@ import type { ApplySession } from './session.pg.ts';
 import { textArray } from '../../../postgres/binary-array.ts';
 import type { TargetTable } from './target-table.ts';
 
-/** The SQL of statements contains type names, so it changes when the table is altered. */
+/**
+ * Caches a hash of each table's definition, for the names of prepared statements. Their SQL contains type names, so it
+ * changes when the table is altered.
+ */
 const tableHashes = new WeakMap<TargetTable, string>();
 
 function tableHash(table: TargetTable): string {

@@ -4,8 +4,8 @@
  * pages with many rows at a time. `copy` can only insert, so the caller must be ready to start over with other
  * statements.
  *
- * This is also safe if the statement fails: a server that is not in copy mode ignores copy messages.
- * https://www.postgresql.org/docs/current/protocol-flow.html#PROTOCOL-COPY
+ * Sending the rows at once is also safe if the statement fails: a server that is not in copy mode ignores copy
+ * messages. https://www.postgresql.org/docs/current/protocol-flow.html#PROTOCOL-COPY
  */
 import type pg from 'pg';
 import { runRaw } from '../../../postgres/driver/statements.pg.ts';
@@ -22,7 +22,10 @@ export interface CopyOptions {
 
 const copyDone = Buffer.from([0x63, 0, 0, 0, 4]);
 
-/** `copy` does not support the table or a type, a value is invalid, or rows were inserted meanwhile. */
+/**
+ * The errors after which other statements should be tried: `copy` does not support the table or a type, a value is
+ * invalid, or rows were inserted meanwhile.
+ */
 const refusals = [
   'any_feature_not_supported',
   'any_data_exception',

@@ -2,8 +2,9 @@
  * Tags the writes of a session with a replication origin, so that the slots of the node leave them out
  * (changelog/wal/origins.pg.ts). Without the tag they are sent to all peers, which discard them.
  *
- * An origin is active in one session only, and a server allows only a few. So the origins of a node are numbered, and a
- * session takes the first that is free. There are never more of them than sessions that were tagged at the same time.
+ * A replication origin can be active in only one session, and a server allows only a few origins. So the origins of a
+ * node are numbered, and a session takes the first free one. A node never has more origins than it has had tagged
+ * sessions at one time.
  */
 import type pg from 'pg';
 import type { NodeAddress } from '../../../platform/config/settings.ts';
@@ -24,7 +25,7 @@ const resetMs = 2000;
 const setTime = `pg_replication_origin_xact_setup('0/0', clock_timestamp())`;
 const resetSql = 'select pg_replication_origin_session_reset()';
 
-/** The origins of which a session may take one. */
+/** The replication origins from which a session takes one: `prefix`, followed by a number from 1 to `count`. */
 interface Origins {
   readonly prefix: string;
   readonly count: number;
@@ -75,7 +76,8 @@ export class ReplicationOrigin {
 
   /**
    * Tags the transactions of `work`, and frees the origin afterwards. This adds no round trip, because nobody waits for
-   * the reset. If its answer does not come in time, the connection is closed, so that no later work hangs on it.
+   * the reset. If the server does not answer the reset in time, the connection is closed, so that later work does not
+   * hang.
    */
   async during<T>(prefix: string, work: () => Promise<T>): Promise<T> {
     // After a failure nobody knows whether the session is tagged, so it must not be used again.
@@ -96,7 +98,7 @@ export class ReplicationOrigin {
     }
   }
 
-  /** Send this in each transaction, before `lift`. */
+  /** Sets the commit time of a tagged transaction. Call this in each transaction, before `lift`. */
   setTime(): Promise<unknown> {
     if (!this.#isSet) return Promise.resolve();
     return runPrepared(this.#client, { name: 'origin time', text: `select ${setTime}`, values: [] });
@@ -111,7 +113,7 @@ export class ReplicationOrigin {
     await this.#lifted;
   }
 
-  /** Call this after each transaction that may have called `lift`. */
+  /** Tags the session again. Call this after each transaction that may have called `lift`. */
   async restore(): Promise<void> {
     const wasLifted = this.#lifted !== null;
     this.#lifted = null;

@@ -58,7 +58,7 @@ export class AttemptUnfit extends Error {
 
 /**
  * Rows without a version, or rows whose presence contradicts their version. They were inserted or deleted without
- * firing the triggers, and must be stamped before they can be compared.
+ * firing the triggers, and must get a version (stamp.pg.ts) before they can be compared.
  */
 export class UnversionedRows extends Error {
   override readonly name = 'UnversionedRows';
@@ -75,7 +75,7 @@ export class UnversionedRows extends Error {
 export interface NeededRow {
   /** The same object as in the request. */
   readonly change: WriteChange;
-  /** If true, the base may still arrive by another edge, and it is worth waiting a moment. */
+  /** If true, the base version of the change may still arrive by another edge, and it is worth waiting a moment. */
   readonly baseUnseen: boolean;
 }
 

@@ -27,8 +27,8 @@ export interface SessionOptions {
   /** Adds the session to those that share the lock of its work. Throws if that lock is lost. */
   readonly join?: ((client: pg.Client) => Promise<void>) | undefined;
   /**
-   * The start time of the server for which this session is valid. After a restart it may be another database. Omitted:
-   * any.
+   * The start time that the server must have. After a restart, the server may have another database. If omitted, any
+   * start time is accepted.
    */
   readonly started?: string;
   /** The server cancels a statement that takes longer. This must happen before the client gives up the connection. */
@@ -47,7 +47,7 @@ const statementMsDefault = 25_000;
 /** How much longer than the longest statement an answer may take. */
 const answerSlackMs = 5000;
 
-/** The maximum age of a session that is always busy. */
+/** A session is replaced at this age, even if it is never idle. */
 const sessionMsMax = 1_800_000;
 
 interface NodeFacts {
@@ -91,8 +91,8 @@ export class ApplySession {
   }
 
   /**
-   * Replace an old session: the server keeps its prepared statements and plans until it ends, including those of
-   * dropped collections.
+   * Whether the session should be replaced. The server keeps the prepared statements and plans of a session until the
+   * session ends, including those of dropped collections.
    */
   get isOld(): boolean {
     return monotonicMs() - this.openedMs > sessionMsMax;
@@ -133,8 +133,8 @@ export class ApplySession {
           'not_ready',
           'the server was restarted: it may no longer have the same database',
         );
-      // Set once per session. Each change of this setting discards all cached plans, and planning again took a third of
-      // the time of a small transaction.
+      // Set session_replication_role once per session. Each change of it discards all cached plans, and planning again
+      // took a third of the time of a small transaction.
       const [replicaRole, mayUseOrigins] = await Promise.all([
         becomeReplica(client, 'session'),
         mayRun(client, ...Object.values(originTrials)),
@@ -175,9 +175,9 @@ export class ApplySession {
   }
 
   /**
-   * Publishes what the transaction writes from now on. Other nodes do not receive what is tagged with a replication
-   * origin. The WAL stores the tag for each row and for the commit: without a tag on the commit the transaction is
-   * sent, but the rows written before this call are still left out.
+   * Publishes what the transaction writes from now on, by removing the tag of the replication origin. Other nodes do
+   * not receive what is tagged. The WAL stores the tag for each row and for the commit. So the transaction is sent,
+   * because its commit has no tag, but the rows written before this call are still left out.
    */
   async publish(): Promise<void> {
     await this.replicationOrigin?.lift();
@@ -188,14 +188,16 @@ export class ApplySession {
     await this.replicationOrigin?.restore();
   }
 
-  /** Each transaction that applies changes sends this, before `publish`. It gives a tagged commit its time. */
+  /**
+   * Sets the commit time of a tagged transaction. Each transaction that applies changes calls this, before `publish`.
+   */
   setCommitTime(): Promise<unknown> {
     return this.replicationOrigin?.setTime() ?? Promise.resolve();
   }
 
   /**
-   * Tags only the transactions of `work`. This is for sessions without a permanent tag: there may be more of them than
-   * the server has origins.
+   * Tags only the transactions of `work`. This is for sessions without a permanent tag: there may be more such sessions
+   * than the server has replication origins.
    */
   withReplicationOrigin<T>(work: () => Promise<T>): Promise<T> {
     return this.replicationOrigin === null || this.replicationOrigin.isSet

@@ -12,7 +12,7 @@ import { ShardRolesChanged } from './outcomes.ts';
 export class KnownRoles {
   readonly #roles = new Map<string, Map<number, ShardRole>>();
 
-  /** If `asked` has a shard without a role, the collection has no such shard. */
+  /** Stores the roles that were read for the shards `asked`. A shard without an entry in `roles` does not exist. */
   update(collection: string, asked: readonly number[], roles: ReadonlyMap<number, ShardRole>): void {
     let known = this.#roles.get(collection);
     if (known === undefined) this.#roles.set(collection, (known = new Map()));

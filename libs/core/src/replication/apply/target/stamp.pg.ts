@@ -48,8 +48,8 @@ export async function stampRows(node: NodeAddress, rows: UnversionedRows, logger
 }
 
 /**
- * Corrects versions that say alive although the row is gone, or deleted although the row exists: each gets a successor
- * with the right value.
+ * Corrects versions that say "not deleted" although the row is gone, or "deleted" although the row exists. Each is
+ * replaced by a new version with the right `deleted` flag.
  */
 async function stampPresence(
   client: pg.Client,
@@ -66,8 +66,8 @@ async function stampPresence(
     where ${isVersionOfSql(table, 'v', 't')}`;
   const values = table.key.map((_, at) => keys.map((key) => key[at]));
   const corrected = await transaction(client, async () => {
-    // Lock first. The following statements then see every committed write of these keys, and later writers wait until
-    // they can see these changes.
+    // Lock the versions first. The following statements then see every committed write of these keys. Later writers
+    // wait for this transaction, and then see its changes.
     await client.query(
       `select from ${versionTable(table)} v join ${from} on ${match}
       order by ${keyColumnsSql(versions, 'v.')} for update of v`,

@@ -22,15 +22,15 @@ export interface TargetColumn extends Column<'name' | 'sqlType' | 'modifier'> {
   /** Set if binary values of this type contain type oids. */
   readonly shape: TypeShape | null;
   /**
-   * Set if values come as text because they name database objects (namesObjectsSql). Maps the texts of the current
-   * transaction to the binary values on this node.
+   * Set if values arrive as text because they name database objects (namesObjectsSql). Maps each such text in the
+   * current transaction to its binary value on this node.
    */
   readonly named: Map<string, Buffer> | null;
 }
 
 /**
- * Either the column is filled with a constant, which is the same on all nodes that add the column with the same
- * statement. Or its value cannot be known, which is schema drift.
+ * The value of a column that an incoming row lacks. `fill`: a constant, which is the same on all nodes that add the
+ * column with the same statement. `drift`: the value cannot be known, which is schema drift.
  */
 export type Missing =
   /** `value` is in binary format. Without it, the default of the column gives the value. */
@@ -45,15 +45,17 @@ export interface TargetTable extends StampedTable {
   readonly columnsFingerprint: string;
   /** Whether rows can be added by `copy`. */
   readonly copyable: boolean;
-  /** Whether apply writes unique columns besides the key, or the key has several spellings of a value (1.0, 1.00). */
+  /** Whether apply writes unique columns besides the key, or equal keys can be spelled differently (1.0 and 1.00). */
   readonly otherUnique: boolean;
-  /** The deferrable unique constraints. `same` is SQL: the rows `t` and `o` violate it. */
+  /** The deferrable unique constraints. `same` is an SQL condition: the rows `t` and `o` violate the constraint. */
   readonly deferrable: readonly { readonly name: string; readonly same: string }[];
-  /** Whether losers stay open as siblings here and are published to other nodes. */
+  /**
+   * Whether the losers of conflicts stay open until a call resolves them (siblings), and are published to other nodes.
+   */
   readonly keepsSiblings: boolean;
 }
 
-/* Decides the value of a column that exists here but not on the origin of a row. */
+/* The functions below decide the value of a column that exists here but not on the origin of a row. */
 
 /** Literals with casts, as pg_get_expr prints them. They have the same value on every node and at any time. */
 const constant = /^\(?(?:-?\d[\d.]*|true|false|null|e?'(?:[^']|'')*'|array\[\])\)?(?:::[\w ."()[\],]+)*$/i;

@@ -41,7 +41,10 @@ interface TableRow {
   columns: FoundColumn[] | null;
 }
 
-/** A unique constraint has only plain columns, with their own collations, and no predicate. */
+/**
+ * SQL: the deferrable unique constraints of the table `r`. It relies on the fact that a unique constraint has only
+ * plain columns, with their own collations, and no predicate.
+ */
 const deferrableSql = `(select json_agg(json_build_object('name', x.relname, 'same', (
     select string_agg(format(
       case when i.indnullsnotdistinct then '(o.%1$I %2$s t.%1$I or o.%1$I is null and t.%1$I is null)'
@@ -71,8 +74,8 @@ const tableSql = `select c.table_schema, c.table_name, c.key_columns, c.shards,
    where c.name = $1`;
 
 /**
- * A key may come from a node whose table is wider already (collections/key-types.ts). So its type has no length, and
- * is never a domain.
+ * Describes a key column. A key may come from a node on which the column was already widened
+ * (collections/key-types.ts). So the type used here has no length limit, and is never a domain.
  */
 const keyColumn = ({ name, baseType: type, collationName: collation, modifier }: FoundColumn) => ({
   name,
@@ -125,7 +128,7 @@ export class TargetCatalog {
     const rows = await this.client.query<TableRow>(tableSql, [collection]);
     const row = rows.rows[0];
     if (row === undefined) throw new AbsentCollectionError(collection);
-    // A replacement table would lack the rows, and their live versions would be mistaken for deletes.
+    // Do not use another table that has taken the name. It would lack the rows, and their keys would look deleted.
     if (row.columns === null)
       throw new PgquorumError(
         'schema_drift',
@@ -219,8 +222,8 @@ export const valuesFor = (
   });
 
 /**
- * Looks up the objects that incoming rows name. Fails like the cast if an object does not exist here. Call it before
- * valuesFor.
+ * Looks up the database objects that incoming rows refer to by name. If an object does not exist here, fails with the
+ * error of the cast. Call it before valuesFor.
  */
 export async function findNamed(
   client: Pick<pg.ClientBase, 'query'>,

@@ -8,10 +8,10 @@
  * - A user's trigger that writes to a collection is schema drift. The same trigger wrote the same rows on the origin,
  *   and those are replicated anyway.
  * - The action of a foreign key also ran on the origin. Its results arrive as changes of the referring rows, and the
- *   change that would trigger the action waits for them. If it did not wait, renaming the key of a row would delete all
+ *   change that would trigger the action waits for them. Without that wait, a change of a row's key would delete all
  *   rows that refer to the old key.
- * - Rows that still refer to the row after that were written on nodes that did not know of the change. Then the action
- *   runs here, as a write of this node.
+ * - Rows that still refer to the changed row after that wait were written on nodes that did not know of the change. For
+ *   these rows the action runs here, as a write of this node.
  */
 import { keyText, type KeyTexts } from '../../../model/changes/change.ts';
 import { PgquorumError } from '../../../platform/errors/error.ts';

@@ -189,7 +189,7 @@ export class CollectionWork {
   /** Decides what to write. Returns the changes that cannot be applied without their whole rows. */
   async decide(): Promise<readonly NeededRow[]> {
     let planned = this.plan();
-    // Only a new loser can be a repeat of a request.
+    // Requests are read only if there is a new loser, because only a new loser can be a repeat of an earlier request.
     const maybeRepeated = planned.some(({ plan }) =>
       plan.newLosers.some(({ loser }) => loser.version.request !== null),
     );
@@ -233,8 +233,8 @@ export class CollectionWork {
   }
 
   /**
-   * Replaces the deltas that the plans need by whole rows. With `keeping`, a winner stays a delta: its row exists until
-   * it is updated, and nothing else changes it.
+   * Replaces the deltas that the plans need by whole rows. With `keeping`, a delta that wins is not replaced. That is
+   * safe only if nothing changes or deletes its row before the update.
    */
   private async fillRows(
     planned: readonly Planned[],
@@ -350,9 +350,9 @@ export class CollectionWork {
   }
 
   /**
-   * Sends all writing statements at once. One of them rejects with `commit_refused` if a version has changed since
-   * it was read. Returns false if the answers must be checked before the commit. Returns true if each statement fails
-   * on its own whenever the transaction must not commit.
+   * Sends all writing statements at once. One of them rejects with `commit_refused` if a version has changed since it
+   * was read. Returns true if the commit can be sent at once, because a statement fails whenever the transaction must
+   * not commit. Returns false if the answers must be checked before the commit.
    */
   send(sent: Promise<unknown>[]): boolean {
     const { planned, winners, records } = this.writing;
@@ -363,7 +363,8 @@ export class CollectionWork {
     if (winners.length > 0) failpoint('apply-rows-written');
     writeVersions(this.statements, planned, sent, { copying: this.order !== null });
     if (planned.length > 0) failpoint('apply-versions-written');
-    // Some records are published: see upsertConflictsSql.
+    // Other nodes must receive the new records of siblings and of purged rows that have returned: see
+    // upsertConflictsSql.
     if (records.some(({ kind }) => kind === 'returned' || this.statements.table.keepsSiblings))
       sent.push(this.statements.session.publish());
     const merged = mostAdvanced([...records, ...this.received]);
@@ -400,9 +401,9 @@ export class CollectionWork {
   }
 
   /**
-   * Postgres checks a deferrable unique constraint with a trigger, which does not fire in the role of a replica. This
-   * check misses a row that is not committed yet. But that row later reaches the origin of the applied row, and that
-   * node notes the clash.
+   * Checks the deferrable unique constraints. Postgres checks them with a trigger, which does not fire under
+   * session_replication_role = replica. This check misses a conflicting row that is not committed yet. But that row
+   * later reaches the origin of the applied row, and that node notes the clash.
    */
   private checkDeferrable(sent: Promise<unknown>[]): void {
     const { session, table } = this.statements;
@@ -436,7 +437,10 @@ export class CollectionWork {
     });
   }
 
-  /** The ids of records that may be lost writes. Leaves out those that came with a copy: their node counted them. */
+  /**
+   * The ids of records that may be lost writes. Leaves out records that came with a copy, because the source node has
+   * counted them already.
+   */
   private maybeLost(records: readonly ConflictRecord[]): string[] {
     const isReceived = ({ id, key }: ConflictRecord): boolean =>
       this.keys.get(keyText(key))!.writes.some(({ losers }) => losers.some((one) => one.id === id));
@@ -469,7 +473,7 @@ export class CollectionWork {
       const absent = this.order !== null && !this.local.present.has(keyText(one.work.key));
       if (image !== null) (absent ? fresh : images).push(image);
     }
-    // An update may give up a unique value that a new row needs.
+    // Updates come first, because an update may free a unique value that a new row needs.
     this.rows.updateAll([...this.deltas.values()], sent);
     this.rows.copyAll(fresh, sent);
     this.rows.upsertAll(images, sent);
@@ -552,8 +556,8 @@ function inOrder<T>(order: KeyOrder, items: readonly T[], keyOf: (item: T) => re
 
 /**
  * Handles rows from an origin whose table lacks a column that exists here. The column gets its default, as it would on
- * the origin. But a value that is already stored here must not be overwritten by a write that knew the row but not the
- * column: nobody intended that, and no conflict record would keep the value.
+ * the origin. But that default must not overwrite a value that is already stored here. The writer did not know of the
+ * column and did not intend that, and no conflict record would keep the value.
  */
 class IncompleteRows {
   readonly #statements: CollectionStatements;
@@ -578,7 +582,8 @@ class IncompleteRows {
   }
 
   /**
-   * Call this while the rows are locked. A row that loses a conflict may be overwritten, because its record keeps it.
+   * Throws `schema_drift` if a winner would overwrite a stored value in a column that it lacks. Call this while the
+   * rows are locked. A row that loses a conflict may be overwritten, because its conflict record keeps the values.
    */
   async check(winners: readonly Planned[]): Promise<void> {
     if (!this.any) return;

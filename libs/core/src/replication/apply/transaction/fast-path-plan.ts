@@ -1,9 +1,11 @@
 /**
- * Decides whether the changes of a key may be applied without reading its state, and what is then written. This is the
- * half of the rule that needs only the changes. The server checks the other half (fast-path-statements.ts). Pure.
+ * Decides whether the changes of a key may be applied without reading its state, and what is then written. This file
+ * checks the conditions that depend only on the changes. The server checks those that depend on the stored state
+ * (fast-path-statements.ts). Pure.
  *
- * The writes must form a chain: one origin made them, and each replaced the one before. If the winner on the target is
- * the base of the first, and the key has seen nothing else, then `mergeStates` yields the last write and no loser.
+ * The writes must form a chain: one origin made them, and each replaced the one before. Suppose that the target's
+ * current version is the one that the first write replaced (its base), and that the key has seen nothing else. Then
+ * `mergeStates` would yield the last write and no loser.
  */
 import type { KeyTexts, RowDelta, WriteChange } from '../../../model/changes/change.ts';
 import { fillDelta, isWholeRow, lacksRow } from '../../../model/changes/delta.ts';
@@ -25,7 +27,7 @@ export interface Chain {
   readonly key: KeyTexts;
   readonly shard: number;
   readonly writes: readonly WriteChange[];
-  /** The base of the first write. */
+  /** The version that the first write replaced on the origin. */
   readonly base: Dot | null;
   /** The version of the last write. */
   readonly version: Version;
@@ -88,7 +90,10 @@ export function inKeyOrder<T extends { readonly key: KeyTexts }>(
   return sortable.map(({ item }) => item);
 }
 
-/** JavaScript compares texts by their UTF-16 units. The result has one unit for each byte of UTF-8. */
+/**
+ * Returns a string with one character per UTF-8 byte, so that it sorts by bytes. JavaScript itself compares strings by
+ * their UTF-16 units.
+ */
 const bytesOf = (text: string): string =>
   Buffer.byteLength(text) === text.length ? text : Buffer.from(text).toString('latin1');
 
@@ -98,8 +103,9 @@ const refusalsMax = 10;
 const forgetMs = 10_000;
 
 /**
- * Keeps a collection off the fast path while the server keeps refusing it. Each refusal wastes a round trip and is a
- * line in the server's log. A success does not end the backoff, or a conflict in every tenth batch would fill the log.
+ * Keeps a collection off the fast path while the server keeps refusing its batches there. Each refusal wastes a round
+ * trip and adds a line to the server's log. A success does not end the backoff: otherwise a conflict in every tenth
+ * batch would fill the log.
  */
 export class Refusals {
   #count = 0;

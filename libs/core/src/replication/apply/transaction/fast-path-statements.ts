@@ -1,12 +1,13 @@
 /**
  * The two statements that apply the changes of one collection in one pipeline, with their parameters. Pure.
  *
- * The first takes the locks. The second has a newer snapshot: it checks every key, then writes rows, versions and
- * requests. It refuses the commit unless each key is in one of the states of `Step`. Each statement returns one row,
- * whose column `keys` is negative after a refusal.
+ * The first statement takes the locks. The second statement has a newer snapshot: it checks every key, then writes
+ * rows, versions and requests. It refuses the commit unless each key is in one of the states of `Step`. Each statement
+ * returns one row, whose column `keys` is negative after a refusal.
  *
  * A key without a row cannot be locked, so its version may change while the second statement runs. Versions are
- * therefore written by compare-and-set. It tolerates only one other writer: a gateway that delivers the same write.
+ * therefore written by compare-and-set. The compare-and-set tolerates only one other writer: a gateway that delivers
+ * the same write.
  *
  * The server prepares every part of a statement for each execution, even a part that gets no rows. So a statement has
  * only the parts that its batch needs. Its `shape` says which these are.
@@ -60,13 +61,13 @@ export interface FastPathLocks {
 
 /** The state in which the second statement finds a key. */
 const Step = {
-  /** The version is the last write. */
+  /** The stored version is already the last incoming write. */
   known: 0,
-  /** A later version has seen the last write. */
+  /** The stored version is newer, and has seen the last incoming write. */
   overwritten: 1,
-  /** The version is the base or one of the earlier writes, and it has a row. */
+  /** The stored version is the base or one of the earlier incoming writes, and it has a row. */
   replace: 2,
-  /** The base is a tombstone, or there is neither a base nor a version. */
+  /** The stored version is the base and is a tombstone, or there is neither a base nor a stored version. */
   add: 3,
 } as const;
 
@@ -120,7 +121,10 @@ const field = <T, V>(name: string, { sql, oid, encode }: Type<V>, get: (item: T)
   },
 });
 
-/** Collects the parameters of a statement. Each method returns a function, because the text is rarely needed. */
+/**
+ * Collects the parameters of a statement. Each method returns a function that builds the SQL text, because the text is
+ * needed only when a statement is prepared.
+ */
 class Parameters {
   readonly values: BulkValue[] = [];
 
@@ -157,9 +161,10 @@ const refuse = (table: TargetTable, reason: string): string =>
   refuseCommitSql(`collection ${table.collection}: ${reason}`);
 
 /**
- * Sets up the transaction, then locks the roles of the shards, and the rows in key order. The roles get the same locks
- * as from pgquorum.hold_shards, whose call would be a sixth of the server's time for a single change. But this
- * statement does not wait for a change of the shard map: the slow path does.
+ * Sets up the transaction, then locks the roles of the shards, and then the rows in key order. It takes the same locks
+ * on the roles as pgquorum.hold_shards. That function is not called, because for a single change the call would take a
+ * sixth of the server's time. While the shard map is being changed, this statement refuses the commit instead of
+ * waiting. The slow path then waits.
  */
 export function lockStatement(table: TargetTable, locks: FastPathLocks): FastPathStatement {
   const rowed = locks.chains.filter(({ base }) => base !== null);
@@ -195,7 +200,7 @@ export function lockStatement(table: TargetTable, locks: FastPathLocks): FastPat
 const keyFieldsOf = (table: TargetTable): Field<Chain>[] =>
   table.key.map((_, at) => field(`k${at}`, text, ({ key }: Chain) => key[at]!));
 
-/** A branch of `case`. `source` has the keys, as `u`. */
+/** A branch of `case` that refuses the commit if one of the keys has a version. `source` has the keys, as `u`. */
 function refuseKnown(table: TargetTable, source: string): string {
   const match = hasGivenKeySql(inVersions(table), 'v');
   return `when exists (select from ${source},
@@ -233,8 +238,8 @@ const requestFields: readonly Field<Request>[] = [
 ];
 
 /**
- * The requests to remember. Those with the place 0 are remembered in any case. The others are named by the last write
- * of their key, and are remembered only if that write is overwritten already.
+ * The requests to store in pgquorum.request. Those with `place` 0 are always stored. Each of the others is the request
+ * of the last write of the key at `place`. It is stored only if a newer version has already overwritten that write.
  */
 function requestsToRemember({ chains, copied }: FastPathWrites): Request[] {
   return [...chains, ...copied].flatMap(({ writes, version }, at) =>
@@ -247,7 +252,7 @@ function requestsToRemember({ chains, copied }: FastPathWrites): Request[] {
   );
 }
 
-/** `keys` is the number of keys in `chains` that were written. */
+/** The second statement. In its result, `keys` is the number of keys in `chains` that were written. */
 export function writeStatement(table: TargetTable, writes: FastPathWrites): FastPathStatement {
   const { chains, groups, copied } = writes;
   const given = new Parameters();
@@ -296,8 +301,8 @@ const rowFields = ({ columns }: RowGroup): Field<GroupRow>[] => [
 ];
 
 /**
- * The conditions for the batch as a whole, as branches of `case`. The horizons are read in the same snapshot as the
- * versions, or in a later one. So they cover every version that is missing because it was purged.
+ * The conditions for the batch as a whole, as branches of `case`. The purge horizons are read in the same snapshot as
+ * the versions, or in a later one. So the horizons cover every version that is missing because it was purged.
  */
 function batchChecks(table: TargetTable, chains: readonly Chain[], given: Parameters): () => string {
   const lowest = chains.reduce((min, { writes }) => Math.min(min, writes[0]!.version.dot.counter), Infinity);
@@ -325,8 +330,8 @@ const count = (of: string): string => `(select count(*) from ${of})`;
 const raced = 'another session has written a key meanwhile';
 
 /**
- * The text of the second statement. Each write is a part of `with`. The server runs a part when its result is first
- * needed, so the branches of the final `case` give them their order: rows before versions.
+ * Builds the text of the second statement. Each write is a CTE. The server runs a CTE when its result is first needed,
+ * so the branches of the final `case` decide the order of the writes: rows before versions.
  */
 class WriteParts {
   readonly #table: TargetTable;
@@ -347,8 +352,9 @@ class WriteParts {
   }
 
   /**
-   * The part `u` has one row for each key, with its step. A refusal does not end the statement, so then no key may have
-   * a step that writes: the writes would be rolled back, but could fail or take long before that.
+   * Adds the CTE `u`, which has one row for each key, with its `Step`. A refusal does not end the statement. So after a
+   * refusal, `u` must have no key whose step writes: the writes would be rolled back, but could fail or take long
+   * before that.
    */
   checkKeys(source: string, checks: string): void {
     const table = this.#table;
@@ -426,7 +432,10 @@ class WriteParts {
     );
   }
 
-  /** If a gateway has delivered a write meanwhile, then neither its row nor its version is inserted. */
+  /**
+   * Inserts the versions of new keys. If a gateway has delivered the same write meanwhile, neither its row nor its
+   * version is inserted.
+   */
   addVersions(): void {
     const table = this.#table;
     const keys = keyColumnsSql(inVersions(table));
@@ -469,12 +478,15 @@ class WriteParts {
     return name;
   }
 
-  /** The step of the key of row `r`. A join with `u` would compare each row with each key. */
+  /**
+   * SQL: the step for the key of the row `r`. It is looked up in an array, because a join with `u` would compare each
+   * row with each key.
+   */
   get #step(): string {
     return this.#lone ? '(select u.step from u)' : '(select steps from steps)[r.place]';
   }
 
-  /** The row `t`, or the version `v`, has the key of `u`. */
+  /** SQL condition: the row `t`, or the version `v`, has the key of `u`. */
   #match(alias: 't' | 'v'): string {
     return keyEqualsSql(alias === 'v' ? inVersions(this.#table) : this.#table, alias, (at) => `u.k${at}`);
   }

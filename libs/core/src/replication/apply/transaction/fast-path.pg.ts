@@ -50,9 +50,15 @@ export interface FastPathRequest {
   readonly turn?: (() => Promise<void>) | undefined;
 }
 
-/** The server keeps the plan of each statement until the session ends. Further shapes take the slow path. */
+/**
+ * The most statement shapes per collection, because the server keeps the plan of each until the session ends. Batches
+ * that need a further shape take the slow path.
+ */
 const shapesMax = 48;
-/** Rows with arrays or composites need a statement for each number of rows. */
+/**
+ * Rows with arrays or composites need a separate statement for each number of rows. More such rows than this take the
+ * slow path.
+ */
 const listedRowsMax = 8;
 /** After a session finds writes that a gateway has already delivered, it expects more of them for this long. */
 const deliveredMs = 60_000;
@@ -63,7 +69,7 @@ interface Leg {
   readonly lock: () => Promise<unknown>;
   /** Returns the number of written keys. */
   readonly write: () => Promise<number>;
-  /** The keys of the batch, and the changes of shards that this node does not hold. */
+  /** The number of keys in the batch, plus the number of changes of shards that this node does not hold. */
   readonly count: number;
 }
 
@@ -96,7 +102,10 @@ export async function applyOnFastPath(
   return { written, skipped, conflicts: 0, found: [], vanished: 0, path: 'fast' };
 }
 
-/** If earlier transactions must commit first (`turn`), this one stays open until they have. */
+/**
+ * Sends the statements. If earlier transactions must commit first (`turn`), the commit is not sent, and the transaction
+ * stays open.
+ */
 async function send(
   session: ApplySession,
   { turn, writeProgress }: FastPathRequest,
@@ -145,7 +154,10 @@ async function commitInTurn(
 
 const routes = new WeakMap<ApplySession, Map<string, Route>>();
 
-/** Builds everything before anything is sent: an exception in between would commit a part of the batch. */
+/**
+ * Builds the statements of all collections before any is sent: an exception while sending would commit a part of the
+ * batch. Returns null if the batch must take the slow path.
+ */
 async function legsOf(session: ApplySession, request: FastPathRequest): Promise<Leg[] | null> {
   const { changes } = request;
   if (changes.length === 0 || changes.some((one) => one.kind !== 'write' || one.base === undefined))
@@ -175,7 +187,10 @@ interface TableFacts {
   readonly sorts: readonly KeySort[] | null;
 }
 
-/** The statements check all this again. Reading it first only avoids refusals that are certain. */
+/**
+ * Reads whether a table can use the fast path, the roles of its shards, and how its key sorts. The statements that
+ * apply changes check the table and the roles again. Reading them first only avoids refusals that are certain.
+ */
 const factsSql = `select pgquorum.is_plain(r.oid, $3) and not row_security_active(r.oid) as plain,
     (select json_agg(json_build_array(s.shard, s.role)) from pgquorum.shard_role s where s.collection = $1) as roles,
     array(select case when a."typeOid" in ('int2'::regtype, 'int4'::regtype, 'int8'::regtype) then 'number'
@@ -253,7 +268,7 @@ class Route {
     return { route: this, lock, write, count: all.length + changes.length - applied.length };
   }
 
-  /** `copy` would be refused for a row that a gateway has delivered already. */
+  /** Whether a gateway may have delivered one of these rows already. `copy` would then fail. */
   #mayBeDelivered(chains: readonly Chain[]): boolean {
     return monotonicMs() < this.#deliveredUntilMs && chains.some(({ version }) => version.request !== null);
   }
@@ -313,7 +328,10 @@ function chainsOf(table: TargetTable, writes: readonly WriteChange[]): Chain[] |
 
 const matched = new WeakMap<TableImage, { table: TargetTable; columns: readonly TargetColumn[] | null }>();
 
-/** Returns null if the table has further columns. Only the slow path finds out whether their values may be replaced. */
+/**
+ * Returns the target's columns for an incoming row, or null if the table has columns that the row lacks. Only the slow
+ * path checks whether the values of such columns may be overwritten.
+ */
 function columnsOf(table: TargetTable, image: TableImage): readonly TargetColumn[] | null {
   const known = matched.get(image);
   if (known?.table === table) return known.columns;
@@ -324,8 +342,9 @@ function columnsOf(table: TargetTable, image: TableImage): readonly TargetColumn
 }
 
 /**
- * `copy` fails if a row or a version exists. That is the check for keys without a base. The lock statement has checked
- * for their versions, so only a write in between causes that error.
+ * Builds the `copy` statements for new keys. `copy` fails if a row or a version exists, so these keys need no other
+ * check. The lock statement has already refused keys that have a version, so `copy` fails only if a key was written
+ * since.
  */
 function copiesOf(table: TargetTable, chains: readonly Chain[]): { text: string; data: CopyData }[] | null {
   if (chains.length === 0) return [];

@@ -1,13 +1,16 @@
 /**
- * Reads the values that deltas have left out from the local rows. Usually nobody needs them, because an update of the
- * other columns keeps them. Call it while the rows are locked, and before anything is written.
+ * Reads, from the local rows, the values that deltas have left out. Usually nobody needs these values, because an
+ * update of the other columns keeps them. Call it while the rows are locked, and before anything is written.
  */
 import { keyText, type KeyTexts, type RowDelta, type RowImage } from '../../../model/changes/change.ts';
 import type { CollectionStatements } from '../target/collection-statements.pg.ts';
 import { matchColumns } from '../target/target.pg.ts';
 import { keptValuesSql } from './statements.ts';
 
-/** The size of a batch says nothing about the values that it left out, so they have a limit of their own. */
+/**
+ * The size of a batch says nothing about the size of the values that it left out, so these values have a limit of their
+ * own.
+ */
 const keptBytesMax = 32 * 1024 * 1024;
 
 /** Rows that have the same table and leave out the same columns can share a statement. */

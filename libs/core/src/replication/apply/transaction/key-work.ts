@@ -31,8 +31,8 @@ export interface Planned extends WritesPlan {
 }
 
 /**
- * The gateway requests of incoming changes, which this node must remember too. They belong to the incoming versions,
- * and to writes that were overwritten before they left their node.
+ * The gateway requests of incoming changes, which this node must remember too. These are the requests of the incoming
+ * versions, and of writes that were overwritten before they left their node.
  */
 export function requestsOf(
   writes: readonly (Pick<WriteChange, 'key' | 'version' | 'requests'> & {
@@ -46,8 +46,9 @@ export function requestsOf(
 }
 
 /**
- * Whether the node must remember a request of a key beside its current version. That version names its own request, and
- * when it is replaced, a trigger remembers it (collections/install.ts).
+ * Whether the node must store a request of a key in pgquorum.request now. Usually it need not for the request of the
+ * current version: the version contains that request, and a trigger stores it when the version is replaced
+ * (collections/install.ts).
  */
 export const isKeptApart = ({ request, dot, clock }: RememberedRequest, current: Dot | undefined): boolean =>
   isKeyedRequest(request) || clock !== undefined || current === undefined || !sameDot(dot, current);

@@ -55,7 +55,7 @@ export class LocalStates {
   /** Rows that were deleted without firing the triggers. No data was lost: see bypassedTriggers. */
   vanished = 0;
   userTriggers = false;
-  /** Whether foreign keys would act on rows that refer to these. */
+  /** Whether foreign keys with actions, such as `on delete cascade`, refer to this table. */
   acting = false;
   /** Null unless the table has counters or merged columns. */
   merging: Merging | null = null;
@@ -182,9 +182,10 @@ export class LocalStates {
   }
 
   /**
-   * Call this before an operation counts as undone without any write having seen it. A write that had seen it may have
-   * been dropped here as a repeat of its request, and then only the remembered request knows of it. Returns false if
-   * there is no such request.
+   * Reads the remembered requests of these keys that have a clock. Call this before an operation on CRDT fields is
+   * treated as undone because no write has seen it. A write that had seen the operation may have been dropped here as a
+   * repeat of its request. Then only the clock of the remembered request shows that the operation was seen. Returns
+   * false if there is no such request.
    */
   async readRequestClocks(keys: readonly string[]): Promise<boolean> {
     const { session, table } = this.statements;
@@ -221,10 +222,11 @@ export class LocalStates {
   }
 
   /**
-   * The row and the version were read by two statements. If they disagree, usually a user's transaction committed in
-   * between: then start over. If they also disagree within one snapshot, the row was inserted or deleted without firing
-   * the triggers. A deleted row loses nothing if an incoming write has seen its version. All other rows must be stamped
-   * first; otherwise they would be overwritten without a record.
+   * Returns the keys that need a new version (stamp.pg.ts), among those whose row and version disagree. The row and the
+   * version were read by two statements, so usually a user's transaction has committed in between: then start over. If
+   * they also disagree within one snapshot, the row was inserted or deleted without firing the triggers. A deleted row
+   * loses nothing if an incoming write has seen its version. All other rows need a new version first; otherwise they
+   * would be overwritten without a conflict record.
    */
   private async bypassedTriggers(works: readonly KeyWork[]): Promise<(readonly string[])[]> {
     const { session, table } = this.statements;

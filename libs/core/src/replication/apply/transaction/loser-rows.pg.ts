@@ -169,8 +169,9 @@ export class LoserRows {
   }
 
   /**
-   * The tombstone that won over this version is purged, and the purge horizon takes its place. The tombstone had seen
-   * this version, so the record is closed from the start.
+   * Creates the record of a purged version that has arrived again. The tombstone that won over this version is purged
+   * too, so the purge horizon is recorded as the winner. The tombstone had seen this version, so the record is closed
+   * from the start.
    */
   private returned(
     { work, horizon }: Losing,

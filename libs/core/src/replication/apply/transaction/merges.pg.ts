@@ -10,7 +10,7 @@ import type { Planned } from './key-work.ts';
 import { chosenValues, withMerge } from './plan-merge.ts';
 import { drawSql } from './statements.ts';
 
-/** Adds each merge to the writes of its key. Returns the plans that have them as their winners. */
+/** Adds each merge to the writes of its key. Returns the plans, in which these merges are now the winners. */
 export async function completeMerges(
   statements: CollectionStatements,
   planned: readonly Planned[],
@@ -39,7 +39,7 @@ export async function completeMerges(
   return planned.map((one) => completed.get(one) ?? one);
 }
 
-/** Reads only those local values to which something is added. */
+/** Returns the merged rows. From the table it reads only the values of counters to which a merge adds an amount. */
 async function rowsOf(
   statements: CollectionStatements,
   pending: readonly Planned[],

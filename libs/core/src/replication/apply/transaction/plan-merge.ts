@@ -3,8 +3,9 @@
  * concurrent versions meet, the plan ends in a write of this node that has seen them all. The apply transaction and the
  * simulation both run it. Pure.
  *
- * A merged write must not close the conflicts that it has found. So the records of such a table take no part in the
- * merge of versions. They are published, and a write of a user that has seen the loser closes them.
+ * A merged write must not close the conflicts that it has found. So the conflict records of such a table are left out
+ * when versions are merged. Instead, the records are published, and a record is closed by a user's write that has seen
+ * its loser.
  */
 import { numericBytes, numericText } from '../../../changelog/door.ts';
 import type { ColumnImage, RowDelta, TableImage, WriteChange } from '../../../model/changes/change.ts';
@@ -37,7 +38,10 @@ export interface Merging {
   readonly columns: readonly string[];
   /** For the columns of the type numeric: how many digits fit before the point. */
   readonly digits: ReadonlyMap<string, number>;
-  /** The columns that derived writes fill. The state of the columns does not show whether they were filled. */
+  /**
+   * The columns that derived writes fill, such as embeddings. The merge state of the columns does not show whether they
+   * were filled.
+   */
   readonly derived?: readonly string[];
   /** If true, only an explicit call closes a conflict. */
   readonly keepsSiblings: boolean;
@@ -66,7 +70,8 @@ export function planMerge(
     .map(({ winner }) => winner!.version)
     .filter((one) => !isMerge(one) && !isDerived(one));
   const open = merging.keepsSiblings ? [] : state.losers.map(({ version }) => version);
-  // A loser that a later write of the batch has seen is part of that write, or its node has the record.
+  // Leave out losers that a later write of the batch has seen. Such a loser is part of that write, or the node that
+  // made the write has its conflict record.
   const losers = found.newLosers
     .map(({ loser }) => loser)
     .filter(({ version }) => !found.superseded.some((dot) => sameDot(dot, version.dot)))
@@ -93,9 +98,10 @@ export function planMerge(
 }
 
 /**
- * Returns the open losers that need no record any more. A later write of the same node may have seen a loser without
- * knowing that it lost. If that write sets other columns, only the record still shows the lost columns. So such a
- * record is closed only by a user's record that has its columns too, or by the trigger of a node that has the record.
+ * Returns the open losers that need no conflict record any more. A later write of the same node may have seen a loser
+ * without knowing that it lost. If that write sets other columns, only the record still shows the lost columns. So a
+ * record with lost columns is closed in only two ways: by the record of a later user's write that has lost these
+ * columns too, or by the trigger on a node that has the record.
  */
 function replaced(
   open: readonly Version[],
@@ -121,8 +127,8 @@ function imageOf({ versions }: PendingMerge, rows: readonly (RowDelta | null)[])
 }
 
 /**
- * The merged row, without the amounts of its counters. A value that is undefined is that of the row in the table. Null
- * if the merge is a delete.
+ * The merged row, before the amounts are added to its counters. A value that is undefined stands for the value in the
+ * local row. Null if the merge is a delete.
  */
 export function chosenValues(merge: PendingMerge, rows: readonly (RowDelta | null)[]): RowDelta | null {
   if (merge.versions[merge.from]!.version.deleted) return null;
@@ -153,7 +159,7 @@ export function withMerge(
   { row, dot, floor }: Drawn & { readonly row: RowDelta | null },
 ): { readonly plan: KeyPlan; readonly write: WriteChange; readonly row: RowDelta | null } {
   const greatest = merge.versions[0]!.version;
-  // Not the current time: a delete or an insert that came after all parts must still win.
+  // Do not use the current time: a delete or an insert that came after all merged versions must still win.
   const next = hlcAfter(greatest.hlc);
   const state = { ...merge.state, of: dotText(dot), merged: dotText(dot) };
   const version: Version = {

@@ -29,8 +29,8 @@ export interface StoredKey {
 export interface WritesPlan {
   readonly plan: KeyPlan;
   /**
-   * The row of each write, or null if it has none or the row is unknown. A value that is still undefined is that of
-   * the row in the table.
+   * The row of each write, or null if it has none or the row is unknown. A value that is still undefined stands for the
+   * value in the local row.
    */
   readonly rows: readonly (RowDelta | null)[];
   /** If this is not empty, the plan must not be executed. */
@@ -49,7 +49,8 @@ export function planWrites(stored: StoredKey, writes: readonly WriteChange[]): W
     return { ...planOf(writes.map(receivedOf)), rows: writes.map(({ row }) => row), needed: [] };
   const { steps, rows } = followBases(stored, writes);
   const isOpen = (at: number): boolean => steps[at] === 'wait' || steps[at] === 'fetch';
-  // The `seen` of an operation covers losers that it does not carry. An early merge would hide them permanently.
+  // An operation on CRDT fields does not carry the losers that its `seen` covers. If it were merged before these losers
+  // arrive, they would count as seen and never be recorded.
   const isEarly = (at: number): boolean => writes[at]!.base?.seen !== undefined && isOpen(at);
   // A skipped write is merged too: it changes no row, but it may show that an open loser only repeated its request.
   const isPurged = (at: number): boolean =>
@@ -70,7 +71,10 @@ export function planWrites(stored: StoredKey, writes: readonly WriteChange[]): W
   return { plan, rows, needed };
 }
 
-/** Takes the writes in order. The base of each may be the local winner, or an earlier one of these writes. */
+/**
+ * Finds the row of each write from the write's base version, in the order of the writes. A base may be the local
+ * winner, or an earlier one of these writes.
+ */
 function followBases(
   { state, present, horizon, copying, merging }: StoredKey,
   writes: readonly WriteChange[],

@@ -123,7 +123,10 @@ export function planKey(
   };
 }
 
-/** An operation replaces no write. So it is merged as if its origin still had every write that is open here. */
+/**
+ * An operation on CRDT fields replaces no write. So it is merged as if its origin still had every write that is the
+ * winner or an open loser here.
+ */
 const holdingWritesOf = (
   state: KeyState<RowSource>,
   operation: KeyState<RowSource>,
@@ -133,8 +136,9 @@ const holdingWritesOf = (
 });
 
 /**
- * Adds the requests of all these states to the known ones. A write that is overwritten by the next one, or was
- * overwritten before it was sent, may still be the reason to drop a third one as a repeat.
+ * Adds the requests of all these states to the known requests. Overwritten writes count too, whether the next state
+ * overwrites them or they were overwritten before they were sent. Another write with the same request must still be
+ * dropped as a repeat.
  */
 function withRequests(
   requests: KnownRequests,

@@ -42,8 +42,9 @@ export class RowWrites {
   }
 
   /**
-   * A rule can make a statement do nothing. Its plan then depends on no table, and would still do nothing after the
-   * rule was dropped. So a statement has another name while there are rules or triggers of users.
+   * Returns the name for a prepared statement. A rule can make a statement do nothing. The cached plan then depends on
+   * no table, and would still do nothing after the rule was dropped. So a statement gets another name while the table
+   * has rules or triggers of users.
    */
   private named(statement: string): string {
     return this.userTriggers ? `${statement}!` : statement;
@@ -179,8 +180,9 @@ function* inStatements(rows: readonly Values[], columns: readonly TargetColumn[]
 
 /*
  * Rows of one transaction may exchange unique values, but Postgres checks a unique index row by row. Usually such rows
- * are deleted and inserted in one statement. If foreign keys would act on rows that refer to them, each row first gets
- * a temporary value that no other row has, and then its real one, in the same transaction.
+ * are deleted and inserted in one statement. That is not possible if the delete would trigger the action of a foreign
+ * key. Then each row first gets a temporary value that no other row has, and then its real value, in the same
+ * transaction.
  */
 
 interface IndexedColumn extends Column<'name' | 'type'> {
@@ -191,7 +193,10 @@ interface IndexedColumn extends Column<'name' | 'type'> {
   readonly nullable: boolean;
 }
 
-/** For an index on an expression, pg_depend lists the columns. */
+/**
+ * Lists the columns of the unique and exclusion indexes of the table $1, except the key columns $2. For an index on an
+ * expression, pg_depend has the columns.
+ */
 const columnsSql = `select i.indexrelid::int as index, a.name, a.type,
     format_type(coalesce(nullif(t.typbasetype, 0), t.oid), null) as base,
     greatest(a.modifier, t.typtypmod) - 4 as length,

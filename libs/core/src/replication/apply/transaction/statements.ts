@@ -148,13 +148,13 @@ const lockSql = (strength: 'no key update' | 'update') =>
   });
 
 /**
- * Blocks all writers, but not users who insert rows that refer to these: they would wait for us, and we might wait for
- * them.
+ * Locks rows against all writers, but not against users who insert rows that refer to them. With a stronger lock such
+ * users would wait for this transaction, while it might wait for them.
  */
 export const lockRowsSql = lockSql('no key update');
 /**
- * For rows that may be deleted. Take the stronger lock from the start: upgrading it later would deadlock with a session
- * that has a referring row and wants to write this one.
+ * Locks rows that may be deleted. It takes the stronger lock from the start: upgrading a weaker lock later would
+ * deadlock with a session that has written a referring row and now wants to write the locked row.
  */
 export const lockRowsToDeleteSql = lockSql('update');
 
@@ -241,10 +241,10 @@ function onConflict(table: TargetTable, columns: readonly TargetColumn[]): strin
 }
 
 /**
- * Writes the rows of `source`, whether they exist or not. An upsert takes the stronger row lock, which blocks referring
- * rows, as soon as it may set a unique column; an update does so only if that column changes. So in tables with unique
- * columns existing rows are updated instead. They are updated first, because one of them may give up a value that a new
- * row needs.
+ * Writes the rows of `source`, whether they exist or not. An upsert that may set a unique column always takes the
+ * stronger row lock, which blocks inserts of referring rows. An update takes that lock only if the value changes. So in
+ * tables with unique columns, existing rows are written by an update instead. The update runs first, because it may
+ * free a value that a new row needs.
  */
 function writeRowsSql(
   table: TargetTable,
@@ -288,7 +288,7 @@ export function holdingSql(table: TargetTable, missing: readonly TargetColumn[])
     where ${held.join(' or ')} limit 1`;
 }
 
-/** Rows as one array per column. Not for columns with `goesAlone`. */
+/** Upserts rows that are passed as one array per column. Not for columns with `goesAlone`. */
 export function upsertRowsSql(
   table: TargetTable,
   columns: readonly TargetColumn[],
@@ -311,11 +311,11 @@ const valuesList = (columns: readonly TargetColumn[], rows: number): string =>
       `(${columns.map((column, at) => `$${row * columns.length + at + 1}::${column.sqlType}`).join(', ')})`,
   ).join(', ');
 
-/** New rows, in the binary format of `copy`. */
+/** Inserts new rows that are passed in the binary format of `copy`. */
 export const copyRowsSql = (table: TargetTable, columns: readonly TargetColumn[]): string =>
   `copy ${quoteTable({ schema: table.schema, name: table.table })} (${targetList(columns)}) from stdin (format binary)`;
 
-/** Rows as one parameter per value. */
+/** Upserts rows that are passed as one parameter per value. */
 export const upsertValuesSql = (
   table: TargetTable,
   columns: readonly TargetColumn[],
@@ -324,8 +324,9 @@ export const upsertValuesSql = (
 ): string => writeRowsSql(table, columns, { source: `(values ${valuesList(columns, rows)})`, replacing });
 
 /**
- * Updates only these columns of rows that exist. The others keep their stored values, so Postgres neither writes a long
- * value again nor adds it to an index if the update stays on its page. `rows` is null for one array per column.
+ * Updates only these columns of rows that exist. The other columns keep their stored values. So Postgres does not write
+ * a long value again, and a HOT update does not add it to an index again. `rows` is the number of rows, or null if they
+ * are passed as one array per column.
  */
 export function updateColumnsSql(
   table: TargetTable,
@@ -350,7 +351,10 @@ export function updateColumnsSql(
   );
 }
 
-/** Keys and the binary values of some columns. The last parameter is the number of bytes after which it stops. */
+/**
+ * Reads keys and the binary values of some columns. The last parameter is a number of bytes: no further row is returned
+ * once the values have reached that size.
+ */
 export function keptValuesSql(table: TargetTable, columns: readonly TargetColumn[]): string {
   const key = keySource(table);
   const values = names(columns.length, 'c');
@@ -472,7 +476,7 @@ export const insertVersionsSql = perTable((table) => {
     order by ${table.key.map((_, at) => `u.k${at}`).join(', ')} on conflict do nothing`);
 });
 
-/** New versions, in the text format of `copy`. */
+/** Inserts new versions that are passed in the text format of `copy`. */
 export const copyVersionsSql = (table: TargetTable): string =>
   `copy ${versionTable(table)} (${keyColumnsSql(inVersions(table))}, ` +
   `${versionFields.map(([name]) => name).join(', ')}, shard) from stdin`;
@@ -483,11 +487,15 @@ const isNewSibling = `r.id = any($2::uuid[]) and r.kind <> 'returned' and ${keep
 const storedState = `case when r.state = 'superseded' and ${isNewSibling} then 'open' else r.state end`;
 
 /**
- * A purged version that returns is found only by the node that receives it again, so that node must publish the record.
+ * SQL: whether the record `r` is published to other nodes. That is so for a new sibling, and for a purged version that
+ * has arrived again: only the node that receives such a version finds it.
  */
 const isPublished = `((${isNewSibling}) or (r.kind = 'returned' and r.id = any($2::uuid[])))`;
 
-/** Two SQL updates that add 1 to the same value write equal rows, but one of them is still lost. */
+/**
+ * SQL: the losing write may have been computed from the old row, so it counts as lost even if the rows are equal. For
+ * example, two SQL updates that add 1 to the same value write equal rows, but one increment is lost.
+ */
 const mayDependOnRowSql = `r.kind = 'update-update' and r.loser_request is null`;
 
 /** Whether the table has the losing row of the record `r`, so that nothing of it is lost. */
@@ -499,8 +507,8 @@ function hasLoserRowSql(table: TargetTable): string {
 }
 
 /**
- * $1: records found here or received. $2: the ids of those found here. $3: the ids of those that may be lost writes.
- * New records are stored; known ones only advance. Run it after the rows are written.
+ * Stores conflict records. $1: the records, found here or received. $2: the ids of those found here. $3: the ids of
+ * those that may be lost writes. New records are stored; known ones only advance. Run it after the rows are written.
  */
 export const upsertConflictsSql = (table: TargetTable): string =>
   `insert into pgquorum.conflict as old (${conflictList}, applied, lost)
@@ -520,9 +528,10 @@ export const supersedeMergedSql = `update pgquorum.conflict c set state = 'super
   state_origin = $3, applied = false where c.id = any($1::uuid[]) and c.state = 'open'`;
 
 /**
- * Returns the number of this node, and $1 new counters above those in the clocks $2. A node that takes another number
- * finds its unconfirmed writes by their time, so these get at least the current time. Other nodes may get a write as
- * soon as it is visible, so the commit waits for the disk.
+ * Returns the number of this node, and $1 new counters above this node's counters in the clocks $2. While the node's
+ * identity is not confirmed, `floor` is the current time: if the node then takes another number, it finds its
+ * unconfirmed writes by their time. Other nodes may get a write as soon as it is visible, so the commit waits for the
+ * disk.
  */
 export const drawSql = `with me as materialized (
     select i.number, set_config('synchronous_commit', 'on', true),
@@ -570,6 +579,6 @@ export const progressSql = progressOn('');
 /** Runs outside a transaction, so the setting applies to this statement only. */
 export const progressAloneSql = `with later as materialized (select set_config('synchronous_commit', 'off', true))
   ${progressOn('later,')}`;
-/** The same, but as two statements in one protocol message. Writes nothing if the subquery has no row. */
+/** Like progressAloneSql, but as two statements in one protocol message. Writes nothing if the subquery has no row. */
 export const progressIfSql = (subquery: string): string =>
   `set local synchronous_commit = off; ${progressOn(`${subquery} required,`)}`;

@@ -35,7 +35,7 @@ export function writeTogether({ client }: ApplySession, tables: readonly TableRo
     values: statements.keyArrays(gone),
   }));
   const upserts = tables.flatMap(upsertsOf);
-  // Removals come first, because they may give up unique values.
+  // Removals come first, because they may free unique values.
   const { text, values } = asOneStatement([...removals, ...upserts]);
   if (values.length > parametersMax) throw new AttemptUnfit('the rows do not fit into one statement');
   const written = client.query<{ counts: number[] }>(text, [...values]).then(

@@ -69,7 +69,8 @@ export interface ApplyRequest {
    */
   readonly copied?: boolean;
   /**
-   * Like `copied`, but only for shards that this node is joining: it has not yet merged what its purge horizon covers.
+   * Like `copied`, but only for shards that this node is joining. For such a shard, the node has not yet merged all
+   * writes under its purge horizon.
    */
   readonly whole?: boolean;
   /** Fails with `schema_drift` instead of skipping changes of a dropped collection. */
@@ -80,22 +81,26 @@ export interface ApplyRequest {
    */
   readonly flushedLater?: boolean;
   /**
-   * Set if other transactions must commit first. It is called when the rows are written, and resolves when this one may
-   * commit. If it rejects, the transaction is rolled back. `progress` is written only after it, because the earlier
-   * transactions write the same row.
+   * Set if other transactions must commit first. The function is called when the rows are written, and resolves when
+   * this transaction may commit. If it rejects, this transaction is rolled back. `progress` is written only after it
+   * has resolved, because the earlier transactions write the same row of pgquorum.progress.
    */
   readonly turn?: () => Promise<void>;
   /** The caller has a transaction open, with `pgquorum.apply` on. The changes are applied in a savepoint of it. */
   readonly within?: boolean;
 }
 
-/** Each attempt starts with the roles that the previous one read. */
+/**
+ * How often the transaction is repeated after ShardRolesChanged. Each attempt starts with the shard roles that the
+ * previous attempt read.
+ */
 const roleRetriesMax = 3;
 
-/** Tries the fast path (fast-path.pg.ts). If that does not fit, it locks, reads, plans and writes. */
+/** Tries the fast path (fast-path.pg.ts). If the batch cannot take it, uses the slow path: lock, read, plan, write. */
 export async function applyTransaction(session: ApplySession, request: ApplyRequest): Promise<ApplyCounts> {
   const { changes, progress, lockTimeoutMs, turn } = request;
-  // The statements of `also` may fail in the driver, where the server does not notice it.
+  // With `also`, skip the fast path: a statement of `also` may fail in the driver. The server would not notice that,
+  // and would commit.
   const fast =
     request.also !== undefined || request.within === true
       ? 'unfit'
@@ -168,7 +173,10 @@ export async function tryProgress(
   }
 }
 
-/** Another row has the unique value that this one needs. A later write of the batch may change that row. */
+/**
+ * The errors that mean that another row has the unique value which a row needs. A later write of the batch may change
+ * that other row.
+ */
 const valueTaken = ['unique_violation', 'exclusion_violation'] as const;
 
 async function applyOnce(
@@ -201,8 +209,8 @@ async function applyOnce(
           : works.map((work) => work.remove(sent)).some(Boolean);
       checked = works.map((work) => work.send(sent)).every(Boolean) && !mustCheck && turn === undefined;
       if (progress !== null && turn === undefined) sent.push(writeProgress(session, progress));
-      // A commit without writes does not wait for the disk, and the versions found here may have been committed without
-      // waiting either. So flush explicitly.
+      // A commit without writes does not wait for the disk. But the changes were skipped because of versions that may
+      // not be on disk yet (early-commits.ts). So flush explicitly.
       if (counts.written === 0 && counts.skipped > 0 && request.flushedLater !== true)
         sent.push(session.client.query(flushSql));
       // `also` must send all its statements before it awaits any of them: the commit may be sent right after.
