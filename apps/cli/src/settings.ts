@@ -70,7 +70,7 @@ export const environmentWith = (more: Readonly<Record<string, string>>): NodeJS.
   ...more,
 });
 
-/** Converts the settings to environment variables for child processes, which do not read the settings file. */
+/** Converts the settings, including those from the settings file, to environment variables for child processes. */
 export function settingsAsEnvironment(settings: Settings): Record<string, string> {
   const entries = Object.entries(settingsTable).map(
     ([key, entry]) => [entry.env, asText(settings[key as keyof Settings])] as const,

@@ -158,7 +158,7 @@ function inFull(
   ];
 }
 
-/** Shows as many causes in full as fit on the screen, and one line for each further cause. */
+/** Shows as many causes in full as fit on the screen. Further causes get one line each, while lines are left. */
 export function statusText(status: Status, screen: Screen): string {
   const lines = heading(status, unavailableLinesMax).map((line) => shortened(oneLine(line), screen.width));
   const rest = byCause(status);

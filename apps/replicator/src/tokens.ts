@@ -25,7 +25,7 @@ export interface Replication {
   readonly limiters: Limiters;
   /** The Raft members that this process runs now. */
   readonly members: Set<ControlMember>;
-  /** The last write of each Raft member, by node name. After a restart, it shows whether the database is the same. */
+  /** The last write of each Raft member, by node name. A member that restarts recognizes its database by it. */
   readonly memories: Map<string, RaftMemory>;
   /** The options with which this process found its cluster. */
   readonly opening: InitOptions;

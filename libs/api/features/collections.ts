@@ -210,8 +210,8 @@ const putResult = z.object({
   collection,
 });
 
-// Over gRPC, in a request that changes a collection, an empty `textSearch` removes the text search. Elsewhere, an empty
-// value counts as left out.
+// Over gRPC, in a request that changes a collection, an empty `textSearch` or `embedder` removes that feature.
+// Elsewhere, an empty value counts as left out.
 const unlessEmpty = (sent: object) => (Object.keys(sent).length === 0 ? undefined : sent);
 wire(changeRequest.shape.textSearch, { read: (sent: object) => unlessEmpty(sent) ?? null });
 wire(changeRequest.shape.embedder, { read: (sent: object) => unlessEmpty(sent) ?? null });

@@ -156,7 +156,7 @@ export class Applications {
       ...process.env,
       // With DNS discovery, pass no node addresses: each process looks them up when it starts.
       ...settingsAsEnvironment(settings.discovery === undefined ? { ...settings, nodes } : settings),
-      // The child must not simulate latency itself: the node addresses above already lead through delaying proxies.
+      // This setting is refused together with node addresses. Those above already lead through the delaying proxies.
       PGQUORUM_ROUND_TRIP_MS: '',
       PGQUORUM_DATA_DIR: folder.root,
       ...own,

@@ -112,7 +112,10 @@ export class ControlController implements OnModuleDestroy, OnApplicationShutdown
     return leaderView(after);
   }
 
-  /** Lets voters that wait after a restart continue without the missing voters. Resolves at once if none waits. */
+  /**
+   * Lets voters that wait after a restart continue without the missing voters. Resolves when the cluster makes
+   * decisions again, or at once if no voter waits.
+   */
   @Serves(api.resumeVoters)
   async resume(_: Input<'resumeVoters'>, { principal }: Call): Promise<Result<'resumeVoters'>> {
     await using store = new TopologyStore(this.nodes.all);

@@ -86,8 +86,8 @@ export class Admission {
     const tenant = tenants.length === 0 ? undefined : tenants.join(',');
     const identity = await guard.identify({ authorization, apiKey, tenant });
     const operation = operationOfMethod(path);
-    // Calls within a transaction are rate-limited later, in call.ts. A refusal must roll the transaction back, and its
-    // id is in the message, which has not been read yet.
+    // Calls that continue a transaction are rate-limited later, in call.ts. A refusal must roll the transaction back,
+    // and its id is in the message, which has not been read yet.
     if (operation?.inTransaction !== 'continues') limits.count(identity);
     // Reflection calls get no slot: grpc-js serves them, so no handler of ours would release it.
     if (path.startsWith('grpc.reflection.')) return;

@@ -97,8 +97,8 @@ const CheckedInput = createParamDecorator((operation: Operation, context: Execut
 });
 
 /**
- * Builds the `Call` argument. Its signal aborts when the caller disconnects or its token expires. Writes differ, like
- * writes of vectors: an expiring token does not cancel them, and a disconnect does so only over gRPC.
+ * Builds the `Call` argument. Its signal aborts when the caller disconnects or its token expires. A `fenced`
+ * operation is cancelled like a write of vectors: only by a disconnect, and only over gRPC.
  */
 const CallOf = createParamDecorator((operation: Operation, context: ExecutionContext): Call => {
   const isWrite = operation.fenced === true;

@@ -5,8 +5,8 @@
  * enter the next collection with that name. So each drop gives the name a higher epoch, and every version has the epoch
  * of the collection in which it was written.
  *
- * The low bits of a version's epoch are the writer generation of a leased shard (writers.ts). It counts how often the
- * holder of a lease was replaced without a hand-over (cluster/topology/lease-state.ts). So if two writes are
+ * The low bits of a version's epoch are the writer generation of a shard's lease (writers.ts). It counts how often the
+ * holder of the lease was replaced without a hand-over (cluster/topology/lease-state.ts). So if two writes are
  * concurrent, the write of the later holder wins.
  */
 import type { Version } from '../model/versioning/version.ts';

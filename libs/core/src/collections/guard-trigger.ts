@@ -53,7 +53,7 @@ export const isOwnTriggerSql = String.raw`(g.tgname like 'pgquorum\_%'
 export const isUsersTriggerSql = `not g.tgisinternal and not ${isOwnTriggerSql}`;
 
 /**
- * The function of the guard trigger. Its check for foreign triggers is an immutable function of a constant, so Postgres
+ * The function of the guard trigger. Its check of users' triggers is an immutable function of a constant, so Postgres
  * evaluates the check when it plans the statement, and later executions cost nothing. This is safe: Postgres plans
  * again when the table gets a new trigger, and a trigger cannot be added while somebody writes. `pg_partition_root` is
  * immutable too, so it is not called for each write to a plain table.

@@ -130,7 +130,7 @@ const identityStatements = (
   end if;
 `;
 
-/** The column `epoch` defaults to the collection's epoch. Only the triggers of a leased collection set a higher one. */
+/** The column `epoch` defaults to the collection's epoch. The triggers set a higher one only if it is leased. */
 const versionColumns = ({ isLeased }: CollectionTable): string =>
   `${isLeased ? 'epoch, ' : ''}rank, hlc, origin, counter, clock, seen, deleted, applied, shard, request, crdt`;
 const writerEpoch = (shard: string): string => `(__epochs ->> (${shard})::text)::bigint`;

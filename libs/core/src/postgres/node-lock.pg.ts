@@ -294,7 +294,7 @@ export const nodeLockKeySql = (resource: string): string =>
   `(select e.key from pgquorum.lock e where e.resource = ${resource}::text)`;
 
 /**
- * A member session has a hash of the lock's name at the end of its application name. Other roles cannot imitate them,
+ * A member session has a hash of the lock's name at the end of its application name. Other roles cannot imitate one,
  * because the role is checked too. An application name has at most 63 bytes.
  */
 const memberSuffixSql = (resource: string): string =>

@@ -29,7 +29,7 @@ export async function poolerBetween(client: pg.Client, node: Server): Promise<Po
       return 'session';
     });
   } catch {
-    return 'session'; // no second session could be used, so assume that the first has its own process
+    return 'session'; // no second session could be used, so assume that the pooler is in session mode
   }
 }
 

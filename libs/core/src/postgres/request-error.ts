@@ -124,7 +124,7 @@ export function requestError(cause: unknown, collection?: string): unknown {
         ? make(...otherDimension)
         : cause;
     case 'program_limit_exceeded':
-      // The metadata can be too large only in Postgres, which may write numbers with many more digits than the request.
+      // Metadata that fit in the request may be too large here: Postgres may write numbers with many more digits.
       if (message.startsWith('the column metadata')) return make('invalid_metadata', message);
       // This error comes from an index that a user created, and that the collection's definition does not know.
       return /non-zero elements/.test(message)

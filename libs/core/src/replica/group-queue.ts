@@ -311,7 +311,7 @@ export class GroupQueue<W extends Grouped, R> {
       const result = await runAlone(entry.work, waitMs);
       this.#end(entry, () => entry.done(result));
     } catch (cause) {
-      // An error before the lock timeout is over comes from `nowait` in a user's trigger, and is not retried.
+      // A lock error that comes before the lock timeout is due to `nowait` in a user's trigger, and is not retried.
       if (classify(cause) === 'locked' && monotonicMs() - beganMs >= waitMs)
         this.#locked.waiting.push(...this.#waitAgain([entry]));
       else this.#end(entry, () => entry.failed(cause));

@@ -195,7 +195,7 @@ export interface Fate {
   readonly won: readonly Dot[];
   /** The same request has written the key before, on the same node (data/writes/superseded-writes.ts). */
   readonly isSecond: boolean;
-  /** A record of the request says that the winning version fulfils it, so the key need not be written again. */
+  /** A record of the request says that the key need not be written again. */
   readonly isCarried: boolean;
   /** The number of the shard's writer generation. */
   readonly generation: number | null;

@@ -1,4 +1,4 @@
-/** What shards/ offers to the other rooms and to the applications. These parts talk to servers. */
+/** The exports of shards/ that talk to servers, for the other folders of libs/core and for the applications. */
 export { emptyNode } from './moves/empty.pg.ts';
 export {
   changeFactorWork,

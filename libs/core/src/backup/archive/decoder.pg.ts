@@ -70,7 +70,7 @@ export class RowDecoder {
     });
   }
 
-  /** Returns null for a row that is not archived. Returns a promise only if the row has oids to convert to names. */
+  /** Returns null for a row that is not archived. Returns a promise only if the table has columns like regclass. */
   decode(relationId: number, tuple: Tuple): ArchiveEntry | Promise<ArchiveEntry> | null {
     const followed = this.#followed.get(relationId);
     if (followed === undefined) return this.#notes.get(relationId)?.(tuple) ?? null;

@@ -119,7 +119,7 @@ class Keeper implements AsyncDisposable {
   async round(): Promise<boolean> {
     const client = this.#client;
     const { rows: archives } = await client.query<Archive>({ name: 'archives', text: archivesSql });
-    // The WAL position and the fingerprints need two statements, because the fingerprints must be read later.
+    // Use two statements, because the fingerprints must be read after the WAL position.
     const { rows: ends } = await client.query<{ position: string }>(
       `select (pg_current_wal_flush_lsn() - '0/0'::pg_lsn)::text as position`,
     );

@@ -313,8 +313,8 @@ export class ArchiveWriter {
   }
 
   /**
-   * Checks that the target has the manifest and all files written so far. `unfinished` are the files of a transaction
-   * whose commit is not archived.
+   * Checks that the target has all files written so far, and the manifest once the backup is complete. `unfinished` are
+   * the files of a transaction whose commit is not archived.
    */
   async #check(): Promise<{ end: RestorePoint; unfinished: string[] }> {
     const { target, backup, node, client, snapshot, isWhole, signal } = this.#options;

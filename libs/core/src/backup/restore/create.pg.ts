@@ -220,7 +220,7 @@ async function keepRecords(
      select $1, r.key, r.request, r.origin, r.counter, r.hlc, r.clock, r.at from ${stage.requests} r`,
     `insert into pgquorum.unfolded (collection, key) select $1, u.key from ${stage.unfolded} u`,
   ];
-  // The archive has no rows of pgquorum.request. Rebuild them from the versions: each names the request that wrote it.
+  // The archive has no rows of pgquorum.request. Take the request of each key's last write from its version.
   if (hasReplay(from)) {
     const hasFields = definition.conflicts.strategy === 'crdt';
     const sinceMs = Date.parse(from.manifest.startedAt) - 3_600_000;

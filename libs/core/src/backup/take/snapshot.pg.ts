@@ -155,8 +155,8 @@ async function lockTables(
 }
 
 /**
- * SQL: the relations that pg_dump must exclude, because pgquorum's role may have no right to read them. `--table` is
- * not used instead, because pg_dump would then leave out the types and functions that a table needs.
+ * SQL: the relations that do not belong to the dumped tables $1. pg_dump must exclude them, because pgquorum's role may
+ * have no right to read them. With `--table` instead, it would leave out the types and functions that a table needs.
  */
 const otherRelationsSql = `with dumped as (select unnest(pgquorum.tree_of(t)) as oid from unnest($1::regclass[]) t)
   select n.nspname as schema, c.relname as name from pg_class c join pg_namespace n on n.oid = c.relnamespace

@@ -378,8 +378,7 @@ function accept(
   }
 }
 
-/* A message as it was fetched from a partition, before it is decoded. */
-
+/** A message as it was fetched from a partition, before it is decoded. */
 export interface FetchedMessage {
   readonly offset: bigint;
   readonly value: Buffer | null;

@@ -41,7 +41,7 @@ export interface OpenOptions {
   readonly caller?: Claimant | undefined;
   /**
    * Returns a barrier for each origin: a position in its WAL. The stream ends when it has all commits before these
-   * barriers. To detect that, every stream of the log must get a commit after the barrier, such as a heartbeat.
+   * barriers. To detect that, every partition of the log must get a commit after the barrier, such as a heartbeat.
    */
   readonly until?: (() => Promise<ReadonlyMap<string, bigint>>) | undefined;
 }

@@ -269,7 +269,8 @@ export class OriginCatalog {
 
   /**
    * Returns the collection to which the relation belongs now, or undefined. Relations are matched by oid, because
-   * changes of a dropped table must not reach a new table of the same name.
+   * changes of a dropped table must not reach a new table of the same name. The name is used only if the
+   * collection's table is gone.
    */
   private presentOf(relation: Relation, isVersions: boolean): KnownCollection | undefined {
     return this.known.values().find(({ schema, table, tableOid, versionsOid }) => {

@@ -42,7 +42,7 @@ export interface SlotOptions {
   readonly from: bigint;
   /** Identifies the publications for which the slot was created. Null disables the check. */
   readonly publication: number | null;
-  /** Default: `full`. */
+  /** Selects the publication that the stream reads. Default: `full`. */
   readonly kind?: EdgeKind | undefined;
   /**
    * If set, `slot` is created as a temporary copy of one of these slots: the newest that still has everything after

@@ -98,8 +98,8 @@ export interface NodeOptions {
   /** Connections to the node, without those for probes and status. */
   readonly poolMax: number;
   /**
-   * How many of the `poolMax` connections may be used at once for work other than requests (connection-budget.pg.ts). 0
-   * = that work is not counted.
+   * How many of the `poolMax` connections may be used at once for work other than requests (connection-budget.pg.ts).
+   * With 0, that work is not counted.
    */
   readonly othersMax?: number;
   /** The name of the application that the servers see. */
@@ -549,8 +549,8 @@ export class Node implements RoutedNode, StatusSession {
   }
 
   /**
-   * Throws if the node is still down. The known state may be out of date, so this first waits briefly for a probe. So
-   * the first request after a restart finds the node at once.
+   * Throws if the node is still down. Waits briefly for a probe first, so that the first request after a restart finds
+   * the node up.
    */
   async #requireUp(): Promise<void> {
     if (this.#breaker.state === 'open') await this.isProbed(trialMs);

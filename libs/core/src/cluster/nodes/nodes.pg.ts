@@ -32,8 +32,8 @@ export interface NodesOptions {
   /** Connections to each node, without those for probes and status. */
   readonly poolMax: number;
   /**
-   * How many of the `poolMax` connections may be used at once for work other than requests (connection-budget.pg.ts). 0
-   * = that work is not counted.
+   * How many of the `poolMax` connections may be used at once for work other than requests (connection-budget.pg.ts).
+   * With 0, that work is not counted.
    */
   readonly othersMax?: number;
   readonly zone?: string | undefined;

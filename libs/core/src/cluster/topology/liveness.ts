@@ -24,7 +24,7 @@ const deviations = 4;
 const limitTimesMax = 6;
 /** A suspect node is declared down after it was silent for this many times its silence limit. */
 const downTimes = 2;
-/** Before it may return, a node must answer for at most this many times `shortestLimitMs`. */
+/** The time that a node must answer before it may return is at most this many times `shortestLimitMs`. */
 const steadyTimesMax = 16;
 /** After a node was up for this long, its failures are forgotten. */
 const forgottenAfterMs = 600_000;

@@ -255,7 +255,7 @@ interface Replacement {
 }
 
 /**
- * Replaces the losing row by the row that stays. Returns null if no unique index keeps the two rows apart. If users
+ * Replaces the losing row by the row that stays. Returns null if the two rows do not clash on this node. If users
  * hold locks on the rows, rolls back and tries again.
  */
 async function replaceOn(node: ClusterNode, replacement: Replacement): Promise<LossCounts | null> {

@@ -76,7 +76,7 @@ export class CollectionDirectory {
     const read = async (until: Deadline) => this.#keep(name, [await this.#readInTime(name, until)]);
     if (kept === undefined) return read(deadline);
     if (monotonicMs() < kept.untilMs) return kept.row;
-    // Requests share this read, and so get the same catalog row. Group commit combines only requests with the same row.
+    // Requests share this read, because group commit combines only requests that have the same catalog row.
     if (kept.renewal === undefined) {
       kept.renewal = read(deadlineIn(rereadWithinMs));
       kept.renewal.catch(() => (kept.renewal = undefined)); // each caller gets the error

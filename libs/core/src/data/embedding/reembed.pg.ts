@@ -138,7 +138,7 @@ class Move {
     this.#checkpoint = { ...this.#checkpoint, total };
     await this.#job.report(this.#progress(waiting), isNew ? this.#checkpoint : undefined);
     // Only the node that has tried a text knows that it has failed. On the other nodes its row still counts as waiting.
-    // So a node may have as many old entries as there are failures in total.
+    // So a node may have as many old or failed entries as there are failures in total.
     if (states.every((one) => one!.isScanned && one!.old + one!.failed <= failed)) return null;
     return states.find((one) => one!.problem !== null)?.problem ?? `${waiting} rows wait for their embedding`;
   }

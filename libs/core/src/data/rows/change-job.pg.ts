@@ -43,7 +43,7 @@ interface RowsJob {
    */
   readonly secret: Pick<WriteContext, 'fence'> & { readonly change: string; readonly caller: string };
   readonly unit: 'rows';
-  /** The current batch: its keys are found, but may not be written yet. `count` does not include this batch. */
+  /** The keys of the current batch, whose rows may or may not have been written. `count` does not include them. */
   readonly checkpoint: Batch & { readonly count: number; readonly total: number };
   readonly result: { readonly count: number };
 }

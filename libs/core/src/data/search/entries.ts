@@ -1,8 +1,8 @@
 /**
  * Searches through the asynchronous index (collections/vector-index.ts). Each entry has the key of a row and a code,
- * which is its quantized vector. The index returns candidates, nearest code first. An entry counts only if its row
- * still has that code and passes the filter. The rows' own vectors then rank the candidates. pgquorum.search_near does
- * the same for SQL. Pure.
+ * which is its vector, possibly quantized. The index returns candidates, nearest code first. An entry counts only if
+ * its row still has that code and passes the filter. The rows' own vectors then rank the candidates.
+ * pgquorum.search_near does the same for SQL. Pure.
  */
 import {
   embeddingColumn,

@@ -209,8 +209,8 @@ function parseWords(
 }
 
 /**
- * Returns the model that the search names. It must name one, because vectors of two models cannot be compared. A search
- * near a stored vector needs no model while the collection has only one.
+ * Returns the model that the search names. If the collection lists models, a search near an embedding must name one,
+ * because vectors of two models cannot be compared. A search near a stored vector must do so only if there are several.
  */
 function parseModel(body: Body, { conflicts }: CollectionDefinition): string | null {
   const { models = [] } = conflicts;

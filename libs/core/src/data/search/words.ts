@@ -19,7 +19,10 @@ import type { SearchRequest } from './request.ts';
 const wordsMax = 64;
 /** At most this many rows are looked up for each word. A word that occurs in more rows counts little anyway. */
 const rowsPerWordMax = 10_000;
-/** This many rows are parsed, or twice as many as the search asks for. Parsing takes most of the time. */
+/**
+ * The number of rows whose text is parsed and ranked, or twice the number that the search asks for if that is more.
+ * Parsing takes most of the time.
+ */
 const rankedRows = 400;
 /** The usual parameters of BM25: how soon a repeated word stops counting, and how much a long text loses. */
 const [k1, b] = [1.2, 0.75];

@@ -154,8 +154,8 @@ function outcomeOf(
   if (isSuperseded || (!isNewest && evidence.some(({ isLost }) => isLost))) return 'lost';
   if (guard === undefined || level === 'one') return 'won';
   const generation = Math.max(0, ...evidence.map((one) => one.generation ?? 0));
-  // Whether this node may have been the shard's writer since the newest known version. It may then have a write of the
-  // row that will win when it arrives.
+  // Whether the named node may have been the shard's writer since the newest known version. It may then have a write
+  // of the row that will win when it arrives.
   const mayBeSupersededOn = (name: string): boolean =>
     newest !== undefined &&
     newest.epoch < versionEpoch(collection.epoch, generation) &&

@@ -1,12 +1,12 @@
 /**
- * Decides whether a promoted standby needs a resync. It takes its spare number in any case. It needs no resync if all
- * of this holds:
- * - On its primary, commits waited for a synchronous standby. Gateways and copies pass on only what they can see, so
- *   every write that has left the node in this way is on the standby. The primary had no second standby, because with
- *   two it is unknown which one a commit waited for.
+ * Decides whether a promoted standby needs a resync. In any case it continues under its spare node number
+ * (renumber.pg.ts). It needs no resync if all of this holds:
+ * - On its primary, commits waited for a synchronous standby. A write then becomes visible only when the standby has
+ *   it, and gateways and copies pass only visible writes to other nodes. The primary had no second standby, because
+ *   with two it is unknown which one a commit waited for.
  * - On its primary, the readers of failover slots waited for a standby, and no peer has read beyond the point at which
  *   the timeline forked. So every position of a peer means the same in the new history.
- * - It has no unconfirmed writes under the old number, which would have to get new dots.
+ * - It has no unconfirmed writes under the old number, which would have to get new dots (version ids).
  * - All peers answer.
  *
  * The slots are not checked here. A reader that finds its slot missing, or too far ahead, begins a resync as always.

@@ -200,7 +200,8 @@ function databaseRights({ role, may, database, databaseOwner, publicOwner }: Ser
 
 /**
  * Finds tables with vectors that other roles own. The fix grants the owner's role to pgquorum. If the owner can act as
- * a superuser, that would endanger the whole server, so the fix changes the owner of the tables instead.
+ * a superuser, that would endanger the whole server. If it is a member of pgquorum's role, the grant would be circular.
+ * In these cases the fix changes the owner of the tables instead.
  */
 function foreignTables(inspection: Reached): Finding[] {
   const { role, foreignTables: all } = inspection.facts;

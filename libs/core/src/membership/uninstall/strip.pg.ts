@@ -28,7 +28,10 @@ export interface KeptTable {
   readonly table: string;
 }
 
-/** Saves the users' values in plain tables, and returns these tables. Must run in a transaction. */
+/**
+ * Saves the losing rows of open conflicts, the CRDT fields and the embedding models of rows in plain tables. Returns
+ * these tables. Must run in a transaction.
+ */
 export async function keepValues(client: pg.Client): Promise<KeptTable[]> {
   const kept: KeptTable[] = [];
   for (const collection of await listCollections(client)) {

@@ -31,9 +31,10 @@ export interface MembershipChange {
   /** No steps: leave the joint membership. */
   readonly steps: readonly MembershipStep[];
   /**
+   * Whether the change passes through a joint membership, in which both the old and the new voters must agree:
    * - `single`: one step, never joint.
    * - `auto`: joint only if there are several steps; the leader then leaves the joint membership itself.
-   * - `joint`: always joint; the leader leaves it itself.
+   * - `joint`: always joint; the leader then leaves the joint membership itself.
    * - `joint-explicit`: always joint, until a change without steps is proposed.
    */
   readonly way: 'single' | 'auto' | 'joint' | 'joint-explicit';

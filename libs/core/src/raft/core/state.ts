@@ -105,7 +105,7 @@ export class NodeState {
     this.pass({ from: this.id, to, term, ...body });
   }
 
-  /** Drops the messages to this node that were not sent yet. */
+  /** Drops the unsent messages that are addressed to `to`. */
   unsend(to: NodeId): void {
     this.messages = this.messages.filter((message) => message.to !== to);
     this.promises = this.promises.filter((message) => message.to !== to);

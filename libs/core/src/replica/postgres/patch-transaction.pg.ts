@@ -352,8 +352,8 @@ function outcomeOf({ table, models }: PatchOptions, item: PatchItem, answers: An
 }
 
 /**
- * Reports which values a patch has left unchanged. That is known only for a plain table: in other tables, a trigger or
- * a rule may write the vector too.
+ * Reports which values a patch has left unchanged. If the patch updates the row, that is known only for a plain table:
+ * in other tables, a trigger or a rule may write the vector too.
  */
 function unchangedBy(
   table: CollectionTable,

@@ -52,8 +52,8 @@ export interface DirectLoadOptions {
 const roundTripMsMax = 20;
 
 /**
- * SQL: checks who reads the change log. No node can be added until the batch is committed, and a new change stream
- * begins only after that commit.
+ * SQL: checks who reads the change log. The set of nodes cannot change until the batch is committed, and a new change
+ * stream begins only after that commit.
  */
 const readersSql = `select pgquorum.check_members($1, $2), exists (select from pg_replication_slots s
   where s.database = current_database() and s.slot_name like '%\\_changes') as "hasStreams"`;

@@ -4,10 +4,11 @@
  * numbers, and Postgres keeps each node inside its range. A node that has used most of its range continues twenty
  * ranges later.
  *
- * The place of a range is its number modulo twenty, and each node has its own place. All state is in the catalog: the
- * start value is in the node's range, and the maximum ends in 98,999,997. The minimum is up to 19 below the range, and
- * this distance is the place of the very first node. The nth node that the cluster has ever had gets the nth place
- * after that one. pgquorum.skip_numbers and pgquorum.step_sequences have the rule in SQL. Pure.
+ * Ranges are counted from 0. The place of a range is that count modulo twenty, and each node has its own place. All
+ * state is in the catalog: the start value is in the node's range, and the maximum ends in 98,999,997. Except in range
+ * 0, the minimum is up to 19 below the range, and this distance is the place of the very first node. A node that joins
+ * a cluster that has had n nodes gets the nth place after that one, or the next free place. pgquorum.skip_numbers and
+ * pgquorum.step_sequences have the rule in SQL. Pure.
  */
 import { places, remainder, type NodeSequence } from './sequence-steps.ts';
 

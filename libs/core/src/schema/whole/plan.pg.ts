@@ -189,7 +189,7 @@ const nodeSql = `select (select coalesce(json_agg(t order by t.schema, t.name), 
   (select coalesce(json_agg(t), '[]') from pgquorum.changed_table t join pgquorum.collection c on c.name = t.collection
     where c.table_schema = any ($1::text[])) as changed`;
 
-/** Returns the nodes, with the one whose objects are copied first, and the tables that any node has. */
+/** Returns the nodes, and the tables that any node has. The first node is the source from which objects are copied. */
 async function survey(open: readonly Place[], request: SchemaRequest) {
   type Found = { tables: ListedTable[]; changed: ChangedTable[] };
   const found = await awaitAll(

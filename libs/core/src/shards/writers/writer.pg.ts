@@ -286,7 +286,7 @@ class NodeWriter implements AsyncDisposable {
     if (held.some(({ claim }) => claim.isOpen === undefined)) task?.yields.abort();
     // Stops the task if a node that it needs cannot serve any more. A statement on that node would wait for long.
     if (task !== undefined) return void (task.needs.every(canServe) || task.stop.abort());
-    // Gives up the leases of closed shards that this node does not hold, because it cannot merge their writes.
+    // Gives up the lease of a closed shard if this node does not store the shard, and so cannot merge its writes.
     for (const { shard, claim } of held) if (claim.isOpen !== true && !able.has(shard)) claim.giveUp.abort();
     const peers = nodes.filter((peer) => peer.name !== node.name && canServe(peer.name));
     const closed = held.filter(({ shard, claim }) => claim.isOpen !== true && able.has(shard));
