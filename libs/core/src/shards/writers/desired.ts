@@ -127,11 +127,11 @@ export function writerOrder(
   const fit = fitNodes(topology);
   const placed = { name: collection.name, ...collection.live };
   return (shard) => {
-    const wish = desiredWriterOf(desired, shard);
+    const desiredNode = desiredWriterOf(desired, shard);
     return placement
       .replicasOf(placed, shard as ShardNumber)
       .filter((name) => fit.includes(name))
-      .toSorted((a, b) => Number(b === wish) - Number(a === wish));
+      .toSorted((a, b) => Number(b === desiredNode) - Number(a === desiredNode));
   };
 }
 
