@@ -272,7 +272,7 @@ export async function commit(steps: Steps, options: RetryOptions): Promise<Commi
   }
 }
 
-/** Rolls back. If that fails, the caller still gets the original error, and the transaction ends by its timeout. */
+// If the rollback fails, the caller still gets the original error, and the transaction ends by its timeout.
 const abandon = (steps: Steps): Promise<void> => steps.rollback().catch(() => undefined);
 
 export function runFunction<T>(

@@ -92,7 +92,7 @@ async function* chunksOf(stream: ReadableStream<Uint8Array>, onRead?: (bytes: nu
       yield next.value;
     }
   } finally {
-    // `cancel` rejects only if the stream has failed, and that error was already thrown.
+    // Cancelling rejects only if the stream has failed, and that error was already thrown.
     await reader.cancel().catch(() => undefined);
   }
 }

@@ -234,7 +234,7 @@ test('an import says which items are wrong, and one that can not go on throws', 
   await expect(other.next()).rejects.toMatchObject({ code: 'idempotency_key_reused', status: 409 });
 });
 
-test('a signal ends a stream, and a position that is none is told', async () => {
+test('a signal ends a stream, and a position that is none is reported', async () => {
   const events = client.events({ signal: AbortSignal.timeout(100) });
   expect(await events.next()).toEqual({ done: true, value: undefined });
   await expect(client.changes('docs', { from: 'elsewhere' }).next()).rejects.toMatchObject({

@@ -268,7 +268,7 @@ test('a deadline and a cancellation end a write that waits', async () => {
   });
 });
 
-test('nodes, health, lag, replicas and conflicts are told', async () => {
+test('nodes, health, lag, replicas and conflicts are reported', async () => {
   expect(await call('pgquorum.v1.Cluster/ListNodes', {})).toMatchObject({
     items: [{ id: 'n1', number: 1, zone: 'z1' }, { id: 'n2' }, { id: 'n3' }],
   });

@@ -25,7 +25,7 @@ test('what keeps an edge from beginning stands in its source until it has begun'
   expect(await problem()).toBeNull();
   await state('creating');
   cluster.edge(0, 1);
-  await eventually('the problem is told', async () =>
+  await eventually('the problem is reported', async () =>
     (await problem())?.includes('is not yet registered as a source'),
   );
   await state('ready');
@@ -82,7 +82,7 @@ test('a change that the target refuses to keep aside ends no edge: its collectio
   const user = await cluster.client(1);
   await user.query(`begin; select from docs where id = 'a' for update`);
   await cluster.query(0, `update docs set metadata = '{"later": true}'`);
-  await eventually('it is told', async () => {
+  await eventually('it is reported', async () => {
     const rows = await cluster.query(1, `select from pgquorum.pause where missed and reason like '%never%'`);
     return rows.length === 1;
   });
@@ -114,7 +114,7 @@ test('what keeps a copy from going on is told until it is done', async () => {
   const ends = { cluster: 'test', origin, target };
   try {
     const copying = runUnlimitedCopier(ends, stopping.signal);
-    await eventually('what is in the way is told', async () =>
+    await eventually('what is in the way is reported', async () =>
       /^resync: it was asked for; collection docs is paused: .*no column note/.test((await problem()) ?? ''),
     );
     await cluster.query(1, 'alter table docs add column note text');

@@ -85,7 +85,7 @@ describe.each(logs)('through %s', (log) => {
         // One heartbeat per second, and some more that show verification that nodes have caught up.
         expect(beats).toBeLessThan(rows / 4);
       }
-      await eventually('it is told', async () => {
+      await eventually('it is reported', async () => {
         const reported = await happened(gateway);
         return reported.includes('began') && reported.at(-1) === 'ended';
       });

@@ -62,11 +62,14 @@ test('a slot that is gone, or made anew under the same name, is position_lost an
   expect(await cluster.query(1, 'select id from docs')).toEqual([]);
   expect(new Set(edge.failures.map(codeOf))).toEqual(new Set(['position_lost']));
   expect(
-    await cluster.query(1, 'select problem_since is not null as told from pgquorum.source where origin = 1'),
+    await cluster.query(
+      1,
+      'select problem_since is not null as reported from pgquorum.source where origin = 1',
+    ),
   ).toEqual([{ reported: true }]);
 });
 
-test('writes under a foreign replication mark are sent; if the slot may have skipped some, it says so', async () => {
+test('writes under a foreign replication origin are sent; if the slot may have skipped some, it says so', async () => {
   await using servers = await startServers({ count: 2 });
   await using cluster = await initOn(servers.nodes, { cluster: 'marks', collections: ['docs'] });
   const before = await SlotReading.start(cluster);

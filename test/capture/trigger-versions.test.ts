@@ -101,7 +101,7 @@ describe.each([18, 16] as const)('triggers on Postgres %i', (major) => {
     await sql('select pgquorum.fill_number_cache()');
     expect([await noted(), await origin('unconfirmed')]).toEqual([false, 1]);
     expect(
-      await sql('select last_value = pgquorum.server_start_us() as told from pgquorum.unconfirmed_us'),
+      await sql('select last_value = pgquorum.server_start_us() as reported from pgquorum.unconfirmed_us'),
     ).toEqual([{ reported: true }]);
     await sql(`update pgquorum.node set started = pg_postmaster_start_time()
       where setval('pgquorum.unconfirmed_us', pgquorum.server_start_us()) > 0`);

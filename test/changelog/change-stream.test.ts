@@ -276,7 +276,7 @@ test('earliest begins with all that is held', async () => {
   await insert(2, ['f1', 'f2']);
   await first.until(2);
   await using second = await listen(base(), { query: '?from=earliest', key });
-  await eventually('what came before is told', () => second.keys.includes('f2'));
+  await eventually('what came before is reported', () => second.keys.includes('f2'));
 });
 
 test('gRPC streams the messages of the change log with positions', async () => {
@@ -287,7 +287,7 @@ test('gRPC streams the messages of the change log with positions', async () => {
   stream.on('error', () => undefined); // cancelled below
   await eventually('it tells where it begins', () => messages.length > 0);
   await insert(0, ['g1', 'g2']);
-  await eventually('both changes are told', () => messages.length >= 3);
+  await eventually('both changes are reported', () => messages.length >= 3);
   expect(messages[1]).toMatchObject({
     position: '',
     change: { operation: 1, origin: 'n1', collection: 'docs', key: ['g1'], version: { origin: 1 } },

@@ -162,7 +162,7 @@ test('a stream resumes after any event that it has told, on the same node and on
   // If the node of an event no longer exists, the stream continues with another node by time, and repeats events that
   // overlap.
   await using moved = await Listener.open(second!.id.replace(/^[^.]+/, 'gone'));
-  await eventually('the other node has told the last', () =>
+  await eventually('the other node has reported the last', () =>
     moved.reported.some(({ data }) => data['conflictId'] === ids[2]),
   );
   expect(new Set(moved.reported.map(({ id }) => id)).size).toBe(moved.reported.length);
@@ -175,7 +175,7 @@ test('a stream goes on by the time where its node went back, before it is opened
   const [node, xid, arrival, atMs] = first.reported[0]!.id.split('.');
   await using resumed = await Listener.open(`${node}.${BigInt(xid!) + 1_000_000n}.${arrival}.${atMs}`);
   const next = await found('again');
-  await eventually('what came after is told', () =>
+  await eventually('what came after is reported', () =>
     resumed.reported.some(({ data }) => data['conflictId'] === next),
   );
   const client = new pg.Client(gateway.nodes.find(({ name }) => name === node)!.url);
@@ -236,7 +236,7 @@ test('gRPC streams the same', async () => {
   const call = client.stream('Replication', 'Events', { types: ['conflict'] });
   call.on('data', (event: Record<string, unknown>) => reported.push(event));
   const ended = new Promise((resolve) => call.on('error', resolve));
-  await eventually('both are told', async () => {
+  await eventually('both are reported', async () => {
     await found(`g${counter}`);
     return reported.length > 0 && listener.reported.length > 0;
   });
@@ -271,7 +271,7 @@ test('a position that is forgotten is refused, and a stream that ends with its g
   // In the order in which the gateway receives the events, which may differ from the order in which the conflicts were
   // found. Earlier events may still come in between.
   const ours = () => listener.reported.filter(({ data }) => ids.includes(data['conflictId'] as string));
-  await eventually('both are told', () => ours().length === 2);
+  await eventually('both are reported', () => ours().length === 2);
   const [first, second] = ours();
   const started = performance.now();
   await gateway[Symbol.asyncDispose]();
@@ -281,7 +281,7 @@ test('a position that is forgotten is refused, and a stream that ends with its g
   await using resumed = await Listener.open(first!.id);
   // A gateway that has just started may not reach that node yet. Then it continues with another node, with the events
   // of the last minutes.
-  await eventually('the event after it is told', () =>
+  await eventually('the event after it is reported', () =>
     resumed.reported.some(({ data }) => data['conflictId'] === second!.data['conflictId']),
   );
   for (const node of gateway.nodes) {

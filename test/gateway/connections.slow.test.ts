@@ -129,7 +129,7 @@ test('writes, reads, searches, streams of changes and changes of collections sha
     // A node that is too slow for so many requests returns 503.
     expect(statuses.filter((status) => status !== 503).every((status) => status === 200)).toBe(true);
     const last = (await upsert('last', 'consistency=one')).body as { results: { id: string }[] };
-    await eventually('the changes are told', () =>
+    await eventually('the changes are reported', () =>
       listener.changes.some(({ key }) => key === last.results[0]!.id),
     );
   }

@@ -285,7 +285,7 @@ test('a node that joins, leaves or has missed changes says so', async () => {
 
 test('what was told is not told again by a replicator that starts', async () => {
   await activeAgain();
-  await eventually('all of it is told', async () => {
+  await eventually('all of it is reported', async () => {
     const rows = await gateway.sql<{ state: string }>(
       0,
       `select state from pgquorum.watched where kind <> 'lag'`,

@@ -343,7 +343,7 @@ test('shards that are on some of the nodes come once, each from one that holds i
   expect(rows).toEqual(expect.not.arrayContaining([expect.objectContaining({ embedding: [9, 9] })]));
 });
 
-test('rows that no version knows of are missed, and that is told', async () => {
+test('rows that no version knows of are missed, and that is reported', async () => {
   await gateway.sql(
     0,
     'create table public.items (a int, b text collate "C", v vector(2), primary key (a, b))',

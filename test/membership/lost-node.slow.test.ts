@@ -86,7 +86,7 @@ async function lose(log: LogName): Promise<void> {
 
   await cluster.servers[2]!.start();
   await third!.start();
-  await eventually('it is told', async () =>
+  await eventually('it is reported', async () =>
     (
       await cluster.query<{ problem: string | null }>(
         2,

@@ -457,7 +457,7 @@ test('a list with a token reads a replica that has the write, and waits if there
   );
   const tokenOf = (id: string) =>
     encodeToken({ collection: 'notes', writes: [{ id, dot: dotOf(version!) }], positions: [] });
-  const filter = { reported: 1 };
+  const filter = { told: 1 };
   expect(await idsOf('notes', { filter })).toEqual([]);
   expect(await idsOf('notes', { filter, token: tokenOf('told') })).toEqual(['told']);
   expect((await post('notes/vectors/count?timeoutMs=200', { token: tokenOf('never') })).status).toBe(504);

@@ -234,7 +234,7 @@ describe('a caller', () => {
       return bodies;
     });
     let counter = 10;
-    await eventually('both are told', async () => {
+    await eventually('both are reported', async () => {
       const record = { collection: 'docs', key: 'a secret key', row: { id: 'a' }, counter: ++counter };
       await addRecord(gateway, record);
       return reported.every(({ length }) => length > 0);

@@ -90,7 +90,7 @@ test('who follows the changes is told of an update whose row has moved away sinc
   const vector = `[${Array.from({ length: 1000 }, (_, at) => Math.sin(at)).join(',')}]`;
   const listener = await listen(base);
   await clients[0]!.query(`insert into docs values ('k', $1, '{"at": 1}')`, [vector]);
-  await eventually('the insert is told', () => listener.keys.includes('k'));
+  await eventually('the insert is reported', () => listener.keys.includes('k'));
   const { last } = listener;
   await listener.close();
   // The embedding does not change, so the WAL does not have it.
@@ -100,7 +100,7 @@ test('who follows the changes is told of an update whose row has moved away sinc
   await untilPlaced(cluster, 'docs');
   await clients[0]!.query(`insert into docs values ('later', $1, '{}')`, [vector]);
   await using again = await listen(base, { from: last });
-  await eventually('what came later is told', () => again.keys.includes('later'));
+  await eventually('what came later is reported', () => again.keys.includes('later'));
   expect(again.changes.filter(({ key }) => key === 'k').map(({ row }) => row?.['metadata'])).toContainEqual({
     at: 2,
   });

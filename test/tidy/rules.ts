@@ -276,7 +276,7 @@ const words: Rule = {
           privateWords.test(line) ? [`${file.path}:${at + 1}: ${line.trim()}`] : [],
         )
       : [],
-  broken: { path: 'docs/x.md', text: 'The write is beaten.' },
+  broken: { path: 'libs/x.md', text: 'The write is beaten.' },
 };
 
 export const rules: readonly Rule[] = [

@@ -140,11 +140,7 @@ export class Laws {
   granted({ resource, epoch }: Fence, holder: string): void {
     this.#world.note('grant', `${resource} ${epoch} to ${holder}`);
     const decided = this.#holders.get(epoch)?.get(resource);
-    this.require(
-      'epochs',
-      decided === holder,
-      `${holder} is reported epoch ${epoch}, which is of ${decided}`,
-    );
+    this.require('epochs', decided === holder, `${holder} is given epoch ${epoch}, which is of ${decided}`);
     if (epoch <= (this.#granted.get(resource) ?? 0)) return;
     this.#granted.set(resource, epoch);
     this.#beliefs = this.#beliefs.filter((belief) => {

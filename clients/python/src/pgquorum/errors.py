@@ -294,8 +294,8 @@ class TextRefused(PgquorumError):
 
 
 class ChangeRefused(PgquorumError):
-    """This part of a collection cannot be changed. Keep what the definition has, and add to it: a CRDT field with
-    another name, or a model at the end of the list.
+    """This part of a collection cannot be changed. Add a CRDT field with another name, or append the new model to
+    the old list.
     """
 
     code = "change_refused"
@@ -634,7 +634,7 @@ class PgDumpFailed(PgquorumError):
 
 
 class JobNotCancellable(PgquorumError):
-    """The job can no longer be cancelled. `pgquorum jobs wait <id>` waits for its end, and shows its result."""
+    """The job can no longer be cancelled. Wait for its end and read its result with `pgquorum jobs wait <id>`."""
 
     code = "job_not_cancellable"
 

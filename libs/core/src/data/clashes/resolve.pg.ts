@@ -163,13 +163,15 @@ class Round {
    */
   async #applyParked(parked: readonly ParkedChange[]): Promise<void> {
     const [session, { node, nodes, logger }] = [this.#session, this.#options];
+    await using stack = new AsyncDisposableStack();
     const applier = new ParkedApplier({ target: node, nodes: nodes.all, logger });
+    stack.defer(() => applier.close());
     const oldestFirst = parked.toReversed();
     const apply = () => applier.apply(session, oldestFirst, { lockTimeoutMs: 300 });
     await applyTogether(
       oldestFirst.map(({ change }) => change),
       { node: node.address, logger, retries: 1, session: () => session, apply },
-    ).finally(() => applier.close());
+    );
   }
 
   async #replay(number: string): Promise<'replayed' | 'locked' | 'refused'> {

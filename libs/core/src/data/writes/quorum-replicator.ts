@@ -180,7 +180,7 @@ export class QuorumReplicator {
         if (arrived.has(key) && (isConfirmed || key.dots.every(({ origin }) => origin === number)))
           addHolder(key, node, arrived.get(key));
     });
-    await within(deadline, Promise.all(arriving)).catch(() => undefined); // `key.holders` has the result
+    await within(deadline, Promise.all(arriving)).catch(() => undefined); // the result is in `key.holders`
   }
 
   /** Replicates writes from their coordinators to the other replicas. Returns the nodes that have each write. */

@@ -87,7 +87,7 @@ export async function addWitness(witness: NodeAddress, options: WitnessOptions):
       if (!hasCode(undoing, 'replicas_unavailable')) throw undoing;
       throw new PgquorumError(
         'replicas_unavailable',
-        `witness ${name} could not be added, and the cluster cannot decide now to take it back: repeat the ` +
+        `witness ${name} could not be added, and the cluster cannot decide now to remove it again: repeat the ` +
           `request, or remove the witness with pgquorum nodes remove ${name}`,
         { cause },
       );

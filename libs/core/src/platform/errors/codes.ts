@@ -310,8 +310,7 @@ export const errorCodes = {
     'FAILED_PRECONDITION',
     false,
     'This part of a collection cannot be changed',
-    'Keep what the definition has, and add to it: a CRDT field with another name, or a model at the end of the' +
-      ' list.',
+    'Add a CRDT field with another name, or append the new model to the old list.',
   ),
   not_supported: entry(
     400,
@@ -652,7 +651,7 @@ export const errorCodes = {
     'FAILED_PRECONDITION',
     false,
     'The job can no longer be cancelled',
-    '`pgquorum jobs wait <id>` waits for its end, and shows its result.',
+    'Wait for its end and read its result with `pgquorum jobs wait <id>`.',
   ),
   job_cancelled: entry(
     409,

@@ -82,8 +82,7 @@ export function checkCollectionName(name: string): void {
   if (!/^[a-z][a-z0-9_]{0,47}$/.test(name))
     throw new PgquorumError(
       'invalid_request',
-      'the name of a collection must begin with a letter, and have at most 48 lower-case letters, digits and ' +
-        'underscores',
+      'a collection name must begin with a letter, and have at most 48 lower-case letters, digits and underscores',
     );
 }
 

@@ -8,7 +8,6 @@ import { cutover, lastingFence } from '../../cluster/edges/door.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { actions } from '../../platform/errors/actions.ts';
 import { hasCode, PgquorumError } from '../../platform/errors/error.ts';
-import { createLogger } from '../../platform/observability/logger.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import type { Session } from '../../postgres/sessions.pg.ts';
 import { deadlineIn, within } from '../../postgres/deadline.ts';
@@ -222,6 +221,8 @@ export class Drain {
     const report = emptyReport();
     try {
       // The comparison logs only repairs, and makes none here. So its logger is silent.
+      // It is loaded only here, so that commands such as `pgquorum status` start without it.
+      const { createLogger } = await import('../../platform/observability/logger.ts');
       const logger = createLogger({ app: 'detach', level: 'silent' });
       const options = { cluster: this.#cluster, collection, nodes, catchUpMs, logger, signal };
       await using pass = await CollectionPass.open(
