@@ -75,7 +75,10 @@ export async function startWeaviateCluster(program: string): Promise<WeaviateClu
   const servers: GuardedServer[] = [];
   for (const place of places) {
     const { gossip, http } = portsOf(place);
-    if (await listens(gossip)) throw new Error(`port ${gossip} is in use: stop the other Weaviate`);
+    // A server of the last round keeps its ports for a moment after it was killed.
+    const isFree = async (): Promise<boolean> => !(await listens(gossip));
+    if (!(await until(isFree, { everyMs: 100, withinMs: 10_000 })))
+      throw new Error(`port ${gossip} is in use: stop the other Weaviate`);
     const folder = join(root, nameOf(place));
     const args = ['--host', '127.0.0.1', '--port', String(http), '--scheme', 'http'];
     const server = await startGuarded({ folder, command: program, args, env: settingsOf(place, folder) });

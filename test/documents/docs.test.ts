@@ -50,6 +50,11 @@ test.each<[string, () => string]>([
   ['libs/client/calls.ts', clientCalls],
   ...[...protos].map(([file, text]): [string, () => string] => [protoFolder + file, () => text]),
   ...[...pythons].map(([file, text]): [string, () => string] => [pythonFolder + file, () => text]),
+  [
+    'docs/images/benchmarks.svg',
+    () =>
+      execFileSync(process.execPath, [join(projectRoot, 'scripts/bench-chart.mjs')], { encoding: 'utf8' }),
+  ],
   ['clients/python/LICENSE', () => page('LICENSE')],
 ])('%s says what the code says', async (file, make) => {
   const path = join(projectRoot, file);

@@ -17,6 +17,7 @@ import { program } from '../cli/run.ts';
 import { startGateway, type TestGateway } from '../support/gateway-fixture.ts';
 
 const page = (path: string): string => readFileSync(join(projectRoot, path), 'utf8');
+export const readme = page('README.md');
 export const firstSteps = page('docs/start/first-steps.md');
 export const pythonGuide = page('docs/guides/python.md');
 

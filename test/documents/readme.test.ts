@@ -5,7 +5,7 @@
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { eventually } from '#testing/wait.ts';
 import { print } from './examples.ts';
-import { firstSteps, psqlAvailable, readmeCluster, type ReadmeCluster } from './readme-cluster.ts';
+import { firstSteps, psqlAvailable, readme, readmeCluster, type ReadmeCluster } from './readme-cluster.ts';
 
 const available = await psqlAvailable();
 if (!available) process.stderr.write(`skipped: psql in the first steps (there is none on this machine)\n`);
@@ -16,6 +16,12 @@ beforeAll(async () => {
   cluster = await readmeCluster();
 });
 afterAll(async () => cluster?.[Symbol.asyncDispose]());
+
+test('the lines of the README write and search', async () => {
+  const lines = ['create notes', 'put notes east', 'put notes north', 'search notes'];
+  const printed = await cluster.shell(...lines.map((part) => cluster.command(part, readme)));
+  expect(printed).toMatch(/^ID .*\nnorth .*\n$/m);
+});
 
 test('a collection and a write', async () => {
   expect(await cluster.shell(cluster.command('collections create docs'))).toContain('docs is ready');

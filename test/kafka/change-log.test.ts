@@ -48,7 +48,7 @@ describeWithKafka('the topic of an origin', () => {
     expect(topics[0]!.partitions.length).toBe(partitions);
   });
 
-  test('gets those settings when somebody else made it, but for what was chosen for it, which is reported', async () => {
+  test('gets those settings when somebody else made it, but for those chosen for it, which are reported', async () => {
     const log = await newLog();
     await withAdmin(log, (admin) =>
       admin.createTopics({
