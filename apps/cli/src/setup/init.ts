@@ -103,7 +103,7 @@ async function save(nodes: readonly NodeAddress[], cli: Cli): Promise<void> {
   if (existsSync(settingsFile)) {
     if (!isOverridden && isDeepStrictEqual(cli.settings.nodes, nodes)) return;
     await cli.confirm(
-      `${settingsFile} exists. These databases will replace its nodes; its other settings stay.`,
+      `${settingsFile} exists. These databases will be its only nodes; its other settings stay.`,
     );
   }
   changeSettingsFile({ PGQUORUM_NODES: nodes, PGQUORUM_DISCOVERY: undefined });

@@ -74,7 +74,7 @@ export async function findProgram(
   throw new PgquorumError(
     'pg_dump_missing',
     `${problem}. Install ${name} ${major} or newer (Debian: postgresql-client-${major}) where pgquorum runs, ` +
-      'or set PGQUORUM_PG_BIN to its folder',
+      'or set PGQUORUM_PG_BIN to its folder. Gateways and replicators read that setting when they start',
   );
 }
 
