@@ -6,7 +6,7 @@
  * Invariant: a version is stored, and an offset is committed, only after the handler has returned.
  */
 import kafkajs, { type ConsumerConfig, type KafkaConfig } from 'kafkajs';
-import { header } from '#core/changelog/door.ts';
+import { header } from '#core/changelog/encoding/codec.ts';
 import { backoffMs } from '#core/platform/backoff.ts';
 import { sleep } from '#core/platform/runtime.ts';
 import { addCodecs } from './compression.kafka.ts';

@@ -20,7 +20,7 @@ import kafkajs, {
   type PartitionAssigner,
 } from 'kafkajs';
 import { clearTimer, pause, setRepeatingTimer } from '#core/platform/runtime.ts';
-import { header } from '#core/changelog/door.ts';
+import { header } from '#core/changelog/encoding/codec.ts';
 import { gapIn, headerOf, type Gap, type Partition, type ReceivedMessage } from './message.ts';
 
 /** What stays the same from one member to the next. */

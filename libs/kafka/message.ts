@@ -2,7 +2,9 @@
  * The messages of a cluster's topics as consumers get them, whatever their format. They have the fields of the
  * gateway's stream of changes, and the same code makes them.
  */
-import { changeCodec, changeJson, CLOUD_EVENT, eventId, header, PROTOBUF } from '#core/changelog/door.ts';
+import { changeCodec, eventId, header, PROTOBUF } from '#core/changelog/encoding/codec.ts';
+import { changeJson } from '#core/changelog/encoding/change-json.ts';
+import { CLOUD_EVENT } from '#core/changelog/encoding/cloud-event.ts';
 import { formatTopicName, topicName } from '#core/model/names.ts';
 import { versionOrder } from '#core/model/versioning/version.ts';
 import type { Metadata, TransactionPlace } from '../client/types.ts';

@@ -16,7 +16,7 @@ import type { Settings } from '#core/platform/config/settings.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import type { Logger } from '#core/platform/observability/logger.ts';
 import { limitsOf } from '#core/platform/bandwidth/limits.ts';
-import { kafkaAddress } from '#core/changelog/door.ts';
+import { kafkaAddress } from '#core/changelog/kafka/address.ts';
 import { Limiters } from '#core/platform/bandwidth/limiter.ts';
 import { createRegistry } from '#core/platform/observability/metrics.ts';
 import { monotonicMs } from '#core/platform/runtime.ts';

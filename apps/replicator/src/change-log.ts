@@ -11,18 +11,17 @@ import {
   type SourceState,
 } from '#core/changelog/door.pg.ts';
 import { changeFormats } from '#core/platform/config/settings.ts';
+import { changeCodec } from '#core/changelog/encoding/codec.ts';
+import { CloudEventEncoder } from '#core/changelog/encoding/cloud-event.ts';
 import {
-  changeCodec,
-  CloudEventEncoder,
   DebeziumEncoder,
-  kafkaAddress,
-  kafkaProblem,
   lsnText,
   type ChangeLogReader,
   type ChangeLogWriter,
   type DebeziumOptions,
   type Positions,
 } from '#core/changelog/door.ts';
+import { kafkaAddress, kafkaProblem } from '#core/changelog/kafka/address.ts';
 import {
   deleteTopics,
   KafkaLogReader,

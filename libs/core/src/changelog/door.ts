@@ -1,16 +1,12 @@
-/** What changelog/ offers to the other modules and to the applications. Nothing here talks to a server. */
+/** What changelog/ offers to the other rooms and to the applications. Nothing here talks to a server. */
 export { lsnFromText, lsnText } from './lsn.ts';
 export type { ChangeLogReader, ChangeLogWriter, Positions } from './port.ts';
 
-export { changeJson, operationOf } from './encoding/change-json.ts';
-export { CLOUD_EVENT, CloudEventEncoder } from './encoding/cloud-event.ts';
-export { changeCodec, changeType, eventId, header, PROTOBUF } from './encoding/codec.ts';
 export { DebeziumEncoder, type DebeziumOptions } from './encoding/debezium.ts';
 export { numericBytes, numericText } from './encoding/json-value.ts';
 export type { Commit } from './encoding/message.ts';
 export { TransactionPlaces, type PlacedChange } from './encoding/transaction-places.ts';
 
-export { kafkaAddress, kafkaProblem, kafkaProblemPattern } from './kafka/address.ts';
 export { beforeAll, offsetOf } from './kafka/offset-position.ts';
 
 export { ChangeChannel } from './streams/channel.ts';

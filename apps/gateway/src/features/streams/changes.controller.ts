@@ -2,7 +2,8 @@
 import { Controller, Inject, Param, Req, Res } from '@nestjs/common';
 import type { FastifyReply, FastifyRequest } from 'fastify';
 import { api } from '#api/catalog.ts';
-import { changeCodec, changeJson, changeType, operationOf } from '#core/changelog/door.ts';
+import { changeCodec, changeType } from '#core/changelog/encoding/codec.ts';
+import { changeJson, operationOf } from '#core/changelog/encoding/change-json.ts';
 import { Nodes } from '#core/cluster/nodes/door.pg.ts';
 import { unknownField } from '#core/platform/requests/fields.ts';
 import { monotonicMs, wallClockText } from '#core/platform/runtime.ts';

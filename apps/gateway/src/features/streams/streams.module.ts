@@ -1,5 +1,7 @@
 import { Module } from '@nestjs/common';
-import { ChangeChannel, changeCodec, ChangeStreams, kafkaAddress } from '#core/changelog/door.ts';
+import { ChangeChannel, ChangeStreams } from '#core/changelog/door.ts';
+import { changeCodec } from '#core/changelog/encoding/codec.ts';
+import { kafkaAddress } from '#core/changelog/kafka/address.ts';
 import { KafkaSource } from '#core/changelog/door.kafka.ts';
 import { WalSource } from '#core/changelog/door.pg.ts';
 import { Nodes } from '#core/cluster/nodes/door.pg.ts';

@@ -8,7 +8,7 @@
  *
  * The name of a file says where it begins and ends, so a listing shows every gap.
  */
-import { changeCodec, PROTOBUF } from '../../changelog/door.ts';
+import { changeCodec, PROTOBUF } from '../../changelog/encoding/codec.ts';
 import type { Change, KeyTexts, Position, RowDelta, TableImage } from '../../model/changes/change.ts';
 import { isWholeRow } from '../../model/changes/delta.ts';
 import type { HlcValue, NodeNumber } from '../../model/clocks/dot.ts';

@@ -2,7 +2,7 @@
  * The write set of a transaction: the whole state of each written key, with the version that it got in the prepared
  * transaction. To redo a part is to merge these states. So a redo may be repeated, and never replaces a later write.
  */
-import { changeCodec, PROTOBUF } from '../../changelog/door.ts';
+import { changeCodec, PROTOBUF } from '../../changelog/encoding/codec.ts';
 import type { WriteChange } from '../../model/changes/change.ts';
 import type { TransactionPart } from '../topology/transaction-state.ts';
 

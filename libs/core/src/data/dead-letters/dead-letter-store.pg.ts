@@ -3,7 +3,7 @@
  * those that did not answer.
  */
 import type pg from 'pg';
-import { changeCodec } from '../../changelog/door.ts';
+import { changeCodec } from '../../changelog/encoding/codec.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { isNodeFailure } from '../../postgres/classify.ts';
 import type { Deadline } from '../../postgres/deadline.ts';

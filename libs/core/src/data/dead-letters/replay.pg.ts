@@ -16,7 +16,7 @@ import {
 } from '../../replication/door.pg.ts';
 import { nothingWritten, replayedSql, triedSql, type ApplyCounts } from '../../replication/door.ts';
 import { isDataChange, keyText, type Change, type DataChange } from '../../model/changes/change.ts';
-import { changeCodec } from '../../changelog/door.ts';
+import { changeCodec } from '../../changelog/encoding/codec.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import type { Node } from '../../cluster/nodes/door.pg.ts';

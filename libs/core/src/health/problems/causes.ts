@@ -2,7 +2,7 @@
  * Explains the text of an error. Errors reach health as texts, because other processes have stored them. Postgres
  * errors are matched by their SQLSTATE where possible, since the server may write its messages in any language. Pure.
  */
-import { kafkaProblemPattern } from '../../changelog/door.ts';
+import { kafkaProblemPattern } from '../../changelog/kafka/address.ts';
 import { actions, advise, type Advice } from '../../platform/errors/actions.ts';
 import { describePrepared, howToEndPrepared } from '../../postgres/lock-holder.ts';
 import { sqlStateInText } from '../../postgres/sqlstate.ts';

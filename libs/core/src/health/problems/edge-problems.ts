@@ -1,5 +1,5 @@
 /** The problems of replication between nodes that can be reached. Pure. */
-import { kafkaProblemPattern } from '../../changelog/door.ts';
+import { kafkaProblemPattern } from '../../changelog/kafka/address.ts';
 import { actions, advise } from '../../platform/errors/actions.ts';
 import { describeEdge, describePause, failingEdges, isSilent, type Edge } from '../status/status.ts';
 import {
