@@ -1,4 +1,4 @@
-/** The exports of shards/ that talk to servers, for the other folders of libs/core and for the applications. */
+/** What shards/ offers to the other rooms and to the applications. These parts talk to servers. */
 export { emptyNode } from './moves/empty.pg.ts';
 export {
   changeFactorWork,
