@@ -163,9 +163,7 @@ class Round {
    */
   async #applyParked(parked: readonly ParkedChange[]): Promise<void> {
     const [session, { node, nodes, logger }] = [this.#session, this.#options];
-    await using stack = new AsyncDisposableStack();
-    const applier = new ParkedApplier({ target: node, nodes: nodes.all, logger });
-    stack.defer(() => applier.close());
+    await using applier = new ParkedApplier({ target: node, nodes: nodes.all, logger });
     const oldestFirst = parked.toReversed();
     const apply = () => applier.apply(session, oldestFirst, { lockTimeoutMs: 300 });
     await applyTogether(

@@ -18,7 +18,7 @@ interface ParkedApplierOptions {
   readonly logger: Logger;
 }
 
-export class ParkedApplier {
+export class ParkedApplier implements AsyncDisposable {
   readonly #options: ParkedApplierOptions;
   readonly #fetcher: StateFetcher;
   /**
@@ -93,7 +93,7 @@ export class ParkedApplier {
   }
 
   /** Closes the connections to other nodes. They are opened again when they are needed. */
-  close(): Promise<void> {
+  [Symbol.asyncDispose](): Promise<void> {
     return this.#fetcher[Symbol.asyncDispose]();
   }
 }

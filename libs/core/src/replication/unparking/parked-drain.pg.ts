@@ -126,7 +126,7 @@ class ParkedDrain {
       }
     } finally {
       await this.session?.close();
-      await this.applier.close();
+      await this.applier[Symbol.asyncDispose]();
     }
   }
 
@@ -137,7 +137,7 @@ class ParkedDrain {
       const isAny = await checks.isAny(anyParkedSql);
       onHealthy?.();
       if (!isAny) {
-        await this.applier.close();
+        await this.applier[Symbol.asyncDispose]();
         return false;
       }
       this.session ??= await ApplySession.open({
