@@ -100,10 +100,12 @@ export const backupAct: Act = { faults: ['changes parked during a backup'] };
 
 /**
  * Each kind of fault once, in an order that the seed chooses. The first node runs the transactions. Backups begin near
- * the end, because most acts would begin a new one, and that takes longer than the act.
+ * the end, because most acts would begin a new one, and that takes longer than the act. A removed node cannot return,
+ * so each round has a spare database of its own that joins and leaves, as long as there is one.
  */
-export function actsOf({ cluster, choice, initialNodes }: Run, { withSpare = true } = {}): Act[] {
-  const spare = initialNodes.length;
+export function actsOf({ cluster, choice, initialNodes }: Run, round = 0): Act[] {
+  const spare = initialNodes.length + round;
+  const withSpare = spare < cluster.nodes.length;
   const acts: Act[] = [
     { faults: ['region cut off'], place: 0 },
     { faults: ['server frozen'] },

@@ -63,9 +63,10 @@ test(
   `${minutes} minutes of all workloads under all faults lose nothing, and nothing grows`,
   async () => {
     using priority = raisePriority(process.pid, -15);
-    const regions = ['eu', 'us', 'asia', 'eu', 'us', 'asia', 'asia'];
+    const regions = ['eu', 'us', 'asia', 'eu', 'us', 'asia', 'asia', 'us'];
     await using cluster = await startChaosCluster({
       count: 6,
+      spare: 2,
       regions,
       gateways: 3,
       brokers: 'regional',
@@ -77,9 +78,8 @@ test(
     if (priority === null) run.say('the links run without priority: with few cores, requests may time out');
     const endSeconds = run.seconds + minutes * 60;
     await play(run, [backupAct], tempo);
-    // The spare node joins and leaves in the first round.
-    for (let withSpare = true; run.seconds < endSeconds; withSpare = false)
-      for (const act of actsOf(run, { withSpare })) {
+    for (let round = 0; run.seconds < endSeconds; round++)
+      for (const act of actsOf(run, round)) {
         const isVisiting = cluster.places.length > run.initialNodes.length;
         if (run.seconds < endSeconds || isVisiting) await play(run, [act], tempo);
       }
