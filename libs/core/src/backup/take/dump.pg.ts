@@ -7,7 +7,7 @@ import { tableNameOf } from '../../collections/definition.ts';
 import { versionTable } from '../../collections/trigger.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { failpoint } from '../../platform/faults/failpoint.ts';
-import { awaitAll } from '../../postgres/await-all.ts';
+import { awaitAll, inLanes } from '../../postgres/await-all.ts';
 import { endOfRows } from '../format/backups.ts';
 import {
   dumpFolder,
@@ -125,6 +125,12 @@ async function readTies({ snapshot }: Holding, { table }: CollectionRow): Promis
   return rows[0]!.ties;
 }
 
+/**
+ * Even a small table needs a dozen round trips to each node, so nodes are dumped at the same time. Their number is
+ * limited, because each file on its way to S3 holds its current parts in memory.
+ */
+const nodesAtOnce = 6;
+
 export class DumpWriter {
   readonly files: BackupFile[] = [];
   readonly #target: BackupTarget;
@@ -146,8 +152,7 @@ export class DumpWriter {
   }
 
   async write({ collection, holdings, rows }: PlannedCollection): Promise<BackupCollection> {
-    const written = [];
-    for (const holding of holdings) written.push(await this.#dump(collection, holding));
+    const written = await inLanes(holdings, nodesAtOnce, (holding) => this.#dump(collection, holding));
     const { name, epoch, table, definition } = collection;
     const dumps = written.map(({ dump }) => dump);
     // Prefer the number of dumped rows to that of versions: a table that is being attached has rows without versions.

@@ -7,7 +7,7 @@ import type { NodeAddress } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { quoteName, quoteTable } from '../../postgres/identifier.ts';
 import { Sessions } from '../../postgres/sessions.pg.ts';
-import { awaitAll } from '../../postgres/await-all.ts';
+import { awaitAll, inLanes } from '../../postgres/await-all.ts';
 import { dryRun } from '../../postgres/transaction.pg.ts';
 import { describeChange, type ChangedTable } from '../../collections/changed-table.ts';
 import { tableNameOf } from '../../collections/definition.ts';
@@ -296,7 +296,7 @@ async function rowRefusals(
 ): Promise<Refusal[]> {
   const refusals: Refusal[] = [];
   const compared = request.merge === undefined ? tables.filter(({ action }) => action === 'attach') : [];
-  await inLanes(compared, async (one) => {
+  await inLanes(compared, tablesAtOnce, async (one) => {
     const holders = nodes.filter(({ name }) =>
       one.nodes.some(({ node, table }) => node === name && table?.hasRows),
     );
@@ -317,20 +317,4 @@ async function rowRefusals(
 }
 
 /** Each table that is worked on takes a connection to each node. */
-const tablesAtOnce = 6;
-
-/**
- * Runs `work` for several tables at once. After a failure it begins no further table, and throws when the running ones
- * have ended.
- */
-export async function inLanes<T>(tables: readonly T[], work: (table: T) => Promise<void>): Promise<void> {
-  const left = [...tables];
-  const lane = async (): Promise<void> => {
-    try {
-      while (left.length > 0) await work(left.shift()!);
-    } finally {
-      left.length = 0;
-    }
-  };
-  await awaitAll(Array.from({ length: tablesAtOnce }, lane));
-}
+export const tablesAtOnce = 6;
