@@ -10,9 +10,11 @@ import { createServer, type AddressInfo } from 'node:net';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { projectRoot } from '#core/platform/config/project-root.ts';
+import { finish, median, show, title, whole } from './setup/figures.ts';
 
 const script = process.argv[2] ?? join(projectRoot, 'scripts/run.mjs');
 const rounds = 7;
+const goalMs = 300;
 
 /** The time of the processes that this one has waited for. /proc counts it in hundredths of a second. */
 function endedChildrenMs(): number {
@@ -59,12 +61,7 @@ async function measure(
   return [wallMs, cpuMs];
 }
 
-const median = (values: number[]): string =>
-  values
-    .toSorted((a, b) => a - b)
-    [values.length >> 1]!.toFixed(0)
-    .padStart(4);
-
+title('from the call of a command until its first connection');
 for (const [line, through] of [
   ['--version', 'gateway'],
   ['help', 'gateway'],
@@ -79,6 +76,11 @@ for (const [line, through] of [
   await measure(line, through);
   const all = [];
   for (let round = 0; round < rounds; round++) all.push(await measure(line, through));
-  const times = `${median(all.map(([wallMs]) => wallMs))} ms, processor ${median(all.map(([, cpuMs]) => cpuMs))} ms`;
-  process.stdout.write(`${line.padEnd(22)}${through.padEnd(11)}${times}\n`);
+  const [wallMs, cpuMs] = [median(all.map(([ms]) => ms)), median(all.map(([, ms]) => ms))];
+  show({
+    name: `${line}, through the ${through}`,
+    value: `${whole(wallMs)} ms, processor ${whole(cpuMs)} ms`,
+    goal: { text: `at most ${goalMs} ms`, met: wallMs <= goalMs },
+  });
 }
+finish();

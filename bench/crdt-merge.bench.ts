@@ -10,6 +10,7 @@ import type { CrdtFields } from '#core/model/crdt/field.ts';
 import type { Operations } from '#core/model/crdt/operation.ts';
 import { mergeCrdt, type CrdtState, type SeenCrdt } from '#core/model/crdt/state.ts';
 import type { HlcValue, NodeNumber } from '#core/model/clocks/dot.ts';
+import { finish, median, show, title, whole } from './setup/figures.ts';
 
 const fields: CrdtFields = { likes: 'g-counter', stock: 'pn-counter', title: 'lww-register', tags: 'or-set' };
 const rounds = 15;
@@ -112,20 +113,11 @@ function round({ state, operations, request }: Shape, count: number): number {
   return Number(nanoseconds) / 1e9;
 }
 
-const median = (values: readonly number[]): number =>
-  [...values].sort((a, b) => a - b)[Math.floor(values.length / 2)]!;
-
-let baseline: number | undefined;
-process.stdout.write(
-  `${'operation and merge'.padEnd(36)}${'a second'.padStart(12)}${'us each'.padStart(9)}${'ratio'.padStart(8)}\n`,
-);
+title('operations on CRDT fields, each with a merge');
 for (const [name, shape] of Object.entries(shapes)) {
   const count = shape.request === undefined ? operationsPerRound : operationsPerRound / 10;
   const rate = count / median(Array.from({ length: rounds }, () => round(shape, count)));
-  baseline ??= rate;
-  process.stdout.write(
-    `${name.padEnd(36)}${Math.round(rate).toLocaleString('en').padStart(12)}` +
-      `${(1e6 / rate).toFixed(2).padStart(9)}${(rate / baseline).toFixed(2).padStart(8)}\n`,
-  );
+  show({ name, value: `${whole(rate)} a second` });
 }
 if (merged === 0) throw new Error('nothing was merged');
+finish();

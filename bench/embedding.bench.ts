@@ -96,6 +96,7 @@ for (const name of chosen(['remote', 'local'] as const)) {
     value: `${whole(median(imported))}/s`,
     ratio,
     against: 'the endpoint alone',
+    goal: { text: 'at least 0.9', met: ratio >= 0.9 },
   });
 }
 await replicator.stop();

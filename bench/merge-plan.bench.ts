@@ -11,9 +11,11 @@ import { writeLocally } from '#core/model/versioning/local-write.ts';
 import { absentState, deltaState, noRequests, type KeyState } from '#core/model/versioning/merge.ts';
 import { noHorizon } from '#core/model/versioning/purge.ts';
 import type { NodeNumber } from '#core/model/clocks/dot.ts';
+import { finish, median, show, title, whole } from './setup/figures.ts';
 
 const keys = 20_000;
 const rounds = 15;
+const goalRate = 300_000;
 
 interface Case {
   readonly local: KeyState<RowSource>;
@@ -81,11 +83,6 @@ const shapes: Readonly<Record<string, (at: number) => Case>> = {
   }),
 };
 
-function median(values: readonly number[]): number {
-  const sorted = [...values].sort((a, b) => a - b);
-  return sorted[Math.floor(sorted.length / 2)]!;
-}
-
 /** Uses the results, so that the optimizer cannot remove the work. */
 let written = 0;
 function keysPerSecond(cases: readonly Case[]): number {
@@ -98,16 +95,11 @@ function keysPerSecond(cases: readonly Case[]): number {
   return cases.length / median(seconds);
 }
 
-let baseline: number | undefined;
-process.stdout.write(
-  `${'change'.padEnd(38)}${'keys/s'.padStart(12)}${'us/key'.padStart(9)}${'ratio'.padStart(8)}\n`,
-);
+title('planning what a change does to a key');
 for (const [name, shape] of Object.entries(shapes)) {
   const rate = keysPerSecond(Array.from({ length: keys }, (_, at) => shape(at)));
-  baseline ??= rate;
-  process.stdout.write(
-    `${name.padEnd(38)}${Math.round(rate).toLocaleString('en').padStart(12)}` +
-      `${(1e6 / rate).toFixed(2).padStart(9)}${(rate / baseline).toFixed(2).padStart(8)}\n`,
-  );
+  const goal = { text: `at least ${whole(goalRate)} keys/s`, met: rate >= goalRate };
+  show({ name, value: `${whole(rate)} keys/s`, ...(name === 'clean overwrite' && { goal }) });
 }
 if (written === 0) throw new Error('nothing was planned');
+finish();

@@ -18,7 +18,7 @@ import { changeCodec } from '#core/changelog/encoding/codec.ts';
 import { TransactionJoin, type RelationRole } from '#core/changelog/wal/join.ts';
 import { parsePgoutput } from '#core/changelog/wal/pgoutput.ts';
 import type { NodeNumber } from '#core/model/clocks/dot.ts';
-import { median, rounds, say, show, size, title, whole } from './setup/figures.ts';
+import { finish, median, rounds, say, show, size, title, whole } from './setup/figures.ts';
 import { rowId, smallRows, wideRows, type RowShape } from './setup/rows.ts';
 
 const rows = size('ROWS', 40_000);
@@ -191,3 +191,4 @@ for (const [name, shape] of [
 }
 if (decodedRows === 0) throw new Error('nothing was decoded');
 say(`\n${whole(decodedRows)} rows were decoded`);
+finish();

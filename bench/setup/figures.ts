@@ -1,8 +1,9 @@
 /** Summarizes the results of several rounds, prints them with their goals, and records them if that is asked for. */
+import { execFileSync } from 'node:child_process';
 import { mkdirSync, writeFileSync } from 'node:fs';
 import { availableParallelism } from 'node:os';
 import { basename, join } from 'node:path';
-import { projectRoot } from '#core/platform/config/project-root.ts';
+import { packageVersion, projectRoot } from '#core/platform/config/project-root.ts';
 
 export function quantile(values: readonly number[], part: number): number {
   const sorted = [...values].sort((a, b) => a - b);
@@ -65,19 +66,32 @@ export function show(figure: Figure): void {
  */
 export function finish(): void {
   if (missed && process.env['BENCH_STRICT'] === '1') process.exitCode = 1;
-  if (process.env['BENCH_RECORD'] === '1' && process.env['BENCH_INDEX'] !== 'none') record();
+  if (process.env['BENCH_RECORD'] === '1') record();
 }
 
-/** Keeps the figures at default settings in bench/results, from which the chart of the README is drawn. */
+/** These variables name programs or choose the output. All others that begin with BENCH_ change the measurement. */
+const unrecorded = /^BENCH_(INDEX|PROFILE|RECORD|STRICT|WEAVIATE)/;
+
+/** Keeps the figures in bench/results. The table of bench/README.md and the chart of the README are made from them. */
 function record(): void {
   const folder = join(projectRoot, 'bench/results');
-  const day = new Date().toISOString().slice(0, 10);
-  const result = { day, cores: availableParallelism(), rounds, figures: shown };
-  mkdirSync(folder, { recursive: true });
-  writeFileSync(
-    join(folder, `${basename(process.argv[1]!, '.bench.js')}.json`),
-    `${JSON.stringify(result, null, 2)}\n`,
+  const settings = Object.entries(process.env).filter(
+    ([name]) => name.startsWith('BENCH_') && !unrecorded.test(name),
   );
+  const git = ['describe', '--always', '--abbrev=8'];
+  const result = {
+    version: packageVersion(),
+    commit: execFileSync('git', git, { cwd: projectRoot, encoding: 'utf8' }).trim(),
+    day: new Date().toISOString().slice(0, 10),
+    cores: availableParallelism(),
+    settings: Object.fromEntries(settings),
+    variants: process.argv.slice(2),
+    figures: shown,
+  };
+  const name = basename(process.argv[1]!, '.bench.js');
+  const file = process.env['BENCH_INDEX'] === 'none' ? `${name}.no-index.json` : `${name}.json`;
+  mkdirSync(folder, { recursive: true });
+  writeFileSync(join(folder, file), `${JSON.stringify(result, null, 2)}\n`);
 }
 
 /** The number of rounds of each measurement. BENCH_ROUNDS sets it. */
