@@ -171,6 +171,22 @@ test('a collection held in parts is backed up whole while its shards move and ev
   await client.jobs.wait(await client.backups.verify(manifests[1]!.id, { restore: true }));
 });
 
+test('the nodes of a small collection are dumped at the same time, and listed in their order', async () => {
+  await using cluster = await initTestCluster({ count: 2 });
+  const parts = { ...definition, shards: 2, replicationFactor: 1 };
+  const nodes = cluster.nodes.map(({ address }) => address);
+  await createCollection({ nodes, name: 'parts', definition: parts, place: () => [['n1'], ['n2']] });
+  using taking = new Taking(cluster);
+  const session = await cluster.client(0);
+  await session.query('begin; lock pgquorum.unfolded');
+  const running = taking.backUp();
+  await eventually('n2 is dumped while the dump of n1 waits', () =>
+    readdirSync(taking.folder, { recursive: true, encoding: 'utf8' }).some((name) => name.endsWith('n2/toc.dat')),
+  );
+  await session.query('commit');
+  expect((await running).collections[0]!.dumps.map(({ node }) => node)).toEqual(['n1', 'n2']);
+});
+
 test('no backup is made while all replicas of a shard are away', async () => {
   await using cluster = await initTestCluster({ count: 2 });
   const parts = { ...definition, shards: 2, replicationFactor: 1 };

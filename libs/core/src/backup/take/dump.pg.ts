@@ -126,10 +126,10 @@ async function readTies({ snapshot }: Holding, { table }: CollectionRow): Promis
 }
 
 /**
- * Even a small table needs a dozen round trips to each node, so nodes are dumped at the same time. Their number is
- * limited, because each file on its way to S3 holds its current parts in memory.
+ * Even a small table needs a dozen round trips to each node, so its nodes are dumped at the same time. Those of a large
+ * table follow each other, because each file on its way to S3 holds two of its parts in memory.
  */
-const nodesAtOnce = 6;
+const nodesAtOnce = (rows: number): number => (rows <= 10_000 ? 6 : 1);
 
 export class DumpWriter {
   readonly files: BackupFile[] = [];
@@ -152,7 +152,7 @@ export class DumpWriter {
   }
 
   async write({ collection, holdings, rows }: PlannedCollection): Promise<BackupCollection> {
-    const written = await inLanes(holdings, nodesAtOnce, (holding) => this.#dump(collection, holding));
+    const written = await inLanes(holdings, nodesAtOnce(rows), (holding) => this.#dump(collection, holding));
     const { name, epoch, table, definition } = collection;
     const dumps = written.map(({ dump }) => dump);
     // Prefer the number of dumped rows to that of versions: a table that is being attached has rows without versions.
