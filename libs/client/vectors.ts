@@ -186,6 +186,7 @@ export class Vectors extends Calls {
     patch: VectorPatch,
     options: WriteOptions & { readonly ifMatch?: string } = {},
   ): Promise<WrittenVector> {
+    checkSentUnchanged('metadata', patch.metadata);
     const headers = { 'if-match': options.ifMatch };
     return this.#write(
       requestTo(routes.patchVector, { collection, id }, { body: withEmbedding(patch), headers }),

@@ -314,6 +314,9 @@ test('a patch is refused if it would remove a field for NaN, or if it is a long 
     await expect(client.vectors.patchWhere('patched', { all: true, metadata })).rejects.toMatchObject({
       code: 'invalid_request',
     });
+  await expect(client.vectors.patch('patched', 'a', { metadata: { n: NaN } })).rejects.toMatchObject({
+    code: 'invalid_request',
+  });
   expect((await client.vectors.list('patched')).items).toEqual([{ id: 'a', metadata: { n: 1 } }]);
 });
 
