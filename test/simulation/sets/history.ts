@@ -16,6 +16,7 @@ import { switchShard } from '#core/shards/moves/move.ts';
 import { planRound, underReplicated, type Goal, type ShardChange } from '#core/shards/plan/planner.ts';
 import { leader, SetCluster } from './cluster.ts';
 import type { Backup, SetNode, Write } from './node.ts';
+import { PgquorumError } from '#core/platform/errors/error.ts';
 
 const anyOf = <T>(list: readonly T[]): T => list[Math.floor(random() * list.length)]!;
 const patience = { everyMs: 500 };
@@ -148,10 +149,10 @@ export class History {
       signal,
       move,
       copied: this.#copies.get(key) ?? null,
-      onPhase: async (_, place) => {
+      onPhase: (_, place) => {
         if (place !== null) this.#copies.set(key, place);
-        if (random() < cluster.deathRate)
-          await cluster.callFrom(leader)(anyOf(cluster.members).name, () => undefined);
+        const dies = random() < cluster.deathRate;
+        return dies ? Promise.reject(new PgquorumError('timeout', 'the mover has died')) : Promise.resolve();
       },
     });
     this.#copies.delete(key);
