@@ -132,7 +132,7 @@ async function finishAlone(
     await emitEvent(client, 'replica-status', {
       replica: done.rows[0]!.number,
       status: 'active',
-      before: 'joining',
+      was: 'joining',
     });
     logger.info('the node has joined');
   } finally {
