@@ -138,7 +138,7 @@ function AttachFields({ form: { field }, name }: { form: Form<typeof blank>; nam
           </div>
           <Checkbox
             label="Allow unique constraints"
-            hint="If two nodes accept the same value, the second row becomes a dead letter."
+            hint="If two nodes accept the same value, they differ until you resolve the clash."
             checked={unique.value}
             onChange={unique.onChange}
           />

@@ -214,6 +214,8 @@ function EditDialog({ collection, row, onClose }: Props & { readonly row: Stored
     const metadata = Object.keys(patch).length === 0 ? undefined : patch;
     const embedding =
       texts.embedding === first.embedding ? undefined : readEmbedding(texts.embedding, definition);
+    if (embedding === undefined && texts.model !== first.model)
+      throw new Error('The model belongs to the embedding. Enter the embedding of the new model too.');
     if (metadata === undefined && embedding === undefined) return true;
     try {
       await client.vectors.patch(
