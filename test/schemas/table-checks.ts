@@ -2,7 +2,6 @@
 import { expect } from '@jest/globals';
 import { eventually } from '#testing/wait.ts';
 import type { Cluster } from '../harness/cluster.ts';
-import {} from './application.ts';
 
 /** The cluster starts later than this is called. */
 export function checksOf(cluster: () => Cluster) {

@@ -231,7 +231,7 @@ async function stopAll(
   const hard = await (applications?.stop() ?? []);
   const hardServers = await (servers?.stop() ?? []);
   for (const name of [...hard, ...hardServers.map((name) => `node ${name}`)])
-    print(`${name} did not stop in time and was killed`);
+    print(`${name} did not stop cleanly: it has failed, or took too long and was killed`);
   return hard.length + hardServers.length === 0;
 }
 

@@ -34,7 +34,7 @@ const retryForMs = 3_600_000;
  * other jobs to run in the meantime.
  */
 const waitMs = 5000;
-/** A job fails after this many runners have died while running it, without any progress. */
+/** A job fails when more than this many runners have died while running it, without any progress. */
 const deathsMax = 10;
 
 export interface RunOptions {
@@ -97,7 +97,7 @@ async function claim(client: pg.Client, id: string): Promise<Claimed | null> {
       id,
       JSON.stringify(
         errorOf(
-          new PgquorumError('job_abandoned', `${deathsMax} replicators stopped while they ran this job`),
+          new PgquorumError('job_abandoned', `more than ${deathsMax} replicators stopped while they ran this job`),
         ),
       ),
     ],

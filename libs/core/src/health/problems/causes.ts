@@ -82,7 +82,7 @@ export const kafkaFails: Explanation = {
 
 export const notFed = (node: string): Explanation => ({
   cause: 'kafka',
-  why: `the changes of node ${node} do not reach Kafka in time: its brokers hang or are slow, or the replicator is`,
+  why: `the changes of node ${node} do not reach Kafka in time: the brokers or the replicator are slow, or hang`,
   next: `check the brokers of Kafka and the network to them, then read the log of the replicator of node ${node}`,
 });
 

@@ -262,7 +262,7 @@ const detailsSql = `select pg_is_in_recovery() as "isStandby",
   ${rowsSql(`select ${foreignKeyColumns}, k.orphans as rows, ${sinceSql('k.since')} from ${foreignKeysFrom}
     join pgquorum.reference_check k on k.collection = c.name and k.foreign_key = f.conname
     where k.orphans > 0`)} as orphans,
-  array(select distinct collection from (select collection from pgquorum.dead_letter limit 10000) d
+  array(select distinct collection from (select collection from pgquorum.dead_letter limit ${countedMax}) d
     where collection is not null) as "withDeadLetters",
   ${rowsSql(`select collection, sum(keys) as keys, bool_or(in_rows) as "inRows", ${sinceSql('min(since)')}
     from pgquorum.difference group by collection order by collection`)} as differences,
