@@ -1,7 +1,8 @@
 #!/usr/bin/env node
 /**
  * Draws the chart of the README from the figures in bench/results, and prints it as SVG. `npm run generate` writes it
- * to docs/images/benchmarks.svg. Each bar is a ratio of one run, so that the speed of the machine does not count.
+ * to docs/images/benchmarks.svg. Each bar is the ratio of two figures from the same run, so that the speed of the
+ * machine does not matter.
  */
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';

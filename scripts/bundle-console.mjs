@@ -13,7 +13,10 @@ import { writeLicenses } from './licenses.mjs';
 const root = dirname(dirname(fileURLToPath(import.meta.url)));
 const folder = join(root, 'dist/console');
 
-/** An unused file of hyparquet-compressors would compile WebAssembly, which the page's policy forbids. */
+/**
+ * An unused file of hyparquet-compressors would compile WebAssembly, which the console's Content Security Policy
+ * forbids. This plugin lets esbuild drop that file.
+ */
 const withoutWasm = {
   name: 'without-wasm',
   setup: ({ onResolve }) =>
@@ -35,7 +38,7 @@ const { outputFiles, metafile } = await build({
   alias: { 'csv-parse': 'csv-parse/browser/esm' },
   plugins: [withoutWasm],
   bundle: true,
-  // The readers of files are loaded when somebody drops a file.
+  // With splitting, the code that reads import files is loaded only when a user drops a file on the page.
   splitting: true,
   minify: true,
   format: 'esm',

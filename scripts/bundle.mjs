@@ -85,10 +85,10 @@ await Promise.all(
       ...common,
       stdin: { contents: `export * from '${name}';`, resolveDir: root },
       outfile: join(root, 'dist', file),
-      // These have none of our code. Without their comments, the package is smaller.
+      // These bundles contain only third-party code. Removing their comments makes our npm package smaller.
       minifyWhitespace: true,
       lineLimit: 200,
-      // The names that a CommonJS package exports are not known to `export *`.
+      // `mainFields` selects the ES module build of a package, because `export *` cannot see the exports of CommonJS.
       ...(mainFields && { mainFields }),
     }),
   ),
@@ -113,8 +113,9 @@ for (const app of ['gateway', 'replicator']) {
   });
 }
 
-// The command line is split, so that a command loads only its own code. Its modules import each other without circles
-// and do not depend on the order in which they run. The parts stay in its folder, where they find watchdog.js.
+// The command line is split, so that a command loads only its own code. Splitting is safe here: the modules have no
+// import cycles, and do not depend on the order in which they run. The chunks stay in the folder of main.js, where they
+// find watchdog.js.
 const cli = join(root, 'dist/apps/cli/src');
 for (const file of readdirSync(cli).filter((name) => name.startsWith('part-'))) rmSync(join(cli, file));
 await build({
@@ -124,7 +125,7 @@ await build({
   splitting: true,
   chunkNames: 'part-[name]-[hash]',
   alias: aliasesFrom(cli),
-  // The comments with the names of the files stay. A test reads from them what a command has loaded.
+  // Not minified: a test reads esbuild's comments with the source file names to see what a command has loaded.
   legalComments: 'eof',
 });
 

@@ -1,7 +1,7 @@
 #!/usr/bin/env node
 /**
  * Commands for developers: `node scripts/dev.mjs <command>`. Each is also an npm script. If packages are not installed,
- * they print what to do.
+ * the commands print what to do.
  */
 import { readdirSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
@@ -82,7 +82,8 @@ async function bench(names) {
   await buildIfStale();
   let worst = 0;
   for (const name of names.length > 0 ? names : all) {
-    // The first figure is at default settings. BENCH_INDEX asks for only one of the two.
+    // A benchmark that writes vectors runs twice: with the default vector index, and then without an index. BENCH_INDEX
+    // selects only one of the two runs.
     const writes = readFileSync(join(projectRoot, `bench/${name}.bench.ts`), 'utf8').includes(
       '/vector-index.ts',
     );

@@ -1,4 +1,7 @@
-/** Collects the licenses of the packages in bundles. Nearly all of them require that a copy includes their text. */
+/**
+ * Collects the licenses of the packages in bundles. Nearly all licenses require that a copy of the code includes the
+ * license text.
+ */
 import { readFileSync, readdirSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 

@@ -5,7 +5,8 @@
  *   npm run test:mistakes                 all of them
  *   npm run test:mistakes fenced tie-     those whose name or guarantee has one of these words
  *
- * A mistake is caught if its test passes without it, and with it fails at an `expect` or an `eventually`.
+ * A mistake is caught if its test passes on the unchanged code, and with the mistake fails at an `expect` or an
+ * `eventually`.
  */
 import { spawn } from 'node:child_process';
 import { once } from 'node:events';
@@ -51,7 +52,7 @@ process.on('exit', () => {
   rmSync(work, { recursive: true, force: true, maxRetries: 5 });
 });
 for (const signal of ['SIGINT', 'SIGTERM']) process.on(signal, () => process.exit(130));
-// Postgres may run under another account.
+// Postgres may run under another account, which must be able to enter the folder.
 chmodSync(work, 0o755);
 cpSync(projectRoot, copy, { recursive: true, filter: (path) => !notCopied.has(relative(projectRoot, path)) });
 symlinkSync(join(projectRoot, 'node_modules'), join(copy, 'node_modules'));
@@ -76,12 +77,14 @@ async function judge(mistake) {
   const source = readFileSync(path, 'utf8');
   const parts = source.split(mistake.text);
   if (parts.length !== 2) return missed(`its text occurs ${parts.length - 1} times`);
-  // One wait may take much longer than the whole test took before, so that a slow machine is not taken for a catch.
+  // Each wait in the test may take much longer than the whole test took without the mistake. Otherwise a timeout on a
+  // slow machine would count as catching the mistake.
   const env = { PGQUORUM_TEST_WAIT_MS: String(3 * without.durationMs + 20_000) };
   const run = async () => (await runTests([mistake], env))(mistake).failures;
   writeFileSync(path, parts.join(mistake.replacement));
   let failures = await run();
-  // The programs that a test starts run from dist/. Few of these tests start one, and a build takes longer than a test.
+  // The programs that a test starts run from dist/. Few tests start a program, and a build is slow. So dist/ is rebuilt
+  // with the mistake only if the test has passed without a build.
   const needsBuild = failures.length === 0;
   if (needsBuild) {
     await build();

@@ -65,8 +65,9 @@ export async function installIfMissing() {
     );
   }
   // Install scripts of packages do not run, because some of them compile for a long time and the results are not used
-  // here. Only the install script of Node is needed, which downloads the program. `allowScripts` in package.json says
-  // the same to a plain `npm ci`. `ignore-scripts` in .npmrc would also keep `npm pack` from building.
+  // here. Only the install script of Node is needed, which downloads the program. `allowScripts` in package.json sets
+  // the same rule for a plain `npm ci`. `ignore-scripts` in .npmrc is not used, because it would also keep `npm pack`
+  // from building.
   if (!existsSync(projectNode))
     await npm('rebuild', 'node', '--ignore-scripts=false', '--prefer-offline', '--loglevel=error');
 }
@@ -118,7 +119,8 @@ export async function buildIfStale() {
     await buildStep('scripts/bundle.mjs');
     removeOrphans(new Set(sources.map((file) => relative(projectRoot, file).replace(/\.ts$/, ''))));
   });
-  // The console imports from libs. A change of the console alone needs no compiler.
+  // The console is also rebuilt when `sources` change, because it imports from libs. A change of the console alone does
+  // not run tsc.
   await ifChanged('dist/console/.built-from', [...ofConsole, ...sources, ...settings], () =>
     buildStep('scripts/bundle-console.mjs'),
   );

@@ -1,6 +1,6 @@
 #!/usr/bin/env node
 /**
- * The `pgquorum` command: `npx pgquorum <command>`. In a new checkout it builds first. After that it does not look
+ * The `pgquorum` command: `npx pgquorum <command>`. In a new checkout it builds first. After that it does not check
  * whether the build is older than the sources; `npm start` and the other npm scripts do.
  */
 import { existsSync, readFileSync, realpathSync } from 'node:fs';
@@ -38,7 +38,10 @@ export async function runPgquorum(args, { node = projectNode, ...options } = {})
   });
 }
 
-/** On Linux, the parent of the shell that has started this process. Elsewhere the shell replaces itself. */
+/**
+ * On Linux, the parent of the shell that has started this process. On other systems no shell stays in between, because
+ * the shell execs this process.
+ */
 function parentOfShell() {
   try {
     if (readFileSync(`/proc/${process.ppid}/cmdline`, 'latin1').split('\0')[1] !== '-c') return undefined;
@@ -49,8 +52,9 @@ function parentOfShell() {
 }
 
 /**
- * npx stays between the user and this process, so `kill -9` reaches only npx. Then this process, or the shell between
- * the two, gets another parent. Other parents may end without that meaning anything, as with `nohup`.
+ * Ends this process when the npx that started it is killed. A user's `kill -9` reaches only npx. This process, or the
+ * shell between the two, then gets another parent. Parents other than npx are not watched, because they may end on
+ * purpose, as with `nohup`.
  */
 function endWithNpx() {
   const { npm_lifecycle_event: event, npm_lifecycle_script: script = '' } = process.env;
@@ -61,10 +65,11 @@ function endWithNpx() {
     clearInterval(timer);
     // npx passes SIGTERM on to the shell, which ends without passing it on.
     if (npx !== undefined && process.ppid !== parent) process.kill(process.pid, 'SIGTERM');
-    // A command that runs in this process learns it as if it were a child whose channel has closed.
+    // A command that runs in this process gets `disconnect`, like a child whose IPC channel has closed.
     else if (!process.emit('disconnect')) process.kill(process.pid, 'SIGKILL');
   }, 100).unref();
-  // A signal to the whole group ends npx too. The command may take its time then.
+  // A signal to the whole group ends npx too. Stop watching npx then, so that the command has time to shut down
+  // cleanly.
   for (const signal of signals)
     process.prependOnceListener(signal, () => {
       clearInterval(timer);
@@ -80,7 +85,7 @@ if (process.argv[1] !== undefined && realpathSync(process.argv[1]) === fileURLTo
     await buildIfStale();
   }
   endWithNpx();
-  // A second process takes as long to start as the command does. It is needed only to get a newer Node.
+  // The command runs in this process, unless it needs a newer Node. A child process would double the start time.
   const [major, minor] = process.versions.node.split('.').map(Number);
   if (major < 24 && existsSync(projectNode)) process.exitCode = await runPgquorum(process.argv.slice(2));
   else if (major > 22 || (major === 22 && minor >= 15)) await import(pathToFileURL(program).href);

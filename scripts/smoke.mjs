@@ -27,8 +27,9 @@ import { setTimeout as delay } from 'node:timers/promises';
 import { projectRoot } from './prepare.mjs';
 
 /**
- * A missed goal is only reported, because goals apply to a machine without other load. The goal for the first start
- * assumes a warm package cache, which another user's account does not have here.
+ * Time limits for a start. Exceeding `max` fails the test. A missed `goal` is only reported, because goals apply to a
+ * machine without other load. The goal for the first start assumes a warm package cache, which another user's account
+ * does not have here.
  */
 const firstStartMs = { goal: 60_000, max: 240_000 };
 const laterStartMs = { goal: 6_000, max: 30_000 };

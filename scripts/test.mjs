@@ -29,13 +29,19 @@ import { runWatching } from './watch.mjs';
 
 /** The name of a test file decides in which run it is. */
 const daily = '.*(?<!\\.slow)\\.test\\.ts$';
-/** The laws of the model run again, with five times as many histories. */
+/** The slow run also repeats the property tests, with five times as many random histories. */
 const slow = '.*\\.(slow|property)\\.test\\.ts$';
-/** `test:delayed` runs these files with random pauses before each statement. The long form does so with more. */
+/**
+ * `test:delayed` runs these files with random pauses before each statement. `test:long` does so with more files
+ * (`delayedLong`).
+ */
 const delayed = 'test/(capture/reread.slow|apply/batches.slow|apply/commit|changelog/feed)\\.test\\.ts$';
 /** The chaos run needs all cores, so nothing runs beside it. Its long form has its own command. */
 const chaos = 'test/guarantees/chaos\\.slow\\.test\\.ts$';
-/** Containers run by themselves. Each one changes the network interfaces, and Chromium then aborts its requests. */
+/**
+ * Container tests run apart from all other tests. Each container changes the network interfaces, and Chromium then
+ * aborts its requests.
+ */
 const containers = 'test/containers/.*\\.slow\\.test\\.ts$';
 /**
  * These files run one by one. Some measure short times, where a wait for the processor would count too. The last three
@@ -49,7 +55,10 @@ const delayedLong = 'test/(?!simulation|fuzz|containers|guarantees|soak|tidy)';
 
 const adyaSource = 'cargo install adya --version 0.1.0 --locked --no-default-features';
 
-/** The daily run names what is above these limits. Move such tests into slow files. */
+/**
+ * The daily run reports if its total time, or one file's share of the time, is above these limits. Then move tests into
+ * *.slow.test.ts files.
+ */
 const dailySecondsMax = 600;
 const dailyShareMax = 0.05;
 
@@ -80,7 +89,7 @@ if (unknown.length > 0) {
 requireNode();
 await installIfMissing();
 if (options.includes('--watch')) {
-  // Jest's own mode would not build the programs that tests start, and would keep the modules that it has loaded.
+  // Jest's own watch mode would not build the programs that tests start, and would keep the modules that it has loaded.
   const args = process.argv.slice(2).filter((argument) => argument !== '--watch');
   await runWatching({ script: 'scripts/test.mjs', args, folders: ['apps', 'libs', 'migrations', 'test'] });
   process.exit(0);
@@ -107,7 +116,7 @@ function runsOf() {
   };
   if (options.includes('--delayed')) return [again];
   const dailyRun = { name: 'daily', patterns: [daily] };
-  // A part of the rotation may get no file of a run that has only a few.
+  // `mayBeEmpty`: with `--part`, a run that has only a few files may have none in the chosen part.
   const slowRuns = [
     { name: 'rest', patterns: [rest], part },
     { name: 'timed', patterns: [timed], part, mayBeEmpty: true, atOnce: 1 },
@@ -177,7 +186,7 @@ function kafkaProblem() {
   );
 }
 
-/** Returns the results of the test files. A file runs once, so every failure counts. */
+/** Returns the results of the test files. Failed files are not retried, so every failure counts. */
 function runFiles(run) {
   const root = projectRoot.replaceAll(/[.*+?^${}()|[\]\\]/g, '\\$&');
   const paths = run.patterns.map((pattern) => `^${root}/${words.length > 0 ? '.*' : ''}${pattern}`);

@@ -6,13 +6,13 @@ import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { projectRoot } from './prepare.mjs';
 
-/** Editors and formatters write several files within this time. */
+/** The delay between a change and the restart, because editors and formatters write several files in a row. */
 const quietMs = 300;
 const isSource = (name) => /\.(tsx?|mjs|sql|proto|css)$/.test(name ?? '');
 
 /**
- * Runs a script until Ctrl-C. With `stops`, a change ends the running script, and the next one starts when it has
- * ended. Otherwise the script may finish first. A script that fails is started again after the next change.
+ * Runs a script until Ctrl-C. With `stops`, a change ends the running script, which starts again once it has ended.
+ * Otherwise the script may finish first. A script that fails is started again after the next change.
  */
 export async function runWatching({ script, args, folders, stops }) {
   const changes = new EventTarget();

@@ -1,5 +1,6 @@
 /**
- * Checks a request against its declaration, and makes the input of the method. Every transport comes through here.
+ * Checks a request against its declaration, and builds the input of the gateway method that serves it. All transports
+ * use this module.
  *
  * Parameters of the path and headers are passed on as texts. They are not checked here, because the method that looks
  * them up knows the right error: for example, a malformed id of a job is `job_not_found`.
@@ -50,7 +51,10 @@ export function parseInput<T extends Operation>(operation: T, fields: object): I
 
 const headersOf = ({ headers }: Operation): string[] => Object.keys(headers?.shape ?? {});
 
-/** In a query, all values are texts. A text that does not fit is left for the schema to refuse. */
+/**
+ * In a query, all values are texts. Converts a text to the number or boolean that the schema expects. Any other text is
+ * returned unchanged, for the schema to check.
+ */
 function valueOfText(text: unknown, schema: z.ZodType): unknown {
   const { core } = formOf(schema);
   if (typeof text !== 'string') return text;
@@ -62,8 +66,8 @@ function valueOfText(text: unknown, schema: z.ZodType): unknown {
 const unchecked = new WeakSet<z.ZodType>();
 
 /**
- * Marks a field that is passed on as it was sent, because only the collection can tell whether it is valid. Embeddings
- * and metadata have errors of their own, and are checked by the parsers of the hot path.
+ * Marks a field that is passed on as it was sent, because its validity depends on the definition of the collection.
+ * Embeddings and metadata have error codes of their own, and are checked by the parsers of the hot path.
  */
 export function checkedByCollection<T extends z.ZodType>(field: T): T {
   unchecked.add(field);
@@ -71,15 +75,16 @@ export function checkedByCollection<T extends z.ZodType>(field: T): T {
 }
 
 /**
- * The most values in one field. This limit is needed because zod creates an error for each wrong value, and cannot stop
- * early.
+ * The maximum number of values in one field of a request. This limit is needed because zod creates an error for each
+ * wrong value, and cannot stop early.
  */
 const fieldValuesMax = 20_000;
 
 const checkedParts = new WeakMap<z.ZodObject, z.ZodObject>();
 
 /**
- * The schema without the required fields that are passed on unchecked. Their own parser reports if they are missing.
+ * Returns the schema without its required `checkedByCollection` fields. If such a field is missing, the parser that
+ * checks it later reports the error.
  */
 function checkedPart(schema: z.ZodObject): z.ZodObject {
   if (!checkedParts.has(schema)) {
@@ -99,7 +104,8 @@ function parsed(schema: z.ZodObject | undefined, value: unknown): Fields {
   const { passed = [], checked = [] } = Object.groupBy(Object.entries(value), ([name]) =>
     unchecked.has(schema.shape[name]) ? 'passed' : 'checked',
   );
-  // A number that was kept as its text is an object, which zod would take for a record.
+  // A number that was kept as raw JSON text is wrapped in an object. Refuse it where a record is expected, because zod
+  // would accept that object as a record.
   for (const [name, one] of checked) {
     const form = formOf(schema.shape[name]);
     if (isRawNumber(one) && form.core instanceof z.ZodRecord) throw invalid(`${name}: must be an object`);

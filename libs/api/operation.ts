@@ -1,7 +1,7 @@
 /**
  * The type of an operation's declaration. The route, the gRPC method and its messages, the OpenAPI document, the
- * rights, the audit log, the method of the client and the reference page all follow from it. The recipe is in
- * docs/internals/operations.md.
+ * rights, the audit log, the method of the client and the reference page all follow from it.
+ * docs/internals/operations.md explains how to add an operation.
  */
 import type { z } from 'zod';
 import type { JobView } from '#core/jobs/job.ts';
@@ -25,7 +25,10 @@ export interface Declaration {
   readonly rpc?: `${string}/${string}`;
   /** The names of hand-written gRPC messages, for hot paths and streams. A name may begin with `stream `. */
   readonly ownMessages?: { readonly request: string; readonly response: string; readonly comment?: string };
-  /** The request message has the body in a field of this name, instead of beside the parameters. */
+  /**
+   * If set, the gRPC request message nests the body in a field of this name. Otherwise the fields of the body are at
+   * the top level, beside the parameters.
+   */
   readonly bodyField?: string;
   /**
    * The operation's name in the clients, as `<group>.<method>`. The method is generated, except with `byHand`. With
@@ -33,7 +36,8 @@ export interface Declaration {
    */
   readonly client: string | { readonly itemsOf: string } | { readonly byHand: string } | null;
   /**
-   * AI agents get the operation as this MCP tool. `usage` follows the summary, and says what an agent cannot look up.
+   * AI agents get the operation as this MCP tool. `usage` is appended to the summary in the tool's description, and
+   * gives hints that an agent cannot find elsewhere.
    */
   readonly tool?: { readonly name: string; readonly usage?: string };
   /** Whether a second call has no further effect, so that clients may retry. Default: only for GET. */
@@ -44,7 +48,7 @@ export interface Declaration {
   /**
    * If set, the caller needs the capability only on one collection. The value is the parameter of the path or the query
    * that names this collection. With `conflict`, the parameter `id` names a conflict record, and the record names the
-   * collection. An alias may stand for the collection, except in calls with `name` that change the collection itself.
+   * collection. The parameter may be an alias, unless `on` is `name` and the call changes the collection itself.
    */
   readonly on?: 'collection' | 'name' | 'conflict';
   /**
@@ -54,10 +58,10 @@ export interface Declaration {
   readonly anywhere?: true;
   /**
    * A caller that acts as a tenant may call this. The method must then use and show only that tenant's rows
-   * (docs/internals/operations.md). All other operations that need a key refuse such a caller.
+   * (docs/internals/operations.md). All other operations that need an API key refuse such a caller.
    */
   readonly tenants?: true;
-  /** The call is about nodes by name, so it also needs `topology:read`. */
+  /** The call makes no sense without the names of nodes, so the caller also needs `topology:read`. */
   readonly topology?: true;
   /**
    * The call changes the rows that pass a filter. A field name that occurs twice in one object of its body is refused,
@@ -71,7 +75,8 @@ export interface Declaration {
     /** Only calls that have one of these fields are logged. */
     readonly onlyWith?: readonly string[];
     /**
-     * Picks the parts of a body or a message that each get a line in the audit log. The call itself then gets no line.
+     * Picks the parts of a body or a message that each get an entry in the audit log. The call as a whole then gets no
+     * entry.
      */
     readonly each?: (request: Readonly<Record<string, unknown>>) => readonly object[];
   };
@@ -80,7 +85,10 @@ export interface Declaration {
    * itself.
    */
   readonly stream?: true;
-  /** This administrative call checks the lease that the request names, as writes of vectors do. */
+  /**
+   * This administrative call or commit fails with `fenced` unless the lease that the request names is still held.
+   * Writes of vectors make the same check.
+   */
   readonly fenced?: true;
   /**
    * The call belongs to the open transaction that its parameter `transaction` names. Other requests may wait for the
@@ -99,17 +107,20 @@ export interface Declaration {
   readonly bodyBytesMax?: number;
   /** If not set, the body is required. */
   readonly bodyOptional?: true;
-  /** By status. A result with a `job` is answered with 202. Errors are the same everywhere and are not listed. */
+  /**
+   * The successful answers, by HTTP status. A result with a `job` is answered with 202. Errors have the same form in
+   * all operations and are not listed.
+   */
   readonly answers: Readonly<Record<number, Answer>>;
   /** The schema of the method's return value. Set it only if that value is not one of the answers. */
   readonly result?: z.ZodType;
-  /** Makes the status and the body of the answer from such a result. */
+  /** Converts the method's return value (see `result`) to the HTTP status and body. */
   readonly toHttp?: (result: never) => readonly [status: number, body: unknown];
 }
 
-/** These fields are not written by hand. They are derived from the declaration, its key and its feature. */
+/** These fields are not written by hand. `operations` derives them from the declaration, its key and the tag. */
 export interface Derived {
-  /** The name in OpenAPI, and in `api`. */
+  /** The `operationId` in OpenAPI, and the key in `api` (catalog.ts). */
   readonly id: string;
   readonly tag: string;
   readonly method: 'get' | 'put' | 'post' | 'patch' | 'delete';
@@ -131,8 +142,8 @@ export function operations<const T extends Record<string, Declaration>>(
 }
 
 /**
- * Whether the operation refuses a request that names a lease. Writes that cannot check a lease do so, because the
- * caller would otherwise think that the lease was checked.
+ * Whether the operation refuses a request that names a lease. A write that cannot check a lease refuses such a request,
+ * because the caller would otherwise think that the lease was checked.
  */
 export const refusesLease = ({ audit, fenced, tag }: Operation): boolean =>
   (audit !== undefined || tag === 'transactions') && fenced !== true;
@@ -160,7 +171,10 @@ export type InputOf<T> = Part<T, 'params'> &
     readonly [Header in keyof Part<T, 'headers'> as FieldOfHeader<Header>]?: string;
   };
 
-/** A method returns the whole job. Each transport shows as much of it as its contract says. */
+/**
+ * Gives every field `job` the type `JobView`, because a method returns the whole job. HTTP then sends only some of its
+ * fields (`briefJob`), and gRPC sends all.
+ */
 type Returned<T> = unknown extends T
   ? unknown
   : T extends readonly (infer Item)[]

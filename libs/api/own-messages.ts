@@ -1,4 +1,7 @@
-/** Converts the messages that are written by hand for the hot paths, and that other operations use too. */
+/**
+ * Converts hand-written gRPC messages from and to their JSON form. These messages were written for the hot paths, but
+ * other operations use them too.
+ */
 import { fenceText } from '#core/cluster/topology/door.ts';
 import type { EmbeddingView } from '#core/data/door.ts';
 import type { VersionView } from '#core/model/versioning/version-view.ts';
@@ -42,7 +45,10 @@ export interface FenceMessage {
   readonly epoch?: string;
 }
 
-/** Returns the lease in the form of the HTTP header. An empty message is refused later. */
+/**
+ * Returns the lease in the form of the HTTP header. An empty message still gives a text, which later validation
+ * refuses.
+ */
 export const readFence = (lease: FenceMessage | null | undefined): string | undefined =>
   lease == null ? undefined : fenceText({ resource: lease.resource ?? '', epoch: lease.epoch ?? '' });
 
@@ -132,7 +138,10 @@ function readOperation(field: string, message: CrdtOperationMessage): object {
   };
 }
 
-/** A value that a JavaScript number cannot represent stays a text, which is refused later. */
+/**
+ * Converts the amount of an increment or decrement to a number. An amount that is not a safe integer stays a text,
+ * which later validation refuses.
+ */
 const amount = (text: string): number | string => (Number.isSafeInteger(Number(text)) ? Number(text) : text);
 
 interface OperationMessage extends PatchMessage {

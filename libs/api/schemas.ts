@@ -9,7 +9,7 @@ import { type JsonText } from '#core/platform/requests/json-text.ts';
 import { readEmbedding, readFence, showVersion } from './own-messages.ts';
 import { httpOnly, wire } from './wire.ts';
 
-/** The type as JSON has it: without brands and `readonly`, which schemas do not have. */
+/** `T` as plain JSON: without branded types and `readonly`, because the types of zod schemas have neither. */
 type Plain<T> = unknown extends T
   ? unknown
   : T extends JsonText<infer Value>
@@ -32,8 +32,8 @@ interface Differs<Schema, Type> {
 }
 
 /**
- * Declares the schema of answers of type `T`. Does not compile if a field is missing on either side or has another
- * type.
+ * Declares the schema of answers of type `T`. Compilation fails unless the schema and `T` have the same fields with the
+ * same types.
  */
 export const shows =
   <T>() =>
@@ -57,7 +57,10 @@ export const seesCluster = ['cluster:read', 'cluster:admin'] as const;
 export const integer = (min: number, max: number) =>
   z.int(`must be a whole number from ${min} to ${max}`).min(min).max(max);
 
-/** The default is shorter than the time after which proxies close a silent connection. */
+/**
+ * How long a long-polling call waits. The default is shorter than the time after which proxies close a silent
+ * connection.
+ */
 export const waitMs = { default: 25_000, max: 600_000 };
 export const waitTimeout = integer(0, waitMs.max)
   .optional()
@@ -71,7 +74,7 @@ export const pageQuery = {
 export const page = <T extends z.ZodType>(item: T) =>
   z.object({ items: z.array(item), nextCursor: z.string().optional() });
 
-/** For lists that are short. gRPC returns them whole. */
+/** The paging parameters of a short list. Only HTTP has them; gRPC returns the whole list. */
 export const shortPageQuery = z.strictObject({
   limit: httpOnly(pageQuery.limit.clone()),
   cursor: httpOnly(pageQuery.cursor.clone()),
@@ -247,7 +250,7 @@ export const nodeFields: ReadonlySet<string> = new Set([
   'stateOrigin',
   'home',
   'unreachable',
-  // Fields of jobs. Arguments and results say what happens on which node.
+  // Fields of jobs. The arguments and the result of a job may contain node names.
   'arguments',
   'argumentsJson',
   'result',

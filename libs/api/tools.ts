@@ -1,4 +1,4 @@
-/** Makes the tools for agents from the declarations, and the HTTP request that a call of a tool stands for. Pure. */
+/** Makes the MCP tools for AI agents from the declarations, and converts a tool call to an HTTP request. Pure. */
 import { z } from 'zod';
 import { checkFields, invalid, isObject } from '#core/platform/requests/fields.ts';
 import { allOperations } from './catalog.ts';

@@ -20,7 +20,7 @@ export interface Wire<Value = never> {
   readonly httpOnly?: true;
   /** The name of the field in messages. */
   readonly field?: string;
-  /** The form of the value in messages. */
+  /** The schema that the value has in gRPC messages, if it differs from its JSON form. */
   readonly as?: z.ZodType;
   /** The hand-written message that holds the value. */
   readonly own?: string;
@@ -33,8 +33,8 @@ export interface Wire<Value = never> {
 const exceptions = new WeakMap<z.ZodType, Wire>();
 
 /**
- * Declares an exception to the rules above. It applies wherever this schema object is used. To affect a single field,
- * pass its `.optional()`.
+ * Declares an exception to the rules above. It applies wherever this schema object is used. To affect only a single
+ * field, pass a new schema object, such as the result of `.optional()`.
  */
 export function wire<T extends z.ZodType, Value = NonNullable<z.output<T>>>(schema: T, how: Wire<Value>): T {
   exceptions.set(schema, how as Wire);
@@ -70,7 +70,10 @@ export function formOf(schema: z.ZodType): Form {
 export const isJson = ({ core }: Form): boolean =>
   core instanceof z.ZodUnknown || (core instanceof z.ZodRecord && core.valueType instanceof z.ZodUnknown);
 
-/** The fields of an object. A union of objects is one message with the fields of all. Null for other schemas. */
+/**
+ * The fields of an object. A union of objects is one message with the fields of all its members. Null for other
+ * schemas.
+ */
 export function shapeOf(core: z.ZodType): Record<string, z.ZodType> | null {
   if (core instanceof z.ZodObject) return core.shape;
   const shapes = core instanceof z.ZodUnion ? (core.options as z.ZodType[]).map(shapeOf) : [null];
@@ -104,7 +107,7 @@ export function requestOf({ params, query, headers, body, bodyField }: Operation
   return z.object({ ...params?.shape, ...inBody, ...query?.shape, ...Object.fromEntries(named) });
 }
 
-/** If there are several answers, the response message has the fields of all. */
+/** If there are several answers, the response message has the fields of all of them. */
 export function responseOf({ result, answers }: Operation): z.ZodType {
   const schemas = [...new Set(Object.values(answers).flatMap(({ schema }) => schema ?? []))];
   return result ?? (schemas.length > 1 ? z.union(schemas) : (schemas[0] ?? z.object({})));
@@ -121,7 +124,8 @@ export function readRequest(operation: Operation, message: Fields, type: Type): 
 }
 
 function readMessage(message: Fields, core: z.ZodType, type: Type): Fields {
-  // Fields that the schema does not have stay, so that they are refused. Several methods may share one message.
+  // Several methods may share one message, so it may have fields that this schema lacks. Keep those fields in the
+  // result, so that validation refuses them.
   const given = new Map(Object.entries(message).filter(([name, sent]) => isGiven(sent, type.fields[name]!)));
   const read = messageFields(core).map(({ name, sentAs, form }) => {
     const field = type.fields[sentAs]!;
@@ -158,7 +162,10 @@ function readValue(sent: unknown, form: Form, field: FieldBase): unknown {
   return read(convert() as never);
 }
 
-/** Takes the place of a text of JSON in a request message, before the message reaches its method. */
+/**
+ * A JSON field of a request message, after parsing. The gateway replaces the field's text with this object before it
+ * calls the method.
+ */
 export class ParsedJson {
   readonly #text: string;
   /** The parsed value, or the error if the text is not valid. */
@@ -180,7 +187,7 @@ export function readJson(field: string, sent: SentJson | undefined): unknown {
   if (sent === undefined || sent === '') return undefined;
   const { value } = sent;
   if (!isPgquorumError(value)) return value;
-  // The name of the field is only known here, so it is put into the error now.
+  // The JSON parser did not know the name of the field, so add the name to its error now.
   throw new PgquorumError(value.code, value.detail.replace(/^\w+:?/, `${field}:`), { cause: value.cause });
 }
 
@@ -206,7 +213,10 @@ export function writeValue(value: unknown, schema: z.ZodType): unknown {
   );
 }
 
-/** As `writeValue`. A page may have many large rows, so its items are converted in time slices. */
+/**
+ * As `writeValue`. A page may have many large rows, so its items are converted in time slices, to avoid blocking the
+ * event loop.
+ */
 export async function writeResponse(result: object, schema: z.ZodType): Promise<object> {
   const { items } = result as Fields;
   const list = shapeOf(formOf(schema).core)?.['items'];

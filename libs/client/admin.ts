@@ -1,4 +1,7 @@
-/** The methods for conflicts, dead letters, replication, the cluster and jobs that calls.ts does not have. */
+/**
+ * Hand-written methods for conflicts, dead letters, replication, the cluster and jobs. They extend the generated
+ * methods in calls.ts.
+ */
 import {
   ClusterCalls,
   ConflictsCalls,
@@ -129,7 +132,10 @@ export const waiting = (timeoutMs = 25_000, options: CallOptions = {}): CallOpti
 });
 
 export class Cluster extends ClusterCalls {
-  /** With `since`, waits for a greater index. If none comes in time, resolves with the present topology. */
+  /**
+   * With `since`, waits for a topology whose `index` is greater than `since`. After `timeoutMs`, resolves with the
+   * current topology instead.
+   */
   topology({ since, timeoutMs, ...options }: CallOptions & TopologyQuery = {}): Promise<Topology> {
     const request = requestTo(routes.getTopology, {}, { query: { since, timeoutMs } });
     return this.transport.json(request, since === undefined ? options : waiting(timeoutMs, options));
@@ -143,7 +149,10 @@ export class Cluster extends ClusterCalls {
     return (await this.transport.json<DecisionPage>(request, options)).items;
   }
 
-  /** Resolves when there is a leader and no change is under way. Throws `timeout` with the reasons. */
+  /**
+   * Resolves when there is a leader and no topology change is under way. If that takes too long, throws `timeout` with
+   * the reasons.
+   */
   waitForStable({
     timeoutMs,
     ...options

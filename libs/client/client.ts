@@ -32,7 +32,7 @@ export interface Change extends ChangeData {
 
 /** The changes that one transaction made in one collection. */
 export interface ChangedTransaction {
-  /** The node that committed it. */
+  /** The node that committed the transaction. */
   readonly origin: string;
   readonly changes: readonly Change[];
   /** The position from which the stream can continue. Null if more of this transaction follows. */
@@ -51,7 +51,7 @@ export interface ChangesOptions {
   readonly signal?: AbortSignal;
 }
 
-/** How many changes are returned at once from a transaction that is too large for memory. */
+/** A transaction that is too large for memory is returned in parts of this many changes. */
 const partChanges = 1000;
 
 export class PgquorumClient extends Groups {
@@ -122,13 +122,14 @@ export class PgquorumClient extends Groups {
       else yield { ...(JSON.parse(data) as object), position: id } as Change;
       if (type === 'end') return;
     }
-    // Throws after an abort. Otherwise the caller would think that it has received all changes.
+    // With `until`, an abort must throw. If the stream just ended, the caller would think that it has received all
+    // changes.
     if (until !== undefined) signal?.throwIfAborted();
   }
 
   /**
-   * Like `changes`, but returns the changes of each transaction together, when its last one has arrived. A transaction
-   * that is too large for memory comes in parts.
+   * Like `changes`, but returns the changes of each transaction together, once the last change of the transaction has
+   * arrived. A transaction that is too large for memory comes in parts.
    */
   async *changedTransactions(
     collection: string,

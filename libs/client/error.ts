@@ -56,7 +56,7 @@ export class PgquorumError extends Error {
 export const localError = (code: LocalCode, detail: string, cause?: unknown): PgquorumError =>
   new PgquorumError({ code, status: 0, detail, cause });
 
-/** The client refuses the request itself, and sends nothing. */
+/** The error for a request that the client itself refuses, without sending it. */
 export const invalidRequest = (detail: string, cause?: unknown): PgquorumError =>
   new PgquorumError({ code: 'invalid_request', status: 0, detail, cause });
 

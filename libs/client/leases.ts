@@ -43,7 +43,10 @@ function holderAfter(cause: unknown, code: 'lease_held' | 'lease_lost'): LeaseIn
 export class Leases extends LeasesCalls {
   #holder: string | undefined;
 
-  /** Waits in the queue until the lease is granted or `waitMs` has passed. The `signal` only ends the wait. */
+  /**
+   * Waits in the queue until the lease is granted or `waitMs` has passed. Aborting `signal` ends the wait, but does not
+   * release a lease that was already granted.
+   */
   acquire(resource: string, options?: AcquireOptions & { readonly waitMs?: undefined }): Promise<Lease>;
   acquire(
     resource: string,
@@ -77,7 +80,10 @@ export class Leases extends LeasesCalls {
     return this.acquire(resource, { ...options, waitMs: 0 });
   }
 
-  /** Waits until the present holder no longer has the lease, without taking it. Returns who has it then. */
+  /**
+   * Waits until the present holder no longer has the lease, without taking it. Returns the holder at the end of the
+   * wait, or null if the resource is free.
+   */
   async wait(
     resource: string,
     { waitMs = Infinity, ...options }: Omit<CallOptions, 'deadlineMs'> & { readonly waitMs?: number } = {},
@@ -107,14 +113,17 @@ export class Leases extends LeasesCalls {
     return this.#change(requestTo(routes.renewLease, { resource }, { body: { epoch } }), options);
   }
 
-  /** Ends a lease, whoever holds it. If the first answer is lost in the network, the retry returns `lost`. */
+  /**
+   * Ends a lease, whoever holds it. If the first answer does not arrive, the retry returns `lost`, although the release
+   * has succeeded.
+   */
   async release(resource: string, epoch: string, options?: CallOptions): Promise<Released | Lost> {
     const request = requestTo(routes.releaseLease, { resource }, { query: { epoch } });
     const outcome = await this.#change(request, options);
     return outcome.kind === 'lost' ? outcome : { kind: 'released' };
   }
 
-  /** Transfers a lease to a holder that is waiting for it. Throws `lease_holder_unknown` if it is not waiting. */
+  /** Transfers a lease to a holder that is waiting for it. Throws `lease_holder_unknown` if `to` is not waiting. */
   transfer(resource: string, epoch: string, to: string, options?: CallOptions): Promise<Held | Lost> {
     return this.#change(requestTo(routes.transferLease, { resource }, { body: { epoch, to } }), options);
   }
@@ -151,7 +160,10 @@ export class Lease implements AsyncDisposable {
   readonly ttlMs: number;
   readonly #leases: Leases;
   readonly #over = new AbortController();
-  /** When the last request that succeeded was sent. The gateway began to count the TTL later than that. */
+  /**
+   * When the last request that succeeded was sent. The gateway began to count the TTL later, so the lease expires in
+   * this client before it does in the cluster.
+   */
   #confirmedMs: number;
   #lastFailure: unknown;
   #isGivenUp = false;
@@ -173,7 +185,9 @@ export class Lease implements AsyncDisposable {
     return this.#over.signal;
   }
 
-  /** A local check that does not ask the cluster. To make a write safe, pass this lease in its option `lease`. */
+  /**
+   * A local check that does not ask the cluster. To make a write safe, pass this lease in the write's option `lease`.
+   */
   get isHeld(): boolean {
     if (this.#leftMs <= 0) this.#end(`no renewal has succeeded for ${this.ttlMs} ms`, this.#lastFailure);
     return !this.signal.aborted;
@@ -194,7 +208,9 @@ export class Lease implements AsyncDisposable {
     return outcome;
   }
 
-  /** Releases the lease. If no gateway confirms that, it still ends after its TTL, so this does not fail. */
+  /**
+   * Releases the lease. Does not throw if no gateway confirms the release, because the lease ends after its TTL anyway.
+   */
   async [Symbol.asyncDispose](): Promise<void> {
     if (this.#isGivenUp) return;
     const deadlineMs = Math.min(this.ttlMs, decidedWithinMs);
@@ -216,7 +232,7 @@ export class Lease implements AsyncDisposable {
     const { resource, epoch, ttlMs, signal } = this;
     const everyMs = ttlMs / renewalsPerTtl;
     for (;;) {
-      // After a failure, the next renewal is overdue. It follows after a short pause.
+      // After a failed renewal, `dueMs` is negative. The next attempt then follows after a short minimum pause.
       const dueMs = this.#confirmedMs + everyMs - performance.now();
       await pause(Math.max(dueMs, Math.min(1000, ttlMs / 20)), signal);
       if (!this.isHeld) return;

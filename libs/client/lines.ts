@@ -22,8 +22,9 @@ import type { ExportedVector, ExportEnd, ImportItem, ImportReport } from './type
 const partLinesMax = 4000;
 const partCharactersMax = 8 * 1024 * 1024;
 /**
- * Texts count this many times toward the size of a part, so their parts are smaller. A browser shows no answer until it
- * has sent the whole part, and the gateway reads texts only as fast as it embeds them.
+ * An item without an embedding (the gateway embeds its text) counts this many times toward the size of a part. Such
+ * parts must be smaller: the gateway reads them only as fast as it embeds, and a browser gets no progress report until
+ * it has sent the whole part.
  */
 const weightOfTexts = 4;
 /**
@@ -134,7 +135,10 @@ export async function* importItems(
   yield report(true, undefined);
 }
 
-/** Reads the progress reports of a part. A text counts as done once it is embedded, which takes most of the time. */
+/**
+ * Reads the progress reports of a part. An item counts as done as soon as its text is embedded, because embedding takes
+ * most of the time.
+ */
 function progressOf(onProgress: (done: number) => void): (report: string) => boolean {
   let reached = 0;
   return (report) => {
@@ -181,7 +185,10 @@ export interface ExportRequest {
 type ExportLine =
   ExportEnd | (Omit<ExportedVector, 'embedding'> & { readonly embedding: unknown; readonly export?: never });
 
-/** Ends after the last row. Throws errors that would occur again after a retry. `show` also gets the row's text. */
+/**
+ * Yields the rows of an export. Retries after a temporary error, and throws any other error. `show` converts each row,
+ * and also gets its JSON text.
+ */
 export async function* exportRows<Shown>(
   transport: Transport,
   { path, include, filter, token, float32, signal, ...request }: ExportRequest,

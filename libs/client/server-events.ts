@@ -13,7 +13,7 @@ export interface StreamOptions {
 }
 
 export interface ServerEvent {
-  /** Null for events at which a stream cannot continue. */
+  /** Null if the stream cannot be resumed from this event. */
   readonly id: string | null;
   readonly type: string;
   readonly data: string;
@@ -27,7 +27,7 @@ export interface StreamRequest {
   readonly query: Readonly<Record<string, string | undefined>>;
 }
 
-/** Ends when the signal aborts or the caller stops. Throws errors that would occur again after a retry. */
+/** Ends when the signal aborts or the caller stops. Reconnects after a temporary error, and throws any other error. */
 export async function* serverEvents(
   transport: Transport,
   { path, query }: StreamRequest,
@@ -81,7 +81,7 @@ async function* eventsOf(
   }
 }
 
-/** Parses one block of lines. Returns null for a comment or a setting. */
+/** Parses one block of lines. Returns null for a block without data, such as a comment or a `retry` setting. */
 export function parseEvent(block: string): ServerEvent | null {
   let id: string | null = null;
   let type = 'message';

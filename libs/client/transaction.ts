@@ -1,5 +1,6 @@
 /**
- * Runs a function in a transaction, and decides what may be repeated. The client and the library share this code.
+ * Runs a function in a transaction, and decides what may be repeated. The HTTP client and the in-process library share
+ * this code.
  *
  * Invariant: the function runs again only if the earlier attempt is known never to commit. That is known if its commit
  * was never sent, or if the commit has answered `transaction_aborted`. An operation is never sent twice.
@@ -39,7 +40,7 @@ export interface RetryOptions {
 }
 
 export interface FunctionOptions extends RetryOptions {
-  /** Gets the answer to the commit, which has the tokens for reads. */
+  /** Called with the answer to the commit. A read with one of its tokens sees the writes of the transaction. */
   readonly onCommit?: (committed: CommittedTransaction) => void;
 }
 
@@ -59,7 +60,7 @@ interface Explained {
 export interface Steps {
   readonly id: string;
   readonly errors: Errors;
-  /** Only the library can name a shard. */
+  /** Only the in-process library passes `shard`; the HTTP client does not. */
   execute(operation: TransactionOperation, shard?: number): Promise<OperationResult>;
   commit(): Promise<CommittedTransaction>;
   rollback(): Promise<void>;
@@ -92,7 +93,7 @@ export class Sequence {
         this.#unfinished--;
       }
     });
-    // The caller gets the rejection, and `close` throws it again.
+    // The error can be ignored here: the caller gets it through `done`, and `close` throws it again.
     this.#last = done.catch(() => undefined);
     return done;
   }
@@ -184,7 +185,10 @@ export class Transaction {
   }
 }
 
-/** The default time for retries. It is longer than a failover, and than a dead client keeps its locks by default. */
+/**
+ * The default time for retries. It is longer than a failover, and longer than the default time for which a dead client
+ * keeps its locks.
+ */
 const retryForMsDefault = 40_000;
 const pauseMsMax = 1000;
 
@@ -221,8 +225,8 @@ async function repeating<T>(
 }
 
 /**
- * Repeats a whole transaction that has an idempotency key. If one attempt ended in doubt, that error is thrown in the
- * end, rather than a temporary error of a later attempt.
+ * Repeats a whole transaction that has an idempotency key. If an attempt has an unknown outcome and later attempts fail
+ * with temporary errors, throws the error of the unknown outcome, because the transaction may have committed.
  */
 export async function repeatRun<T>(
   errors: Errors,
@@ -244,13 +248,13 @@ export async function repeatRun<T>(
 const isCommitted = (errors: Errors, error: unknown): boolean =>
   errors.read(error)?.fields['committed'] === true;
 
-/** Repeats the commit until it has an outcome. `retries` does not limit that. */
+/** Repeats the commit until its outcome is known or `retryForMs` has passed. Ignores the option `retries`. */
 export async function commit(steps: Steps, options: RetryOptions): Promise<CommittedTransaction> {
   const { errors, id } = steps;
   let doubt: unknown;
   const mayRepeat = (error: unknown): boolean => {
     const kind = errors.read(error)?.status === 500 ? 'doubt' : kindOf(errors, error);
-    // An error of a foreign class means that a signal has aborted the request, so the outcome is unknown too.
+    // An error that is not a pgquorum error means that a signal has aborted the request, so the outcome is unknown too.
     if ((kind === 'doubt' || errors.read(error) === null) && !isCommitted(errors, doubt)) doubt = error;
     return kind === 'doubt' || kind === 'busy';
   };

@@ -67,7 +67,10 @@ export class Transactions extends TransactionsCalls {
     return this.transport.json(requestTo(routes.beginTransaction, {}, { query }), options);
   }
 
-  /** Is never repeated. After any error, roll the transaction back: the gateway may not have seen the request. */
+  /**
+   * Runs one operation, and never retries it. After any error, call `rollback`: the gateway may not have seen the
+   * request, and the transaction is then still open.
+   */
   async execute(
     transaction: string,
     operation: TransactionOperation,
@@ -78,7 +81,7 @@ export class Transactions extends TransactionsCalls {
     return this.#shown(await this.transport.json(request, { ...options, retries: 0 }));
   }
 
-  /** May be repeated, also on another gateway. */
+  /** A commit can safely be repeated, even on another gateway. */
   async commit(transaction: string, options: CommitOptions = {}): Promise<CommittedTransaction> {
     return this.transport.json(
       requestTo(routes.commitTransaction, { transaction }, commitParts(options)),

@@ -38,7 +38,7 @@ export interface Request {
   readonly body?: unknown;
   /** Lines of JSON, instead of a body. */
   readonly lines?: string;
-  /** Returns the error in an answer whose status was sent before the outcome was known. */
+  /** Finds an error in the body of a streamed answer, whose HTTP status was sent before the outcome was known. */
   readonly failure?: (text: string) => PgquorumError | null;
   /** Gets each line of a successful answer when it arrives. If it returns true, the deadline begins again. */
   readonly onLine?: (line: string) => boolean;
@@ -69,7 +69,7 @@ function segment(text: string): string {
   return encodeURIComponent(text);
 }
 
-/** 128 random bits. A page that is served without TLS has no `crypto.randomUUID`. */
+/** 128 random bits. Does not use `crypto.randomUUID`, because a web page that is served without TLS lacks it. */
 export const randomKey = (): string =>
   Array.from(crypto.getRandomValues(new Uint8Array(16)), (byte) => byte.toString(16).padStart(2, '0')).join(
     '',
@@ -86,7 +86,8 @@ export function jsonText(value: unknown): string {
 }
 
 /**
- * Node 20 has no `JSON.rawJSON`. So each bigint is written as a text with a prefix. Prefix and quotes are then removed.
+ * Node 20 has no `JSON.rawJSON`. So each bigint is first serialized as a string with a random prefix. The prefix and
+ * the quotes are then removed from the JSON.
  */
 function jsonWithBigints(value: unknown): string {
   const sentinel = randomKey();
@@ -124,7 +125,7 @@ export class Transport {
   readonly #fetch: typeof fetch;
 
   constructor(options: TransportOptions) {
-    // A page may give a relative address, so this only refuses a missing one, and a host without a scheme.
+    // A web page may pass a relative URL. So refuse only a missing URL, and `host:port` without a scheme.
     if (typeof options.url !== 'string' || /^[\w.-]+:\d+(\/|$)/.test(options.url))
       throw invalidRequest("url must be the address of a gateway, as in { url: 'http://127.0.0.1:8080' }");
     this.#options = options;
@@ -137,7 +138,7 @@ export class Transport {
     return this.parse(await this.#send(request, options)) as T;
   }
 
-  /** For methods that retry by themselves: adds the client's own limit of retries, and its signal. */
+  /** For methods that retry by themselves: adds the client-wide `retries` and `signal` to the options of a call. */
   withDefaults<T extends CallOptions>(options: T): T {
     const { retries, signal } = this.#options;
     return {
@@ -160,7 +161,7 @@ export class Transport {
     return this.#send(request, options);
   }
 
-  /** One attempt. The caller reads the body. */
+  /** Sends the request once, without retries. The caller reads the body of the response. */
   async open(request: Request, signal: AbortSignal): Promise<Response> {
     const response = await this.#attempt(request, signal);
     if (response.ok) return response;
@@ -175,7 +176,8 @@ export class Transport {
     for (let attempt = 0; ; attempt++) {
       const outcome = await this.#once(attempt === 0 ? request : markedAsRetry(request), signal, deadline);
       if ('text' in outcome) return outcome.text;
-      // Keeps the last error of the gateway. It says more than a later retry that ended because the deadline passed.
+      // Keeps the last error of the gateway. That error is more useful than the error of a later retry that the
+      // deadline has cut off.
       if (last === undefined || outcome.error.status !== 0) last = outcome.error;
       throwIfOver(signal, deadline.signal, last);
       if (attempt >= (retries ?? retriesDefault) || !mayRepeat(request, outcome.error)) throw outcome.error;
@@ -301,13 +303,15 @@ function mayRepeat({ repeatable, method }: Request, { status, code, cause }: Pgq
   return repeatable && (status === 502 || status === 503 || status === 504);
 }
 
-/** Whether the request surely never reached the gateway. Only Node.js reports that in the error; browsers do not. */
+/**
+ * Whether the request surely never reached the gateway. Only Node.js reports this in the error code; browsers do not.
+ */
 const neverReached = (cause: unknown): boolean =>
   /^(ECONNREFUSED|ENOTFOUND|EAI_AGAIN)$/.test(
     String((cause as { cause?: { code?: unknown } } | undefined)?.cause?.code),
   );
 
-/** The header contains seconds or a time (RFC 9110). */
+/** Parses the header `Retry-After`, which contains seconds or a date (RFC 9110). */
 function retryAfterMs(header: string | null): number {
   if (header === null) return 0;
   const ms = /^\d+$/.test(header) ? Number(header) * 1000 : Date.parse(header) - Date.now();
@@ -315,8 +319,8 @@ function retryAfterMs(header: string | null): number {
 }
 
 /**
- * The pause before the next attempt or poll. It is random, so that clients that failed at the same time do not return
- * at the same time. The client has a formula of its own, because it imports nothing from the server.
+ * The pause before the next attempt or poll. It is random, so that clients that failed at the same time do not retry at
+ * the same time. The client has its own backoff formula, because it imports nothing from the server.
  */
 export const pauseMs = (attempt: number, maxMs = 5000): number =>
   Math.min(maxMs, 100 * 2 ** attempt) * (0.5 + Math.random() / 2);

@@ -73,7 +73,10 @@ export interface WriteOptions extends CallOptions, WriteQuery, Fenceable {
   readonly isRetry?: boolean;
 }
 
-/** The header `Idempotency-Retry`. By default it is `false` only if the client generates the key, which is then new. */
+/**
+ * The value of the header `Idempotency-Retry`. It is `false` if the client generates the idempotency key, because that
+ * key is new. With the caller's own key, it is `isRetry`.
+ */
 const retryHeader = ({ idempotencyKey, isRetry }: WriteOptions): string | undefined =>
   idempotencyKey === undefined ? 'false' : isRetry?.toString();
 
@@ -98,7 +101,7 @@ export interface ExportOptions extends Pick<ListRequest, 'filter'> {
 const detachDeadlineMs = 120_000;
 
 export class Collections extends CollectionsCalls {
-  /** Not retried if the request changes indexes, because each request starts a job that builds them. */
+  /** Not retried if the request changes indexes, because each retry would start another job that builds the indexes. */
   change(name: string, body: CollectionChange, options?: CallOptions): Promise<ChangedCollection> {
     const repeatable = [
       body.index,
@@ -149,8 +152,8 @@ export class Collections extends CollectionsCalls {
 
 /**
  * Throws if JSON would change the value. `JSON.stringify` leaves out `undefined`, and writes NaN as null and a set as
- * `{}`. A filter would then match more rows than the caller means, and a patch would remove a field. `undefined` is
- * allowed in a patch, where it changes nothing.
+ * `{}`. A filter would then match more rows than the caller means, and a patch would remove a field. A patch may
+ * contain `undefined`, which leaves its field unchanged.
  */
 export function checkSentUnchanged(field: 'filter' | 'metadata', given: unknown): void {
   JSON.stringify(given ?? null, (name, value: unknown) => {
@@ -202,7 +205,7 @@ export class Vectors extends Calls {
     return this.#write(requestTo(routes.deleteVectors, { collection }, { body: { ids } }), options);
   }
 
-  /** Deletes the rows that pass a filter. If they are many, the answer is a job: see `jobs.wait`. */
+  /** Deletes the rows that pass a filter. If many rows match, the answer is a job: see `jobs.wait`. */
   async deleteWhere(
     collection: string,
     { filter, all }: ChosenRows,
@@ -212,7 +215,7 @@ export class Vectors extends Calls {
     return this.#write(requestTo(routes.deleteVectors, { collection }, { body: { filter, all } }), options);
   }
 
-  /** Merges `metadata` into the rows that pass a filter. If they are many, the answer is a job: see `jobs.wait`. */
+  /** Merges `metadata` into the rows that pass a filter. If many rows match, the answer is a job: see `jobs.wait`. */
   async patchWhere(
     collection: string,
     body: PatchWhereRequest,

@@ -15,7 +15,10 @@ export interface ServerAccount extends ProcessAccount {
 /** The accounts to try, in order of preference. */
 const candidates = ['postgres', 'nobody'];
 
-/** The account for a server. If `existingDataDir` exists, this is its owner. Undefined: the account of this process. */
+/**
+ * The account that runs a server: the owner of `existingDataDir` if that folder exists, else an unprivileged account.
+ * Undefined if this process is not root, and so runs the server under its own account.
+ */
 export function serverAccount(existingDataDir?: string): ServerAccount | undefined {
   if (process.getuid?.() !== 0) return undefined;
   const owner = existingDataDir === undefined ? undefined : ownerOf(existingDataDir);

@@ -6,7 +6,7 @@
 import type { ErrorCode } from '#core/platform/errors/codes.ts';
 import { isPgquorumError, PgquorumError } from '#core/platform/errors/error.ts';
 
-/** With this argument, the gateway knows that its parent answers these requests. */
+/** This command-line flag tells the gateway that its parent process answers a `NodeRequest`. */
 export const supervisedFlag = '--embedded-nodes';
 
 export interface EmbeddedNodeView {
@@ -25,7 +25,7 @@ type Reply = { readonly id: number } & (
   | { readonly error: { readonly code: ErrorCode; readonly detail: string } }
 );
 
-/** The side of the gateway. Undefined if no supervisor with embedded nodes has started this process. */
+/** The gateway's end of the channel. Undefined if no supervisor with embedded nodes has started this process. */
 export function supervisorOf(child: NodeJS.Process): AskSupervisor | undefined {
   if (!child.argv.includes(supervisedFlag) || child.send === undefined) return undefined;
   const waiting = new Map<number, (reply: Reply) => void>();
@@ -42,7 +42,10 @@ export function supervisorOf(child: NodeJS.Process): AskSupervisor | undefined {
   };
 }
 
-/** The side of the supervisor. Never rejects. Returns undefined for a message that is no request. */
+/**
+ * The supervisor's end of the channel: executes a request, and returns the reply. Never rejects. Returns undefined for
+ * a message that is no request.
+ */
 export async function replyTo(message: unknown, execute: AskSupervisor): Promise<Reply | undefined> {
   const { id, request } = message as { id: number; request?: NodeRequest };
   if (request === undefined) return undefined;

@@ -1,6 +1,6 @@
 /**
  * Chooses the Postgres of a data folder. A new folder takes the first source (see find-postgres.ts) whose server really
- * starts, and records it in `nodes/postgres.json`. Later starts take the same one, unless the settings name another:
+ * starts, and records it in `nodes/postgres.json`. Later starts take the same source, unless the settings name another:
  * builds differ in their versions of pgvector, and a server of another major version cannot read the data at all.
  */
 import { existsSync, readFileSync, readdirSync, renameSync, rmSync, writeFileSync } from 'node:fs';
@@ -46,7 +46,10 @@ export async function endLeftoverNodes(folder: DataFolder): Promise<number> {
   return ended.filter(Boolean).length;
 }
 
-/** `majorOfNodes` is undefined if the folder has no nodes yet. Prints the choice. */
+/**
+ * Chooses the Postgres, and records and prints the choice. `majorOfNodes` is the major version of the existing nodes,
+ * and undefined if the folder has no nodes yet.
+ */
 export async function choosePostgres(
   options: ChoiceOptions,
   majorOfNodes: number | undefined,

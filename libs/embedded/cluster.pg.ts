@@ -47,7 +47,7 @@ export class EmbeddedCluster {
   /** Requests to stop and start nodes run one at a time. */
   #lastRequest: Promise<unknown> = Promise.resolve();
   #nodes: EmbeddedNode[] = [];
-  /** The settings with which backups and trial restores use the Postgres of the nodes, once these are started. */
+  /** The settings with which backups and trial restores find the Postgres programs of the nodes. Set by `start`. */
   programs: Origin | undefined;
 
   constructor(options: ClusterOptions) {
@@ -59,8 +59,8 @@ export class EmbeddedCluster {
   }
 
   /**
-   * Starts all nodes. If a node that was ready in an earlier run does not start, the others run without it, and it is
-   * tried again in the background.
+   * Starts all nodes. If a node that was ready in an earlier run does not start, the others run without it, and its
+   * start is retried in the background.
    */
   async start(): Promise<void> {
     const { folder, print, signal } = this.#options;

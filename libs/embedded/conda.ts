@@ -2,8 +2,9 @@
  * Postgres with pgvector from conda-forge, installed into the cache by micromamba, mamba, conda or pixi. The channel is
  * given by its name, so the user's settings of mirrors apply.
  *
- * An environment contains its own path, and cannot be renamed. So each attempt installs into a new folder, and a
- * symbolic link publishes the first complete one. No start ever sees half an environment, and none needs a lock.
+ * The files of a conda environment contain its path, so the environment cannot be renamed. So each attempt installs
+ * into a new folder, and a symbolic link publishes the first complete environment. No start ever sees half an
+ * environment, and none needs a lock.
  */
 import { existsSync, mkdtempSync, rmSync, symlinkSync } from 'node:fs';
 import { join } from 'node:path';
@@ -21,7 +22,7 @@ interface Installer {
   readonly name: string;
   /** The path of the environment below the folder of an attempt. */
   readonly prefix: string;
-  /** The arguments of each call. */
+  /** The command-line arguments for each run of the installer, in order. */
   readonly calls: (folder: string, packages: readonly string[]) => string[][];
 }
 
@@ -90,7 +91,7 @@ async function attempt(
     isPublished = publish(join(folder, prefix), link);
     return undefined;
   } finally {
-    // An installer that was just killed may still add a file.
+    // An installer that was just killed may still add a file, so the removal is retried.
     if (!isPublished) rmSync(folder, { recursive: true, force: true, maxRetries: 5 });
   }
 }

@@ -9,7 +9,10 @@ import { join, resolve } from 'node:path';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import { firstClosedFolder, makeTraversableFolder, type ServerAccount } from './account.ts';
 
-/** When root starts the servers, their account may be unable to enter the data folder. They then use this folder. */
+/**
+ * When root starts the servers, their account may be unable to enter the data folder. The servers then use
+ * `systemFolder` instead.
+ */
 const systemFolder = '/var/lib/pgquorum';
 
 export interface DataFolder {
@@ -46,7 +49,7 @@ export function openDataFolder(
   try {
     const isNew = !existsSync(paths.root);
     makeTraversableFolder(paths.root, account);
-    // The folder may be in a project of the user, and contains passwords.
+    // Keeps the folder out of git: it may be inside a repository of the user, and contains passwords.
     if (isNew) writeFileSync(join(paths.root, '.gitignore'), '*\n');
     mkdirSync(paths.logs, { recursive: true, mode: 0o700 });
   } catch (cause) {

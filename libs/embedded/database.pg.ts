@@ -1,6 +1,6 @@
 /**
- * What a superuser does once for an embedded node: creates the role, its database and the extension. The role does
- * everything after that. It is not a superuser, as with databases that users provide themselves.
+ * What a superuser does once for an embedded node: creates the role, its database and the extension. pgquorum does
+ * everything else as that role. The role is not a superuser, just as in databases that users provide themselves.
  */
 import pg from 'pg';
 import { PgquorumError } from '#core/platform/errors/error.ts';
@@ -16,7 +16,7 @@ export interface PrepareOptions {
   readonly database?: string;
   /**
    * Allows the role to use replication origins and session_replication_role. Replication also works correctly without
-   * them, but then sends each row several times.
+   * these privileges, but then sends each row several times.
    */
   readonly originPrivileges: boolean;
 }

@@ -78,9 +78,9 @@ const versionAndVector =
   'cat "$s/extension/vector.control" 2>/dev/null && break; done; true';
 
 /**
- * Backups need a folder with pg_dump. This writes one that runs the program of the image, with the connection that its
- * environment names. For an embedded node it joins the network of the node's container, where the server has the same
- * address as on this machine. That also works where Docker runs in a virtual machine.
+ * Backups need a folder with pg_dump. This writes a script named pg_dump that runs the image's pg_dump, and passes on
+ * the PG… variables. For an embedded node, the new container joins the network of the node's container, where the
+ * server has the same address as on this machine. That also works where Docker runs in a virtual machine.
  */
 export function writeDumpProgram(folder: string, image: string): void {
   const script = `#!/bin/sh

@@ -1,10 +1,11 @@
 /**
  * A TCP proxy on the loopback address that simulates distance and network faults in front of a server, and counts the
- * traffic. `npm start`, the tests and the benchmarks use it. Each direction has its own faults. They apply to all
+ * traffic. `npm start`, the tests and the benchmarks use it. Each direction has its own faults. Faults apply to all
  * following bytes, on open and on new connections. The handshake of TCP is not delayed.
  *
- * If bytes of a connection were swallowed, it stays silent permanently, also after `heal`. TCP would send lost data
- * again, and no network creates a stream with missing bytes. So the other side has to notice the silence itself.
+ * If bytes of a connection were swallowed, the connection stays silent permanently, also after `heal`. Resuming it
+ * would give a stream with missing bytes, which real TCP never delivers. So client and server have to notice the
+ * silence themselves.
  */
 import net from 'node:net';
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -37,7 +38,8 @@ const healthy = (): DirectionFaults => ({
 type Direction = 'toServer' | 'toClient';
 
 /**
- * The proxy stops reading a socket while more bytes than this are in transit. Like TCP's window, it grows with delay.
+ * The proxy stops reading a socket while more bytes than this are in transit. Like TCP's window, the limit grows with
+ * the delay.
  */
 function windowBytes({ delayMs, bytesPerSecond }: DirectionFaults): number {
   const inFlight = delayMs === 0 ? 0 : (bytesPerSecond * delayMs) / 1000;
@@ -66,7 +68,7 @@ export function totalTraffic(parts: Iterable<Traffic>): Traffic {
   return total;
 }
 
-/** The headers of IPv4 and TCP with timestamps, and the data that a packet of 1,500 bytes has room for. */
+/** How a packet of 1,500 bytes is divided: into the headers of IPv4 and TCP (with timestamps), and the data. */
 const packet = { headerBytes: 52, dataBytes: 1448 };
 
 interface Connection {
@@ -138,7 +140,7 @@ export class FaultProxy implements AsyncDisposable {
     this.#wireBytes.clear();
   }
 
-  /** The address with the host and port of this proxy. */
+  /** Returns `url` with its host and port replaced by those of this proxy. */
   through(url: string): string {
     const changed = new URL(url);
     changed.hostname = '127.0.0.1';
@@ -268,10 +270,11 @@ class Meter {
   }
 
   sent(piece: Buffer): void {
-    // A request for TLS that the server refuses may come before the first message.
+    // Looks for the startup message in the first two pieces, because a refused request for TLS may come before it.
     if (this.#pieces++ < 2) this.#application ??= applicationOf(piece);
     this.#counts.bytesToServer += piece.length;
-    // Counts a separate TCP acknowledgement only for a replication stream. Otherwise the answer carries it.
+    // Counts a separate TCP acknowledgement only for a replication stream. On other connections, the server's answer
+    // carries the acknowledgement.
     this.#countWire(piece, this.#streams ? 1 : 0);
     if (!this.#streams) this.#awaitsAnswer = true;
     this.#streams ||= piece.toString('latin1', 5, 22).toUpperCase() === 'START_REPLICATION';

@@ -6,8 +6,8 @@
 import { spawn, type ChildProcess } from 'node:child_process';
 
 /**
- * The arguments are pairs of a server's process id and data folder. Ends the servers, then removes the parent folder of
- * each data folder.
+ * Shell code that ends the servers, and then removes the parent folder of each data folder. Its arguments are pairs of
+ * a server's process id and data folder.
  */
 const reap = `
 n=$#; i=0

@@ -30,7 +30,7 @@ export interface ModelServerOptions {
 
 export interface LocalModel {
   readonly endpoint: EmbedderEndpoint;
-  /** The script and the arguments of the server. It listens when the model is loaded. */
+  /** The script and the arguments that start the model server. The server listens only once the model is loaded. */
   readonly entry: string;
   readonly args: readonly string[];
 }

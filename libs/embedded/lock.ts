@@ -62,7 +62,7 @@ export function readHolder(path: string): ProcessIdentity | undefined {
 
 /**
  * Renames the stale lock before it deletes it. If another process has replaced the lock meanwhile, the renamed file is
- * a valid lock, and is put back.
+ * that process's valid lock, and is put back.
  */
 function removeStale(path: string, seen: ProcessIdentity | undefined): void {
   const aside = `${path}.stale.${randomUUID()}`;

@@ -1,7 +1,7 @@
 /**
- * One embedded node, from its creation on. It keeps its port if that is still free, is prepared for the role of
- * pgquorum, and restarts after a crash. Its folder contains `data/`, `secrets.json` and `port`. The folder is created
- * under another name and then renamed, so it is either complete or does not exist.
+ * One embedded node, from its creation on. The node keeps its port if the port is still free, gets pgquorum's role and
+ * database, and can restart after a crash. Its folder contains `data/`, `secrets.json` and `port`. The folder is
+ * created under another name and then renamed, so it is either complete or does not exist.
  */
 import { randomBytes } from 'node:crypto';
 import { existsSync, mkdirSync, readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs';
@@ -81,7 +81,8 @@ export class EmbeddedNode {
   }
 
   /**
-   * Whether the node was ready in an earlier run. Then other processes can know its address, even if it does not run.
+   * Whether the node was ready in an earlier run. If so, its address is known and can be given to other processes, even
+   * while the node is down.
    */
   get isKnown(): boolean {
     return this.#secrets?.prepared === true && this.#lastPort > 0;
@@ -93,7 +94,7 @@ export class EmbeddedNode {
     return existsSync(memory) ? Number(readFileSync(memory, 'utf8')) : 0;
   }
 
-  /** Creates the folder if it does not exist, starts the server, and prepares it for the role. */
+  /** Creates the folder if it does not exist, starts the server, and creates pgquorum's role and database. */
   async start(): Promise<void> {
     if (!existsSync(this.#folder)) await this.#make();
     this.#secrets = this.#readSecrets();

@@ -15,8 +15,8 @@ export function isPortFree(port: number, host = '127.0.0.1'): Promise<boolean> {
 }
 
 /**
- * These ports are below the range that systems use for outgoing connections. So a server usually finds its port free
- * after a restart.
+ * These ports are below the range that systems use for outgoing connections. So no such connection takes the port of a
+ * server while the server restarts.
  */
 const firstPort = 20_000;
 const lastPort = 32_000;

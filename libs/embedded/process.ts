@@ -1,7 +1,7 @@
 /**
- * Processes of the operating system: runs a program to its end, and identifies a process. A pid alone is not enough for
- * that, because pids are reused, in a container even quickly. So a stored pid always comes with the start time of the
- * process.
+ * Processes of the operating system: runs a program to its end, and identifies a process. A pid alone does not identify
+ * a process, because pids are reused, in a container even quickly. So a stored pid always comes with the start time of
+ * the process.
  */
 import { execFileSync, spawn, type StdioOptions } from 'node:child_process';
 import { readFileSync, readdirSync, readlinkSync } from 'node:fs';
@@ -9,7 +9,7 @@ import { until } from '#core/platform/loops.ts';
 
 export interface ProcessIdentity {
   readonly pid: number;
-  /** Only compare this for equality. */
+  /** The start time, in a format that depends on the platform. Compare it only for equality. */
   readonly startedAt: string;
 }
 
@@ -25,12 +25,12 @@ export interface RunOptions {
   readonly cwd?: string;
   readonly input?: string;
   /**
-   * The output of the child goes directly to our standard error, for example for progress bars. Then it is not in the
-   * result.
+   * If true, the output of the child goes directly to our standard error, and not into the result. This shows progress
+   * bars, for example.
    */
   readonly showOutput?: boolean;
   readonly timeoutMs?: number;
-  /** Kills the program when it aborts. */
+  /** Aborting this signal kills the program. */
   readonly signal?: AbortSignal | undefined;
 }
 

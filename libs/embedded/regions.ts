@@ -49,7 +49,10 @@ export class Regions<Node extends Located = Located> implements AsyncDisposable 
     this.#regions = new Map(nodes.map((node) => [node.name, regionOf(node)]));
   }
 
-  /** By default each node has a region of its own, with its name. The links have no delay until `shape` is called. */
+  /**
+   * By default each node has a region of its own, named after the node. The links have no delay until `shape` is
+   * called.
+   */
   static async of<Node extends Located>(
     nodes: readonly Node[],
     regionOf = (node: Node): string => node.name,
@@ -101,7 +104,9 @@ export class Regions<Node extends Located = Located> implements AsyncDisposable 
       .map(({ proxy }) => proxy);
   }
 
-  /** Changes the links between two regions, or all links. It also affects open connections. */
+  /**
+   * Sets the delay and bandwidth of the links between two regions, or of all links. Open connections are affected too.
+   */
   shape(shape: LinkShape, between?: readonly [string, string]): void {
     const { roundTripMs, jitterMs = 0, bytesPerSecond = Infinity } = shape;
     const proxies =
@@ -112,12 +117,15 @@ export class Regions<Node extends Located = Located> implements AsyncDisposable 
       Object.assign(faults, { delayMs: roundTripMs / 2, jitterMs, bytesPerSecond });
   }
 
-  /** Turns all links from and to this region into black holes. Its processes still reach their own nodes. */
+  /**
+   * Turns all links from and to this region into black holes. The processes of the region still reach the nodes inside
+   * it.
+   */
   cutOff(region: string): void {
     for (const proxy of this.linksOf(region)) proxy.blackHole();
   }
 
-  /** Ends all black holes, and keeps the distances. Connections that have lost data stay silent. */
+  /** Ends all black holes, and keeps the delays that `shape` has set. Connections that have lost data stay silent. */
   reconnect(): void {
     for (const { proxy } of this.#links) proxy.toServer.swallow = proxy.toClient.swallow = false;
   }

@@ -1,5 +1,6 @@
 /**
- * The databases of `pgquorum rehearse`: a copy of a real one, and an empty one beside it, both on throwaway servers.
+ * The databases of `pgquorum rehearse`: a copy of the user's real database, and an empty second database, both on
+ * throwaway servers.
  *
  * Invariant: the real database is only read, by one query and by pg_dump. Nothing else gets its address.
  */
@@ -36,12 +37,12 @@ export interface RehearsalOptions {
 }
 
 export interface Rehearsal extends AsyncDisposable {
-  /** The copy comes first. */
+  /** The node with the copy of the real database, and then the empty node. */
   readonly nodes: readonly NodeAddress[];
   /** A private folder, which is removed at the end. */
   readonly folder: string;
   readonly pgBin: string | undefined;
-  /** The address of the copy for the owner of the tables. */
+  /** The URL that logs in to the copy as the owner of the tables. */
   readonly appUrl: string;
   /** Why the copy lacks something. Null if it is complete. */
   readonly problem: string | null;
@@ -53,7 +54,7 @@ interface Original {
   readonly major: number;
   readonly roles: readonly { name: string; isSuper: boolean; memberOf: string[] }[];
   readonly tables: readonly TableName[];
-  /** The tables and sequences of other schemas that the role may not read. */
+  /** The tables and sequences outside `schemas` that the connecting role may not read. */
   readonly hidden: readonly TableName[];
   /** The role that owns the most tables of the schemas. */
   readonly owner: { name: string; reachesSuper: boolean; mayCreate: boolean } | null;
@@ -175,7 +176,7 @@ async function copy({
     await run('--no-tablespaces', `--use-list=${list}`, `--dbname=${runtimeDatabase}`);
     return null;
   } catch (cause) {
-    // pg_restore has continued after the error, so the rest can be rehearsed.
+    // pg_restore continues after an error. So the error is only reported, and the incomplete copy is used.
     if (!hasCode(cause, 'pg_dump_failed')) throw cause;
     return cause.detail;
   } finally {

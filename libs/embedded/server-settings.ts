@@ -46,7 +46,10 @@ export const testServerSettings: ServerSettings = {
   log_lock_waits: 'on',
 };
 
-/** Postgres 18 limits replication origins by a setting of its own, 10 by default. Before, max_replication_slots did. */
+/**
+ * Postgres 18 limits replication origins by a setting of its own, 10 by default. Older versions use
+ * max_replication_slots as the limit.
+ */
 export function settingsForMajor(settings: ServerSettings, major: number): ServerSettings {
   return major >= 18 ? { max_active_replication_origins: '40', ...settings } : settings;
 }

@@ -303,7 +303,7 @@ export async function endServerIn(dataDir: string): Promise<boolean> {
     if (!(await waitForExit(one, 10_000))) signal(one.pid, 'SIGKILL');
   }
   // The pid in a stale lock file may belong to another process by now. It may also belong to a zombie that nobody
-  // collects, which is common in containers. Postgres would take both for a running server. Nobody uses the data
+  // collects, which is common in containers. Postgres would mistake either for a running server. Nobody uses the data
   // folder any more, so the lock is stale.
   if (locked > 1 && numberIsTaken(locked)) rmSync(lock, { force: true });
   return ours.length > 0;

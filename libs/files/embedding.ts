@@ -58,7 +58,7 @@ function embeddingOfText(text: string): ReadEmbedding | null {
   const [, elements, dimension] = /^\{([^}]*)\}\/(\d+)$/.exec(text) ?? [];
   if (elements !== undefined) {
     const pairs = elements === '' ? [] : elements.split(',').map((pair) => pair.split(':').map(Number));
-    // pgvector counts from 1.
+    // pgvector's text format counts indices from 1, and `indices` counts from 0.
     return embeddingOf({ indices: pairs.map(([at]) => at! - 1), values: pairs.map(([, v]) => v), dimension });
   }
   const list = /\[([^[\]]*)\][^[]*$/.exec(text)?.[1] ?? /^[{(]?([^[\]{}()]*)[})]?$/.exec(text)?.[1];

@@ -27,7 +27,7 @@ export interface FileProgress {
 
 const failuresMax = 100;
 
-/** A collection for a file's embeddings or texts. */
+/** The definition of a new collection that fits the embeddings or texts of a file. */
 export function definitionFor({ name, shape, text }: Source, model: EmbedderRequest = {}): CollectionRequest {
   if (text !== null) return { embedder: { ...model, field: text.field } };
   const dimension = shape?.dimension;
@@ -57,7 +57,7 @@ export function checkFits(
     );
 }
 
-/** Whether a row exists. A caller who may only write gets false. */
+/** Whether a row exists. Returns false if the caller has no permission to read. */
 export async function isTaken(client: PgquorumClient, collection: string, id: string): Promise<boolean> {
   try {
     const [found] = await client.vectors.getAll(collection, [id], { consistency: 'one' });
@@ -85,7 +85,8 @@ export async function* importSource(
   { before = none, onProgress, ...options }: SourceOptions = {},
 ): AsyncGenerator<FileProgress, void> {
   checkFits(source, definition);
-  // The user has only seen and approved the ids of the first file.
+  // A later file must not fall back to row numbers as ids: the user has seen and approved only the ids of the first
+  // file.
   const isNumbered = source.id === null;
   if (isNumbered && before.isNumbered === false)
     throw new FileError(
@@ -96,7 +97,10 @@ export async function* importSource(
   const fail = (place: string, problem: string): void => {
     if (failures.length < failuresMax) failures.push({ place, problem });
   };
-  /** The file and row of each item that was sent since the last report, which counted `reported` items. */
+  /**
+   * The file and row of each item that was sent since the gateway's last progress report. `reported` is the number of
+   * items up to that report.
+   */
   const places: string[] = [];
   let [reported, unreadable] = [0, 0];
   async function* items(): AsyncGenerator<ImportItem, void> {

@@ -1,6 +1,7 @@
 /**
- * Reads NumPy's .npy files. A matrix has the column `embedding`. An array of one dimension has the column `id`, and
- * accompanies a matrix. The format: https://numpy.org/doc/stable/reference/generated/numpy.lib.format.html
+ * Reads NumPy's .npy files. A matrix is read as a table with the column `embedding`. An array of one dimension is read
+ * as the column `id`, and gives the ids for a matrix in another file. The format:
+ * https://numpy.org/doc/stable/reference/generated/numpy.lib.format.html
  */
 import { FileError, joinBytes, type Row, type Table } from './table.ts';
 
@@ -106,7 +107,7 @@ function layoutOf(header: string): Layout {
   return { total, rowBytes: dimension * size, valuesOf };
 }
 
-/** UTF-32, filled up with zeros. */
+/** Decodes a NumPy string, which is UTF-32 padded with zeros. */
 function unicodeOf(row: DataView, little: boolean): string {
   const points = Array.from({ length: row.byteLength / 4 }, (_, at) => row.getUint32(at * 4, little));
   return String.fromCodePoint(...points.slice(0, points.findLastIndex((point) => point !== 0) + 1));

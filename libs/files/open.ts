@@ -5,7 +5,7 @@ import { readCsv, readIds, readNdjson, textOf } from './text.ts';
 
 export interface OpenTable extends Table {
   readonly name: string;
-  /** The number of rows. If the file does not state it, it follows from the bytes read so far. Null for a pipe. */
+  /** The number of rows. If the file does not state it, it is estimated from the bytes read so far. Null for a pipe. */
   readonly estimate: () => number | null;
 }
 
@@ -65,7 +65,7 @@ async function readerOf(file: DataFile, chunks: Chunks): Promise<Table> {
   if (head.startsWith('\x93NUMPY')) return readNpy(all);
   if (head.startsWith('PAR1')) {
     await chunks.return();
-    // The decompressors are large, and only Parquet needs them.
+    // parquet.ts is loaded only when needed, because its decompressors are large.
     return (await import('./parquet.ts')).readParquet(file);
   }
   const [, what, hint] = refused.find(([start]) => head.startsWith(start)) ?? [];
@@ -108,7 +108,7 @@ async function* unpacked(chunks: Chunks): Chunks {
     for await (const chunk of chunks) await writer.write(chunk as Uint8Array<ArrayBuffer>);
     await writer.close();
   };
-  // The reader below gets the error.
+  // If `feed` fails, the stream is aborted, so that `chunksOf` below throws the error.
   void feed().catch((cause: unknown) => writer.abort(cause).catch(() => undefined));
   yield* chunksOf(readable as ReadableStream<Uint8Array>);
 }

@@ -1,7 +1,7 @@
 /**
  * Reads Parquet page by page. hyparquet's own functions decode a whole row group, and pandas puts a million rows into
  * one group, which can be gigabytes of embeddings. So this file calls hyparquet's functions for pages, which are
- * exported but not documented. That is why its version is pinned.
+ * exported but not documented. That is why the version of hyparquet is pinned.
  */
 import {
   parquetMetadataAsync,
@@ -28,10 +28,13 @@ type Decoder = Parameters<typeof readPage>[2];
 type Decoded = Parameters<typeof convert>[0];
 
 const batchRows = 256;
-/** Enough for nearly every header of a page. Headers with statistics of long texts need a second read. */
+/**
+ * How many bytes are read for a page header at first. This is nearly always enough, but headers with statistics of long
+ * texts need a second read.
+ */
 const headerBytes = 16 * 1024;
 
-/** hyparquet reads Snappy itself. */
+/** Snappy is not listed, because hyparquet decompresses it itself. */
 const compressors = {
   GZIP: decompressGzip,
   BROTLI: decompressBrotli,
@@ -40,7 +43,10 @@ const compressors = {
   LZ4_RAW: decompressLz4Raw,
 };
 
-/** RFC 3339 in UTC. All values of a column have the same length, so filters can compare them as texts. */
+/**
+ * Formats a timestamp as RFC 3339 in UTC. All values of a column have the same length, so filters can compare them as
+ * texts.
+ */
 const timeWith =
   (digits: number) =>
   (count: bigint): string => {
@@ -91,7 +97,7 @@ export async function readParquet({ size, slice }: DataFile): Promise<Table> {
   return { format: 'Parquet', total: Number(metadata.num_rows), rows: rows() };
 }
 
-/** The next values of a column. A struct has several leaves. */
+/** Reads the next `count` values of a column. A struct column is assembled from several leaf columns. */
 async function valuesOf(column: SchemaTree, leaves: readonly Leaf[], count: number): Promise<unknown[]> {
   const own = leaves.filter(({ path }) => path[1]!.element === column.element);
   const parts = await Promise.all(own.map((leaf) => leaf.take(count)));
@@ -101,8 +107,8 @@ async function valuesOf(column: SchemaTree, leaves: readonly Leaf[], count: numb
 }
 
 /**
- * The part of a page that is not read yet. Only nested columns have levels, and they have no entries in `data` for
- * nulls.
+ * The part of a page that is not read yet. Only nested columns have definition and repetition levels. For such columns,
+ * `data` has no entries for nulls.
  */
 interface Page {
   readonly data: Decoded;

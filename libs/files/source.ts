@@ -17,7 +17,7 @@ import {
 } from './table.ts';
 import { jsonOf } from './text.ts';
 
-/** The columns that the user has chosen. Those that are not set are guessed. */
+/** The columns that the user has chosen. A column that the user has not named is guessed. */
 export interface Choice {
   /** Null: the ids are row numbers. */
   readonly id?: string | null;
@@ -47,7 +47,7 @@ export interface Source extends Pick<OpenTable, 'name' | 'format' | 'total' | 'e
   readonly sample: readonly Entry[];
   /** Can be called once. Row numbers begin with `firstNumber`. */
   entries(shape: Shape, firstNumber: number): AsyncGenerator<Entry, void>;
-  /** Closes the files, if `entries` is not called. */
+  /** Closes the files. Needed only if `entries` is never called. */
   close(): Promise<void>;
 }
 
@@ -159,7 +159,7 @@ function joined(main: OpenTable, side: OpenTable): OpenTable {
 }
 
 interface Roles extends Pick<Source, 'columns' | 'id' | 'embedding' | 'text'> {
-  /** If the embedding is spread over one column for each dimension, these columns. Otherwise empty. */
+  /** If the embedding is spread over one column for each dimension, the names of these columns. Otherwise empty. */
   readonly spread: readonly string[];
   readonly isMetadata: (column: string) => boolean;
   readonly idPrefix: string;
@@ -197,8 +197,8 @@ function rolesOf(name: string, sample: readonly ReadRow[], choice: Choice): Role
 }
 
 /**
- * Guesses the column with the texts: the one that contains the field that the collection embeds. Otherwise the column
- * with the most words, if it has at least three per row, or else a column named `text`.
+ * Guesses the column with the texts: first the column that contains the collection's embedded `field`, then the column
+ * with the most words if it has at least three per row, and last a column named `text`.
  */
 function textsIn(columns: readonly string[], sample: readonly ReadRow[], field?: string): string | undefined {
   const [head] = field?.split('.') ?? [];
@@ -263,7 +263,8 @@ function itemOf(row: ReadRow, roles: Roles & { number: number; shape: Shape | un
   const kept = Object.entries(columns).filter(
     ([column, value]) => value !== undefined && roles.isMetadata(column),
   );
-  // An export, and a copy of a collection's table, have their metadata in one column.
+  // The fields of a column named `metadata` are unpacked, because an export, and a copy of a collection's table, have
+  // all their metadata in that column.
   const fields = kept.flatMap(([column, value]) => {
     if (column !== 'metadata') return [[column, value] as const];
     const inner = typeof value === 'string' ? jsonOf(value) : (value ?? {});
@@ -296,7 +297,9 @@ function withText(values: Values, metadata: Values, { column, field }: NonNullab
   return placed(others, path);
 }
 
-/** In the import's own format, `model`, `crdt` and `version` are not metadata. */
+/**
+ * If the row has pgquorum's own import format, separates `model`, `crdt` and `version` from it: they are not metadata.
+ */
 function ownFields(values: ReadRow['values']): { own: object; columns: ReadRow['values'] } {
   const { model, crdt, version, ...columns } = values;
   const isOwn =
@@ -311,7 +314,7 @@ function idOf({ values, written }: ReadRow, column: string): string {
   if (value == null || value === '' || Number.isNaN(value))
     throw new ValueError(`${column}: is empty; give the row an id, or use another column`);
   if (typeof value === 'string' || typeof value === 'bigint') return String(value);
-  // A composite key is the JSON array of its texts.
+  // The id for a composite key is a JSON array with the text of each key column.
   if (Array.isArray(value)) return JSON.stringify(value.map(String));
   if (isNumber(value)) return JSON.stringify(value);
   throw new ValueError(`${column}: is neither a text nor a number; use another column for the ids`);
@@ -334,7 +337,10 @@ function embeddingIn(
   }
 }
 
-/** Integers keep all their digits. Bytes become base64. `JSON.stringify` writes NaN as null. */
+/**
+ * Converts a cell to a JSON value. Integers keep all their digits. Bytes become base64. `JSON.stringify` writes NaN as
+ * null.
+ */
 function jsonValue(value: unknown): unknown {
   if (typeof value === 'bigint') return numberOf(String(value));
   if (typeof value !== 'object' || value === null || isRawNumber(value)) return value;

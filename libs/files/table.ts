@@ -8,9 +8,9 @@ export interface DataFile {
   readonly name: string;
   /** Null for a pipe. */
   readonly size: number | null;
-  /** A pipe can be read only once. */
+  /** Reads the file from its start. For a pipe, this can be called only once. */
   stream(): ReadableStream<Uint8Array>;
-  /** A pipe does not have this. */
+  /** Reads a range of bytes. Undefined for a pipe. */
   readonly slice?: (start: number, end: number) => Promise<ArrayBuffer>;
 }
 
@@ -27,7 +27,7 @@ export type Values = Readonly<Record<string, unknown>>;
 export const isObject = (value: unknown): value is Values =>
   typeof value === 'object' && value !== null && !(Symbol.iterator in value) && !isRawNumber(value);
 
-/** `at` counts from 1. A row with a problem does not keep the other rows from being read. */
+/** `at` is the number of the row, from 1. A row with a problem does not keep the other rows from being read. */
 export type Row = ReadRow | { readonly at: number; readonly problem: string };
 
 export interface ReadRow {
@@ -48,7 +48,7 @@ export interface Table {
   readonly rows: AsyncGenerator<Row, void>;
 }
 
-/** A file cannot be read any further. The readers leave its name out: `openTable` adds it. */
+/** A file cannot be read any further. The readers omit the file name from the message, because `openTable` adds it. */
 export class FileError extends Error {
   override readonly name = 'FileError';
   readonly hint: string;
@@ -102,8 +102,8 @@ export function joinBytes(parts: readonly Uint8Array[]): Uint8Array<ArrayBuffer>
   return joined;
 }
 
-/** The types of columns and the roles of columns are guessed from this many rows. */
+/** The type of each column, and its role (id, embedding or text), are guessed from this many rows. */
 export const sampleRows = 200;
 
-/** A number of JSON that keeps all digits of the text. */
+/** Parses the text as a JSON number, without losing any digits. */
 export const numberOf = (text: string): unknown => (parseLossless(`[${text}]`) as unknown[])[0];

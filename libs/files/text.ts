@@ -8,7 +8,10 @@ type Text = AsyncGenerator<string, void>;
 /** Keeps a file without line ends, or a quote that is never closed, from filling the memory. */
 const rowCharactersMax = 16 * 1024 * 1024;
 
-/** Removes a byte order mark. Refuses bytes of another encoding, because replacing them would change the data. */
+/**
+ * Decodes bytes to text, and removes a byte order mark. Throws on bytes that are invalid in `encoding`, because
+ * replacing them would change the data.
+ */
 export async function* textOf(chunks: AsyncIterable<Uint8Array>, encoding: string): Text {
   const decoder = new TextDecoder(encoding, { fatal: true });
   const decode = (chunk?: Uint8Array): string => {
@@ -152,7 +155,7 @@ const cellTypes: readonly ((cell: string) => unknown)[] = [
 
 /**
  * Returns the parser for a column. A column gets a type only if all cells in the sample have that type. So the postal
- * code 10115 stays a text if another one is 01067. An empty cell has no value.
+ * code 10115 stays a text if another cell of the column is 01067. An empty cell has no value.
  */
 function cellReader(sample: readonly string[]): (cell: string) => unknown {
   const filled = sample.filter((cell) => cell !== '');

@@ -1,4 +1,7 @@
-/** kafkajs has only gzip. This adds the other values of PGQUORUM_COMPRESSION, from the library that writes them. */
+/**
+ * kafkajs has only the gzip codec. This file adds the other codecs that PGQUORUM_COMPRESSION allows. They come from the
+ * library with which pgquorum writes its topics.
+ */
 import type { CompressionAlgorithmSpecification } from '@platformatic/kafka';
 import kafkajs from 'kafkajs';
 

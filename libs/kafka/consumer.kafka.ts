@@ -29,17 +29,17 @@ export interface ConsumeOptions<Row = VectorRow> {
   /** The settings of kafkajs: brokers, TLS, SASL and logs. */
   readonly kafka: KafkaConfig;
   readonly groupId: string;
-  /** PGQUORUM_CLUSTER. Default: `default`. */
+  /** The name of the cluster, as in PGQUORUM_CLUSTER. Default: `default`. */
   readonly cluster?: string;
   /** Default: `protobuf`, which every cluster writes. */
   readonly format?: ChangeFormat;
-  /** Default: all. */
+  /** The collections whose changes are delivered. Default: all. */
   readonly collections?: readonly string[];
   /** Gets each upsert and delete that is newer than what `versions` has for its row. */
   readonly onChange: (change: RowChange<Row>) => unknown;
   /**
-   * The consumer continues when this handler has returned. Without this handler, a gap ends the consumer with a
-   * `GapError`.
+   * Called if changes may be missing. The consumer continues when this handler has returned. Without this handler, a
+   * gap ends the consumer with a `GapError`.
    */
   readonly onGap?: (gap: Gap) => unknown;
   readonly onConflict?: (conflict: ConflictMessage) => unknown;

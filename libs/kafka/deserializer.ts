@@ -1,4 +1,7 @@
-/** For the Kafka transport of @nestjs/microservices. It fits Nest's `Deserializer`, and needs nothing of Nest. */
+/**
+ * A deserializer for the Kafka transport of @nestjs/microservices. It fits Nest's `Deserializer` interface, but imports
+ * nothing from Nest.
+ */
 import { addCodecs } from './compression.kafka.ts';
 import { decodeMessage, type Message, type ReceivedMessage } from './message.ts';
 

@@ -3,8 +3,8 @@
  * time, and reports a gap if messages are missing.
  *
  * If the offset of a group is not in the topic any more, kafkajs overwrites it and reads on from the beginning. So the
- * partitions are paused after each assignment, until their offsets are checked. Later each offset is compared with the
- * one before.
+ * partitions are paused after each assignment, until their offsets are checked. After that, a gap is detected by
+ * comparing the offset of each message with that of the previous message.
  *
  * If a topic has lost its newest messages, Kafka gives their offsets to other messages. To detect this, the id of the
  * last message is committed with the offset, and that message is read again after each assignment, and when the
@@ -23,13 +23,16 @@ import { clearTimer, pause, setRepeatingTimer } from '#core/platform/runtime.ts'
 import { header } from '#core/changelog/encoding/codec.ts';
 import { gapIn, headerOf, type Gap, type Partition, type ReceivedMessage } from './message.ts';
 
-/** What stays the same from one member to the next. */
+/** The settings and state of a consumer that are kept when a new `Member` replaces the old one. */
 export interface Group {
   readonly kafka: Kafka;
   readonly config: ConsumerConfig;
   readonly patterns: readonly RegExp[];
   readonly topicsEveryMs: number;
-  /** The partitions whose offsets this process has committed. Kafka forgets the offsets of a topic that is deleted. */
+  /**
+   * The partitions whose offsets this process has committed. Kafka forgets the offsets of a deleted topic, so this map
+   * is needed to report the deletion as a gap.
+   */
   readonly read: Map<string, Partition>;
   onMessage(message: ReceivedMessage): Promise<void>;
   onGap(gap: Gap): Promise<void>;
@@ -39,7 +42,7 @@ interface Position extends Partition {
   next: bigint;
   /** The id of the message before `next`. Null if it is unknown. */
   lastId: string | null;
-  /** The epoch of the last leader whose messages were seen. */
+  /** Kafka's partition leader epoch of the last message that was seen. */
   epoch?: number | undefined;
 }
 
@@ -76,7 +79,10 @@ export class Member {
   readonly #admin: Admin;
   readonly #consumer: Consumer;
   readonly #ended = new AbortController();
-  /** Each assignment has a new map. Work for an earlier assignment notices that, and stops. */
+  /**
+   * The position in each assigned partition. Each assignment creates a new map. Work for an earlier assignment notices
+   * that the map was replaced, and stops.
+   */
   #positions = new Map<string, Position>();
   #turn: Promise<unknown> = Promise.resolve();
   #kafkaFailure: Error | null = null;
@@ -97,7 +103,10 @@ export class Member {
     this.#consumer.on(GROUP_JOIN, ({ payload }) => this.#assigned(payload.memberAssignment));
   }
 
-  /** Runs until the signal aborts or the topics change. Returns a failure of Kafka, and throws that of a handler. */
+  /**
+   * Runs until the signal aborts or the topics change. An error of Kafka is returned, and an error of a handler is
+   * thrown.
+   */
   async run(signal: AbortSignal): Promise<Error | null> {
     const end = (): void => this.#ended.abort();
     signal.addEventListener('abort', end);
@@ -161,7 +170,10 @@ export class Member {
     return (await this.#committed([...this.#positions.values()])).some(({ next }) => next < 0n);
   }
 
-  /** kafkajs calls this before it fetches, but does not wait for it. */
+  /**
+   * Pauses the assigned partitions until their offsets are checked. kafkajs calls this before it fetches, but does not
+   * await it.
+   */
   #assigned(assignment: Readonly<Record<string, number[]>>): void {
     const topics = Object.entries(assignment).map(([topic, partitions]) => ({ topic, partitions }));
     this.#consumer.pause(topics);
@@ -282,7 +294,7 @@ export class Member {
 
   #inTurn(work: () => Promise<void>): Promise<void> {
     const done = this.#turn.then(work);
-    // The caller gets the failure.
+    // A failure reaches the caller through `done`, and must not stop the work that is queued next.
     this.#turn = done.catch(() => undefined);
     return done;
   }
@@ -294,7 +306,8 @@ export class Member {
 }
 
 /**
- * A group without an offset may be new, or Kafka may have forgotten it. In both cases, removed messages count as a gap.
+ * Returns the gap before the first message to read, or null. A group without an offset may be new, or Kafka may have
+ * forgotten its offset. In both cases, messages that Kafka has removed count as a gap.
  */
 function gapAtStart(
   position: Position,

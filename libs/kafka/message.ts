@@ -1,6 +1,6 @@
 /**
- * The messages of a cluster's topics as consumers get them, whatever their format. They have the fields of the
- * gateway's stream of changes, and the same code makes them.
+ * The messages of a cluster's topics as consumers get them, whatever their format. The messages have the same fields as
+ * the gateway's change stream, because the same code builds both.
  */
 import { changeCodec, eventId, header, PROTOBUF } from '#core/changelog/encoding/codec.ts';
 import { changeJson } from '#core/changelog/encoding/change-json.ts';
@@ -35,7 +35,7 @@ export interface ChangeVersion {
   readonly hlc: string;
   readonly originNumber: number;
   readonly counter: string;
-  /** What the write had seen. Debezium's formats do not have it. */
+  /** Which earlier writes of the row this write had seen. Missing in Debezium's formats. */
   readonly clock?: Readonly<Record<string, string>>;
 }
 
@@ -43,7 +43,7 @@ interface AboutRow {
   /** The id of the change. It stays the same if the message is delivered again. */
   readonly id: string;
   readonly collection: string;
-  /** A composite key is the JSON array of its texts. */
+  /** The key of the row. A composite key is a JSON array with the text of each key column. */
   readonly key: string;
   readonly shard: number;
   /** The node whose topic has the message. */
@@ -61,7 +61,7 @@ interface Write extends AboutRow {
   readonly laterColumns?: readonly string[];
   /** The state of the CRDT fields. */
   readonly crdt?: Readonly<Record<string, unknown>>;
-  /** What the node had seen of the row, if that is more than `version.clock`. */
+  /** Which writes of the row the origin node had seen. Set only if they are more than those in `version.clock`. */
   readonly seen?: Readonly<Record<string, string>>;
 }
 
@@ -85,7 +85,7 @@ export interface ConflictMessage extends AboutRow {
     readonly kind: string;
     readonly state: 'open' | 'superseded' | 'resolved' | 'restored';
     readonly loser: ChangeVersion;
-    /** The columns as Postgres's text. Null if the losing write was a delete. */
+    /** The columns of the losing row, in the text format of Postgres. Null if the losing write was a delete. */
     readonly loserRow: Readonly<Record<string, string | null>> | null;
     /** The `text` of the winner's version. */
     readonly winner: string;
@@ -103,7 +103,7 @@ export interface Gap {
    * - `replaced`: the topic has lost its newest messages, or was deleted.
    */
   readonly kind: 'marked' | 'removed' | 'replaced';
-  /** Null if it may be any collection. */
+  /** The collection whose changes may be missing. Null if any collection may be affected. */
   readonly collection: string | null;
   /** The node whose changes are missing. */
   readonly origin: string;
@@ -232,7 +232,7 @@ interface Envelope {
     };
 }
 
-/** The columns keep Debezium's types. */
+/** Converts a Debezium message. The column values stay as Debezium encodes them. */
 function fromDebezium(json: Envelope | { payload: Envelope }, message: ReceivedMessage): Content {
   const { op, after, ts_ms: timeMs, source } = 'payload' in json ? json.payload : json;
   const { id, key, shard, origin, rank, origin_number: originNumber, row_by_row: rowByRow } = source;
@@ -255,7 +255,10 @@ function fromDebezium(json: Envelope | { payload: Envelope }, message: ReceivedM
 const utf8 = new TextDecoder('utf-8', { fatal: true });
 const longInteger = /(?<![\d".])\d{16}/;
 
-/** Whole numbers that a double cannot hold become bigints. A reviver is slow, so it runs only if there may be one. */
+/**
+ * Whole numbers that a double cannot hold become bigints. A reviver is slow, so it is used only if the text may contain
+ * such a number.
+ */
 const parseJson = (text: string): unknown =>
   longInteger.test(text)
     ? JSON.parse(text, (_, value: unknown, context?: { source: string }) =>

@@ -26,7 +26,10 @@ import { type GuardedServer, startGuarded } from './guarded-server.ts';
 import { kafkaAvailable } from './kafka-jars.ts';
 import { sharedInTestRun, testRunPid } from './test-run.ts';
 
-/** Long, because a busy machine needs minutes. A broker that fails ends, which is noticed at once. */
+/**
+ * The limit is long, because a busy machine needs minutes to start a broker. A broker that fails to start exits, and
+ * that is noticed at once.
+ */
 const startMsMax = 300_000;
 const stopMsMax = 30_000;
 /**
@@ -107,7 +110,7 @@ export async function startKafkaCluster(members: readonly ClusterMember[]): Prom
       'listener.security.protocol.map': [...all, ['CONTROLLER']]
         .map(([name]) => `${name}:PLAINTEXT`)
         .join(','),
-      // Kafka's defaults. With short times, the brokers of a busy machine would take each other for dead.
+      // These are Kafka's defaults. With shorter times, the brokers on a busy machine would consider each other dead.
       'broker.session.timeout.ms': '9000',
       'broker.heartbeat.interval.ms': '2000',
       'log.cleaner.backoff.ms': '15000',
@@ -129,7 +132,7 @@ interface Launch {
   watchedPid: number;
 }
 
-/** Another process may take a port between choosing it and listening on it. Then other ports are chosen. */
+/** Starts a broker on free ports. If another process takes one of them first, this retries with other ports. */
 async function launch({ folder, options, watchedPid }: Launch): Promise<KafkaBroker> {
   const availability = await kafkaAvailable();
   if (availability.kind === 'unavailable') throw new Error(availability.reason);
@@ -206,7 +209,7 @@ export class KafkaBroker {
     await this.#waitUntilReady(this.#process);
   }
 
-  /** Shuts down in order, so that all logs are flushed and closed. */
+  /** Shuts the broker down cleanly, so that all logs are flushed and closed. */
   async stop(): Promise<void> {
     const stopped = await this.#process?.end('SIGTERM', stopMsMax);
     if (stopped === false) throw new Error(`the broker did not stop within ${stopMsMax} ms:\n${this.log()}`);
@@ -368,7 +371,7 @@ function serverProperties({ folder, port, controllerPort, options }: PropertiesI
     'broker.session.timeout.ms': 3_000,
     'broker.heartbeat.interval.ms': 500,
     'log.cleaner.dedupe.buffer.size': 4 * 1024 * 1024,
-    // Compaction looks for work almost immediately, instead of every 15 s.
+    // The log cleaner polls for work every 200 ms, instead of every 15 s.
     'log.cleaner.backoff.ms': 200,
     ...(options.segmentBytes === undefined ? {} : { 'log.segment.bytes': options.segmentBytes }),
     ...(options.segmentMs === undefined ? {} : { 'log.roll.ms': options.segmentMs }),

@@ -356,7 +356,10 @@ export class TestCluster implements AsyncDisposable {
     await Promise.all(this.#edges.map((edge) => this.#caughtUp(edge, options)));
   }
 
-  /** Like `caughtUp`, and nothing is parked any more. Deltas and operations are parked until their rows are fetched. */
+  /**
+   * Like `caughtUp`, but also waits until no change is parked. Deltas and operations are parked until their rows are
+   * fetched.
+   */
   async applied(): Promise<void> {
     await this.caughtUp();
     for (const target of this.#drains.keys())

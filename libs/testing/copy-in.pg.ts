@@ -1,5 +1,5 @@
 /**
- * Runs `copy … from stdin` as a user. It needs no stream library, because the driver gives access to its connection.
+ * Runs `copy … from stdin` as a user. No stream library is needed, because the driver gives access to its connection.
  */
 import type pg from 'pg';
 

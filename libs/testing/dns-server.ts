@@ -10,16 +10,16 @@ export type TestRecord = { readonly name: string } & (
 );
 
 export interface DnsServer extends Disposable {
-  /** For PGQUORUM_DNS_SERVERS. */
+  /** The address of this server, as a value for PGQUORUM_DNS_SERVERS. */
   readonly address: string;
-  /** Null: the server does not answer. */
+  /** The records that the server returns. If this is null, the server does not answer at all. */
   records: readonly TestRecord[] | null;
 }
 
 const types = { A: 1, AAAA: 28, SRV: 33 };
 const headerBytes = 12;
 const flags = { answer: 0x8580, noSuchName: 0x8583 };
-/** Points to the name in the question. */
+/** A compression pointer to the name in the question section of the DNS message. */
 const sameName = 0xc000 + headerBytes;
 
 const words = (...values: number[]): Buffer => Buffer.from(values.flatMap((one) => [one >> 8, one & 0xff]));

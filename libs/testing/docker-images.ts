@@ -63,7 +63,7 @@ export async function dockerProblem(): Promise<string | undefined> {
   return code === 0 ? undefined : `no Docker daemon answers: ${stderr.trim().split('\n')[0]}`;
 }
 
-/** Returns an image of this kind, which is then on this machine. */
+/** Returns the name of an image of this kind. Pulls or builds the image first if necessary. */
 export async function testImage(kind: ImageKind): Promise<string> {
   const official = officialImages[kind];
   const named = process.env[recipes[kind].setting];
@@ -94,7 +94,7 @@ async function isHere(image: string): Promise<boolean> {
   return (await run('docker', ['image', 'inspect', image])).code === 0;
 }
 
-/** If no registry can be reached, this fails immediately and the caller builds a replacement. */
+/** Returns false at once if no registry can be reached. The caller then builds a replacement image. */
 async function pull(image: string): Promise<boolean> {
   return (await run('docker', ['pull', '--quiet', image], { timeoutMs: 10 * minuteMs })).code === 0;
 }
@@ -126,7 +126,8 @@ async function make(kind: ImageKind, image: string): Promise<void> {
 
 /**
  * The build uses the network of this machine, because the package registries may be reachable only through a loopback
- * address. Proxy settings are passed on as build arguments. Docker knows these and does not store them in the image.
+ * address. Proxy settings are passed on as build arguments. Docker predefines these arguments and does not store them
+ * in the image.
  */
 async function build({
   context,
@@ -145,7 +146,7 @@ async function build({
   await must('docker', ['build', '--network', 'host', '--tag', image, ...options, context]);
 }
 
-/** A minimal Debian, which all replacements use. */
+/** Returns a minimal Debian image, which is the base of all replacement images. */
 async function debianImage(): Promise<string> {
   const image = `pgquorum-test/debian:${debianSuite}`;
   const lock = await waitForLock(join(makeCache(), 'image-debian.lock'), 10 * minuteMs);

@@ -1,5 +1,5 @@
 /**
- * A server that speaks the embeddings API of OpenAI, and that a test can slow down or break. Its vectors have no
+ * A server that implements the embeddings API of OpenAI, and that a test can slow down or break. Its vectors have no
  * meaning, but a test can compute them. The name of a model ends with its dimension, as in `first-4`.
  */
 import { createHash } from 'node:crypto';
@@ -22,7 +22,7 @@ export interface Refusal {
 
 export const endpointKey = 'key-of-the-endpoint';
 
-/** Whole numbers from 1 to 256, which every type of vector stores exactly. */
+/** The embedding of a text. It consists of integers from 1 to 256, which every vector type stores exactly. */
 export function vectorOf(text: string, model: string): number[] {
   const hash = createHash('shake256', { outputLength: Number(model.split('-').at(-1)) });
   return Array.from(hash.update(`${model} ${text}`).digest(), (byte) => byte + 1);
@@ -31,7 +31,7 @@ export function vectorOf(text: string, model: string): number[] {
 export class EmbeddingEndpoint implements AsyncDisposable {
   /** All calls with the right key, whatever their answer was. */
   readonly calls: EmbeddingCall[] = [];
-  /** Runs before each answer. It may wait, and it may return another answer. */
+  /** A hook that runs before each response. It may delay the response, or return a refusal to send instead. */
   before: (call: EmbeddingCall) => Promise<Refusal | void> | Refusal | void = () => undefined;
   mostAtOnce = 0;
   #atOnce = 0;

@@ -3,7 +3,8 @@
  * that the test can change while the server runs. Timers and the monotonic clock stay real, as they do when an
  * administrator or NTP changes the clock of a machine.
  *
- * The library reads its file in signal handlers too. A server with many timeouts can crash because of that.
+ * libfaketime reads the file with the offset also inside signal handlers. That can crash a server that has many
+ * timeouts.
  */
 import { existsSync, mkdtempSync, readdirSync, renameSync, rmSync, writeFileSync, chmodSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -27,7 +28,7 @@ export class FakeClock implements Disposable {
   constructor(library: string) {
     this.#library = library;
     this.#folder = mkdtempSync(join(tmpdir(), 'pgquorum-clock-'));
-    chmodSync(this.#folder, 0o755); // the account of the servers reads it
+    chmodSync(this.#folder, 0o755); // the account that runs Postgres must read this folder
     this.set(0);
   }
 

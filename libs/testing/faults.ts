@@ -1,6 +1,6 @@
 /**
- * Jest runs this before each test file. If faults were requested for the whole run, they also apply to what a test runs
- * in its own process.
+ * Jest runs this file before each test file. If fault injection was requested for the whole run, this also enables it
+ * for the product code that runs inside the test process.
  */
 import { armFaults } from '#core/platform/faults/arm.ts';
 

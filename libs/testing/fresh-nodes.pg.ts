@@ -30,8 +30,8 @@ export interface FreshNodesOptions {
   readonly count?: number;
   readonly major?: TestMajor | readonly TestMajor[];
   /**
-   * True: the role may use replication origins, and set session_replication_role. False: neither. By default it may use
-   * origins, unless the databases are `bare`.
+   * True: the role of pgquorum may use replication origins, and may set session_replication_role. False: it may do
+   * neither. By default it may use origins, unless the databases are `bare`.
    */
   readonly originPrivileges?: boolean;
   /**
@@ -83,7 +83,10 @@ export async function freshNodes(options: FreshNodesOptions = {}): Promise<Fresh
   return { nodes, cluster, [Symbol.asyncDispose]: dispose };
 }
 
-/** Each shared server has these copies of the runtime database, so that no test has to prepare its databases. */
+/**
+ * Template databases on each shared server. Each is a copy of the runtime database, changed by its function here. Tests
+ * copy a template, so they need not prepare their own databases.
+ */
 const templates = {
   with_origins: (client: pg.Client) => grantOrigins(client, runtimeRole),
   bare: (client: pg.Client) =>
@@ -97,7 +100,7 @@ function templateOf({ bare, originPrivileges }: FreshNodesOptions): string {
 
 const databaseOf = (url: string): string => decodeURIComponent(new URL(url).pathname.slice(1));
 
-/** Runs a statement outside of the database, on a connection that stays open for the next one. */
+/** Runs a statement in the database `postgres` of the same server, on a pooled connection. */
 const onServer = <R extends object>(superUrl: string, sql: string, values?: unknown[]): Promise<R[]> =>
   query<R>({ url: withDatabase(superUrl, 'postgres') }, sql, values);
 
@@ -108,7 +111,10 @@ const copyDatabase = (superUrl: string, template: string): Promise<unknown> =>
     `create database ${databaseOf(superUrl)} template ${template} owner ${runtimeRole} strategy file_copy`,
   );
 
-/** A privilege on a parameter outlasts the database. It would make later tests on this server fail. */
+/**
+ * Fails if the test has granted session_replication_role. A privilege on a parameter is not dropped with the database,
+ * so it would make later tests on this server fail.
+ */
 async function assertNoGrant(superUrl: string): Promise<void> {
   const sql = `select where has_parameter_privilege($1, 'session_replication_role', 'set')`;
   if ((await onServer(superUrl, sql, [runtimeRole])).length === 0) return;
@@ -124,12 +130,13 @@ async function dropDatabase(superUrl: string): Promise<void> {
   const ask = <R extends object>(sql: string) => onServer<R>(superUrl, sql, [database]);
   for (const { gid } of await ask<{ gid: string }>('select gid from pg_prepared_xacts where database = $1'))
     await withClient(superUrl, (client) => client.query(`rollback prepared ${pg.escapeLiteral(gid)}`));
-  // A call that waits takes 100 ms for each session. So all sessions are told to end before that.
+  // With a timeout, pg_terminate_backend takes 100 ms for each session. So first signal all sessions without waiting.
   await ask('select pg_terminate_backend(pid) from pg_stat_activity where datname = $1');
   await ask('select pg_terminate_backend(pid, 5000) from pg_stat_activity where datname = $1');
   await ask('select pg_drop_replication_slot(slot_name) from pg_replication_slots where database = $1');
   await onServer(superUrl, `drop database ${database} with (force)`);
-  // The server has room for only so many origins. Those of nodes that still run are in use.
+  // The number of replication origins on a server is limited, so drop the unused ones. The origins of nodes that still
+  // run are in use, and dropping them fails.
   await onServer(
     superUrl,
     `do $$ declare origin text; begin

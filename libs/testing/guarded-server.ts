@@ -14,9 +14,9 @@ import { setTimeout as delay } from 'node:timers/promises';
 import { identify, isRunning, signal, waitForExit, type ProcessIdentity } from '#embedded/process.ts';
 
 /**
- * Arguments: the watched pid, the folder, then the command. `/proc` is better than `kill -0`, because it shows whether
- * a process is a zombie. When the guard ends the server, nobody needs its data any more, so it does not wait for an
- * orderly shutdown.
+ * The shell script of the guard. Its arguments are the watched pid, the folder, and then the command. `/proc` is better
+ * than `kill -0`, because it shows whether a process is a zombie. When the guard ends the server, nobody needs the data
+ * any more, so the guard does not wait for a clean shutdown.
  */
 const GUARD = `
 watched=$1 folder=$2; shift 2
@@ -47,7 +47,7 @@ export interface GuardedOptions {
   command: string;
   args: readonly string[];
   env?: NodeJS.ProcessEnv;
-  /** The server ends when this process ends. Default: the current process. */
+  /** The server ends when the process with this pid ends. Default: the current process. */
   watchedPid?: number;
 }
 

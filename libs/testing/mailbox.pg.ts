@@ -1,4 +1,4 @@
-/** The mailbox of a Raft member that runs outside a replicator. It has connections of its own. */
+/** Creates a mailbox with its own connections, for a Raft member that runs outside a replicator. */
 import type { RaftTransport } from '#core/raft/ports.ts';
 import { ControlConnections } from '#core/cluster/control/connections.pg.ts';
 import { PostgresMailbox } from '#core/raft/mailbox.pg.ts';

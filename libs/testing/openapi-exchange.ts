@@ -1,6 +1,6 @@
 /**
- * Compares requests and responses of gateways with their own OpenAPI document. Every test that uses `send` of the
- * fixture does this. All test files of a worker share this module, so each schema is compiled once.
+ * Validates the requests and responses of gateways against the OpenAPI document. `send` of the gateway fixture does
+ * this for every request. All test files of a Jest worker share this module, so each schema is compiled once.
  */
 import { Ajv2020, type ValidateFunction } from 'ajv/dist/2020.js';
 import { openApiDocument } from '#api/generate/openapi.ts';
@@ -23,7 +23,7 @@ ajv.addSchema(document, 'document');
 
 const compiled = new WeakMap<object, ValidateFunction>();
 
-/** References in the schema point to the document. */
+/** Returns why the value violates the schema, or null. A `$ref` in the schema refers to the OpenAPI document. */
 function check(schema: Json, value: unknown): string | null {
   let validate = compiled.get(schema);
   if (validate === undefined) {
@@ -81,7 +81,7 @@ export function exchangeProblem(exchange: Exchange): string | null {
   const said = Object.entries(answer.content ?? {})[0];
   const wrong =
     said === undefined ? (type === null ? null : `has a body of ${type}`) : answerProblem(said, type, body);
-  // In a batch, invalid items have their own errors, and the others are written. So the request may be invalid.
+  // A batch succeeds even if some of its items are invalid. So a request with failed items is not validated.
   const sent = hasFailedItems(body) ? undefined : exchange.sent;
   return (
     [wrong, requestProblem(operation, search ?? '', sent)]
@@ -110,7 +110,7 @@ function readParameter(type: unknown, value: string): unknown {
   return type === 'boolean' && /^(true|false)$/.test(value) ? value === 'true' : value;
 }
 
-/** Everything that the gateway accepts must be in the document. */
+/** Checks a request that the gateway has accepted. The OpenAPI document must allow its parameters and its body. */
 function requestProblem(operation: Operation, search: string, sent: unknown): string | null {
   const known = operation.parameters?.filter((parameter) => parameter.in === 'query') ?? [];
   for (const [name, value] of new URLSearchParams(search)) {

@@ -12,7 +12,7 @@ interface UpgradeOptions {
   readonly to: Installation;
 }
 
-/** The new data folder takes the place of the old one, which stays beside it as `old`. */
+/** Upgrades the data folder. The new folder replaces the old one, which is kept next to it under the name `old`. */
 export async function pgUpgrade({ dataDir, account, from, to }: UpgradeOptions): Promise<void> {
   const folder = dirname(dataDir);
   const [fresh, old] = [join(folder, 'new'), join(folder, 'old')];
@@ -26,7 +26,7 @@ export async function pgUpgrade({ dataDir, account, from, to }: UpgradeOptions):
     if (code !== 0) throw new Error(`${program} has failed: ${stdout}${stderr}`);
   };
   for (const one of [fresh, old]) rmSync(one, { recursive: true, force: true });
-  // Data checksums are the default from Postgres 18 on, and must be the same on both sides.
+  // Data checksums are the default from Postgres 18 on. pg_upgrade needs the same setting in both data folders.
   const checksums = from.major < 18 ? ['--no-data-checksums'] : [];
   await execute('initdb', [
     `--pgdata=${fresh}`,

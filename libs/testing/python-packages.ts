@@ -50,7 +50,7 @@ async function install(folder: string, packages: readonly string[]): Promise<str
     if ((await run(own, ['-m', 'ensurepip'], { timeoutMs })).code !== 0) return noVenv;
     [python, pip] = [own, ['-m', 'pip']];
   }
-  // Few of the installed modules are ever imported. Those are compiled on import.
+  // Skip compiling, because few of the installed modules are ever imported. Python compiles those on import.
   const options = ['--quiet', '--disable-pip-version-check', '--only-binary=:all:', '--no-compile'];
   const installed = await run(python, [...pip, 'install', ...options, ...packages], { timeoutMs });
   return installed.code === 0

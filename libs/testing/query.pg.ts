@@ -1,7 +1,7 @@
 /**
- * Runs one statement on a database. The connection stays open for a moment for the next statement: opening one costs 15
- * ms of processor time in the server and the test, and tests that wait for something ask often. Use a separate
- * connection for everything that belongs to a session, such as `begin`, `set` or a lock.
+ * Runs one statement on a database. The connection stays open for a moment for the next statement: opening a connection
+ * costs 15 ms of processor time in the server and the test, and tests poll often. Use a separate connection for
+ * everything that belongs to a session, such as `begin`, `set` or a lock.
  */
 import pg from 'pg';
 
@@ -17,7 +17,7 @@ export async function query<R extends object>(
     pool = new pg.Pool({
       connectionString: url,
       application_name: 'a test',
-      options: '-c pgquorum.scope=node', // tests look at single nodes
+      options: '-c pgquorum.scope=node', // tests check single nodes
       max: 20,
       idleTimeoutMillis: 5000,
       allowExitOnIdle: true,

@@ -25,17 +25,17 @@ export interface RealText {
 }
 
 export interface RealRow extends RealText {
-  /** Its length is 1. */
+  /** Normalized to length 1. */
   readonly embedding: number[];
 }
 
 export interface RealEmbeddings {
   readonly kind: 'available';
-  /** All texts: about 9,000, each one different. Their order is random, but always the same. */
+  /** All texts: about 9,000, without duplicates. They are shuffled, always into the same order. */
   readonly texts: readonly RealText[];
   /** The first `count` texts with their embeddings. The first call on a machine takes some seconds for each 1,000. */
   rows(count?: number): Promise<RealRow[]>;
-  /** Embeds other texts, such as questions. Each new list starts a process, so ask for many at once. */
+  /** Embeds other texts, such as search queries. Each new list starts a process, so pass many texts at once. */
   embed(texts: readonly string[]): Promise<number[][]>;
 }
 
@@ -66,7 +66,7 @@ shuffled = sorted(rows.values(), key=lambda row: hashlib.sha256(row['id'].encode
 pathlib.Path(sys.argv[1]).write_text(json.dumps(shuffled))
 `;
 
-/** The embedding is the mean over the tokens, as the model's card says. Single texts need no padding. */
+/** An embedding is the mean over the tokens, as the model card says. Texts are embedded singly, without padding. */
 const embedProgram = `
 import json, sys
 import numpy, onnxruntime, tokenizers
@@ -90,11 +90,13 @@ with open(sys.argv[1], 'wb') as out:
         out.write((mean / numpy.linalg.norm(mean)).astype('<f4').tobytes())
 `;
 
-/** Rows are embedded and kept in blocks, so callers that want different numbers of rows share them. */
+/**
+ * Rows are embedded and cached in blocks of this size, so callers that want different numbers of rows share the cache.
+ */
 const blockRows = 500;
 const programMsMax = 600_000;
 
-/** Is unavailable if Python's packages or the model cannot be downloaded. */
+/** Returns `unavailable` if the Python packages or the model cannot be downloaded. */
 export async function realEmbeddings(): Promise<
   RealEmbeddings | { readonly kind: 'unavailable'; readonly reason: string }
 > {
@@ -132,7 +134,10 @@ export async function realEmbeddings(): Promise<
   return { kind: 'available', texts, rows, embed };
 }
 
-/** Returns what the program writes to the file that its argument names. It runs only once for each input. */
+/**
+ * Runs a Python program, and returns what it writes to the file that its argument names. The output is cached, so the
+ * program runs only once for each input.
+ */
 async function outputOf(python: string, program: string, input: string): Promise<Buffer> {
   const folder = join(machineCacheDir(), 'real-embeddings');
   const file = join(folder, createHash('sha256').update(program).update(input).digest('hex').slice(0, 16));

@@ -8,7 +8,7 @@ import { freePorts } from '#embedded/ports.ts';
 import { startGuarded, type GuardedServer } from './guarded-server.ts';
 import { eventually } from './wait.ts';
 
-/** scripts/test.mjs reports the tests that are left out for lack of it. */
+/** Whether SeaweedFS can be used. If not, scripts/test.mjs reports the tests that are skipped. */
 export const s3Available = (): boolean =>
   !(process.env['PGQUORUM_TEST_SKIP'] ?? '').split(',').includes('s3') &&
   spawnSync('weed', ['version']).status === 0;
@@ -23,11 +23,11 @@ const portNames = ['master', 'volume', 'filer', 's3'].flatMap((part) => [
 export class S3Server implements AsyncDisposable {
   readonly bucket = 'backups';
   readonly port: number;
-  /** For what a test does behind the back of pgquorum. */
+  /** Lets a test access the bucket directly, without pgquorum. */
   readonly client: S3Client;
   readonly #process: GuardedServer;
 
-  /** Another process may take a port between choosing it and listening on it. Then other ports are chosen. */
+  /** Starts the server on free ports. If another process takes one of them first, this retries with other ports. */
   static async start(): Promise<S3Server> {
     for (let attempt = 1; ; attempt += 1) {
       const ports = await freePorts(portNames.length);

@@ -46,8 +46,8 @@ export interface ServersOptions {
   /** Returns environment variables for the server with this index, starting at 0. */
   readonly environment?: (place: number) => Readonly<Record<string, string>>;
   /**
-   * True: the role may use replication origins, and set session_replication_role. False: neither. By default it may use
-   * origins.
+   * True: the role of pgquorum may use replication origins, and may set session_replication_role. False: it may do
+   * neither. By default it may use origins.
    */
   readonly originPrivileges?: boolean;
   /** Default: off. Without fsync, killing the server loses no data. Only a crash of the machine would. */
@@ -76,7 +76,10 @@ export interface TestServer extends TestNode {
   restart(mode?: StopMode): Promise<void>;
   /** Kills the server and all its backends, like a crash. */
   kill9(): Promise<void>;
-  /** Runs pg_upgrade on the stopped server. It then starts with this version. If that fails, nothing has changed. */
+  /**
+   * Runs pg_upgrade on the stopped server, so that its next start uses this version. If pg_upgrade fails, the server is
+   * unchanged.
+   */
   upgrade(major: TestMajor): Promise<void>;
   /** Freezes the server and all its backends, or lets them continue. */
   signal(signal: 'SIGSTOP' | 'SIGCONT'): void;
@@ -258,7 +261,7 @@ class Server implements TestServer {
     for (const { pid } of processesIn(realpathSync(this.dataDir))) signal(pid, name);
   }
 
-  /** The data is not needed any more, so the servers need not flush it. */
+  /** Stops in immediate mode. The data is not needed any more, so the server need not flush it. */
   async dispose(): Promise<void> {
     await this.#server.stop('immediate');
   }

@@ -1,4 +1,4 @@
-/** Reads a slot in a test instead of an edge, and records what the change log returns. */
+/** Lets a test read a replication slot in place of an edge, and records what the change log returns. */
 import pg from 'pg';
 import { readStart, type EdgeStart } from '#core/changelog/progress.pg.ts';
 import type { LogBatch, WriteChange } from '#core/model/changes/change.ts';
@@ -28,7 +28,7 @@ export interface ReadingOptions extends Partial<WalOptions> {
 export class SlotReading implements AsyncDisposable {
   readonly log: WalChangeLog;
   readonly batches: LogBatch[] = [];
-  /** Null while it runs, and after `stop`. */
+  /** The error that ended the reading. Null while the reading runs, and after `stop`. */
   failure: unknown = null;
   readonly #abort = new AbortController();
   readonly #done: Promise<void>;

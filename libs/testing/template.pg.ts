@@ -43,7 +43,10 @@ import { testServerSettings } from '#embedded/server-settings.ts';
 import { PostgresServer } from '#embedded/server.ts';
 import { loadMigrations, migrate } from '#core/postgres/migrate.pg.ts';
 
-/** The settings of a template and its copies. A server repeats the iterations at each login with a plain password. */
+/**
+ * The settings of a template and its copies. SCRAM uses one iteration, because the server computes all iterations at
+ * each login with a plain-text password.
+ */
 export const templateSettings = { ...testServerSettings, scram_iterations: '1' };
 
 export type TestMajor = 16 | 18;
@@ -68,7 +71,7 @@ export function testInstallation(major: TestMajor): Promise<Installation> {
   if (found === undefined) {
     const print = (line: string) => process.stderr.write(`${line}\n`);
     found = findPostgres({
-      // The wheel has both versions in one small download, and the same build on every machine.
+      // The Python wheel has both major versions in one small download, and is the same build on every machine.
       pgSource: 'wheel',
       pgMajor: major,
       cacheDirs: [machineCacheDir()],

@@ -46,7 +46,7 @@ export interface Shared<T> {
   startMsMax: number;
 }
 
-/** Returns the only instance in this run. The first worker that asks starts it. */
+/** Returns the only instance of a server in this test run. The first worker that needs the server starts it. */
 export async function sharedInTestRun<T>(shared: Shared<T>): Promise<T> {
   const folder = testRunFolder(shared.name);
   // Postgres may also use the folder of this run. It runs under another account, which must be able to enter the

@@ -3,18 +3,18 @@ import { backoffMs } from '#core/platform/backoff.ts';
 import { delaysAreArmed } from '#core/platform/faults/delays.ts';
 
 /**
- * The limit is long, because a slow machine must not make a test fail. Only a condition that never becomes true should
- * take this long. It is longer still if faults add a pause before each statement. scripts/plant.mjs
- * shortens it, because it expects a failure.
+ * The default time limit of `eventually`. It is long, because a slow machine must not make a test fail. Only a
+ * condition that never becomes true should reach it. It is five times longer if injected faults delay each statement.
+ * scripts/plant.mjs shortens it, because that script expects the tests to fail.
  */
 const withinMsDefault = Number(process.env['PGQUORUM_TEST_WAIT_MS'] ?? 300_000);
 const patience = (): number => (delaysAreArmed() ? 5 : 1);
 
-/** Frequent checks would take processor time from the work that the test waits for. */
+/** Polling slows down over time, because frequent checks take processor time from the work that the test waits for. */
 const pollBackoff = { firstMs: 10, maxMs: 100, growth: 1.2 };
 
 export interface WaitOptions {
-  /** Set this only if the time itself is tested. */
+  /** The time limit. Set it only if the test checks how long something takes. */
   readonly withinMs?: number;
   /** A constant time between checks. By default, checks are frequent at first and then less so. */
   readonly everyMs?: number;

@@ -1,6 +1,6 @@
 /**
- * Tests run in the global environment of the worker process (runtime.mjs). This class undoes what Jest changes in it
- * for one test file.
+ * Tests run in the global environment of the worker process (runtime.mjs). This class undoes what Jest changes in that
+ * environment for one test file.
  */
 import { rmSync } from 'node:fs';
 import { flushCompileCache } from 'node:module';
@@ -10,21 +10,27 @@ import { isWarm } from './sequencer.mjs';
 const { console } = globalThis;
 const exit = process.exit.bind(process);
 const timeout = Symbol.for('TEST_TIMEOUT_SYMBOL');
-/** If the handlers of a file stayed, they would report each test of all later files once more. */
+/**
+ * Jest's event handlers, which `teardown` deletes. If the handlers of a test file stayed, they would report each test
+ * of all later files once more.
+ */
 const handlers = Symbol.for('EVENT_HANDLERS');
 /** Folders with the logs of the file's clusters (test/harness/cluster.ts). They are kept if a test has failed. */
 const logFolders = (globalThis[Symbol.for('pgquorum.logFolders')] ??= []);
 
 /**
- * For a block that fails, and whose disposal fails too. The code of swc uses this name without declaring it.
- * Jest shows only the message and the cause.
+ * Creates the error for a `using` block that fails, and whose disposal fails too. The code that swc generates uses this
+ * name without declaring it. Jest shows only the message and the cause, so these carry the two errors.
  */
 globalThis._SuppressedError = function (error, suppressed) {
   const both = new SuppressedError(error, suppressed, `a disposal has failed too: ${error?.stack ?? error}`);
   return Object.assign(both, { cause: suppressed });
 };
 
-/** Nobody tells a worker that a file was its last. So the warm cluster ends if no file begins within this time. */
+/**
+ * A worker does not know which test file is its last. So the warm cluster, which its test files share, is stopped if no
+ * further file begins within this time.
+ */
 const warmForMs = 300;
 let warmTimer;
 let ending;
@@ -66,7 +72,8 @@ export default class NativeEnvironment {
   }
 
   async teardown() {
-    // Jest kills a worker that has too much memory. The databases and slots of its cluster would stay on the server.
+    // Jest kills a worker that has too much memory. So the warm cluster is stopped near that limit, or its databases
+    // and slots would stay on the server.
     const mayBeKilled = process.memoryUsage().heapUsed > 0.9 * this.#heapBytesMax;
     if (globalThis.pgquorumWarm?.isTaken === false && !this.#hasFailed && !mayBeKilled)
       warmTimer = setTimeout(() => void (ending = endClusters({ keepsLogs: false })), warmForMs);
@@ -76,7 +83,8 @@ export default class NativeEnvironment {
     process.exit = exit;
     delete globalThis[timeout];
     delete globalThis[handlers];
-    // Otherwise Node writes the cache when the worker exits. That takes longer than Jest waits for a worker.
+    // Writes the compile cache now. Otherwise Node writes it when the worker exits, which takes longer than Jest waits
+    // for a worker.
     flushCompileCache();
   }
 

@@ -4,10 +4,10 @@
  * processor time than the tests.
  *
  * Modules in test/ are still loaded again for each test file, so tests share no state through them. Modules in libs/
- * and apps/ and packages are shared. Their only state belongs to the process anyway.
+ * and apps/ and packages are shared. That is safe, because they keep only state that is meant for the whole process.
  *
- * Jest has no public way to do this. So its version is exact, and test/tidy/jest-runtime.test.ts checks what this class
- * relies on. docs/internals/decisions.md#tests has the measurements.
+ * Jest has no public way to do this. So the version of Jest is pinned, and test/tidy/jest-runtime.test.ts checks what
+ * this class relies on. docs/internals/decisions.md#tests has the measurements.
  */
 import { createRequire, enableCompileCache, registerHooks } from 'node:module';
 import { join, sep } from 'node:path';

@@ -1,13 +1,15 @@
 /**
- * Sets the order in which Jest runs the test files, and divides them into the parts of the rotation.
+ * Sets the order in which Jest runs the test files, and divides them into the parts that `--part=2/4` selects
+ * (test.mjs).
  *
- * Tests that need no server come first, because they fail fast. Then come all that share the warm cluster. The long
- * ones begin early, so that no worker still has one at the end. But each is followed by short ones: long tests keep
- * whole clusters busy for as long as they run, so several at once waste processor time and starve each other.
+ * Tests that need no server come first, because they fail fast. Then come the tests that share the warm cluster
+ * (test/harness/warm.ts). Long tests begin early, so that no worker still runs one at the end. But each long test is
+ * followed by short tests: long tests keep whole clusters busy for as long as they run, so several at once waste
+ * processor time and starve each other.
  *
  * Jest's default order uses the times of the last run, which a new clone does not have. If a long test is missing in
- * this list, the run only takes longer, and the parts are less even. The first line has files that run alone. It begins
- * with a short one, because the first part also gets the longest file of the containers.
+ * the list `longest`, the run only takes longer, and the parts are less even. The first line of the list has files that
+ * run alone. That line begins with a short file, because part 1 also gets the longest container test.
  */
 import { readFileSync } from 'node:fs';
 import { mistakes } from '../mistakes.mjs';
@@ -61,13 +63,16 @@ export default class Sequencer {
     return [...first, ...mixed, ...short].map(({ test }) => test);
   }
 
-  /** Deals the files like cards, the longest first. Those that catch a planted mistake belong to every part. */
+  /**
+   * Assigns the files to the parts round-robin, the longest first. Files that catch a planted mistake (mistakes.mjs)
+   * belong to every part.
+   */
   shard(tests, { shardIndex, shardCount }) {
     const isAlways = ({ path }) => mistakes.some(({ testFile }) => path.endsWith(`/${testFile}`));
     const others = byLength(tests.filter((test) => !isAlways(test))).map(({ test }) => test);
     return [...tests.filter(isAlways), ...others.filter((_, at) => at % shardCount === shardIndex - 1)];
   }
 
-  /** Jest reports how long each file took. The order does not depend on it. */
+  /** Jest reports how long each file took. This sequencer does not use these times. */
   cacheResults() {}
 }

@@ -1,6 +1,6 @@
 /**
- * Runs once before all tests. The workers of Jest share one session, and gateways and replicators run in them. So that
- * session gets the weight of three: test/harness/priority.ts.
+ * Runs once before all tests. The workers of Jest share one Linux session, and gateways and replicators run inside the
+ * workers. So this gives that session the CPU share of three sessions (test/harness/priority.ts).
  */
 import { raisePriority } from '../../test/harness/priority.ts';
 

@@ -49,7 +49,7 @@ test('writes whose answers are lost are repeated under one key, and written once
     expect(new Set(keys).size).toBe(1);
     expect(proxy.seen.map(({ headers }) => headers['idempotency-retry'])).toEqual(['false', 'true']);
   }
-  // Each write of a node gets the next counter.
+  // Each write on a node gets the next counter. So consecutive counters show that no retry has written a second time.
   expect(counters).toEqual([counters[0], counters[0]! + 1, counters[0]! + 2]);
 });
 

@@ -1,6 +1,6 @@
 /**
- * Each error code must occur in a test that causes it. This check only finds the name of the code. Whether the test
- * really causes the error has to be checked by its readers.
+ * Each error code must occur in a test that causes it. This check only searches the tests for the name of the code. A
+ * reviewer has to check that the test really causes the error.
  */
 import { expect, test } from '@jest/globals';
 import { projectRoot } from '#core/platform/config/project-root.ts';

@@ -14,11 +14,11 @@ if (python.kind === 'unavailable') process.stderr.write(`skipped: the API fuzzer
 const describeWithFuzzer = python.kind === 'available' ? describe : describe.skip;
 
 /**
- * Requests use the ids of existing objects, because otherwise nearly all responses would be 404. The timeout is fixed,
- * because a request with a very short one gets a 504, which would count as a server error. Streams are left out because
- * they do not end, and what needs replicators or a further database, because there are none. `getVectors` returns a
- * separate error for each invalid id, so its rejection of invalid data is not checked. The resource of leases is a
- * reserved one, so that a valid request is refused before it needs replicators.
+ * The settings of the fuzzer. Requests use the ids of existing objects, because otherwise nearly all responses would be
+ * 404. The timeout is fixed, because a very short one causes a 504, which would count as a server error. Streams are
+ * disabled because they do not end. Operations that need a replicator or another database are disabled because the test
+ * has neither. `getVectors` returns a separate error for each invalid id, so the fuzzer must not expect it to reject
+ * the whole request. Lease requests name a reserved resource, so they are refused before they need a replicator.
  */
 const settings = `
 [checks]

@@ -323,7 +323,7 @@ test('reflection names the services to those who have a key', async () => {
   });
 });
 
-/** scripts/test.mjs reports that these tests are left out. */
+/** Whether grpcurl can be used. If not, the tests below are skipped, and scripts/test.mjs reports that. */
 const available =
   !(process.env['PGQUORUM_TEST_SKIP'] ?? '').split(',').includes('grpcurl') &&
   spawnSync('grpcurl', ['-version']).status === 0;
@@ -354,13 +354,13 @@ const available =
       ]),
       ...['health/v1/health.proto', ...services.map(protoFileOf)].flatMap((file) => ['-proto', file]),
     ];
-    // These have maps, optional fields, a oneof and comments.
+    // These messages have maps, optional fields, a oneof and comments.
     const messages = ['PatchRequest', 'SearchRequest', 'Embedding'].map((name) => `${protoPackage}.${name}`);
     for (const symbol of [...names, ...messages])
       expect(await grpcurl([], 'describe', symbol)).toBe(await grpcurl(files, 'describe', symbol));
   });
 
-  /** A valid call of this service would need replicators. */
+  /** The call that is expected to fail. A valid call of the Leases service would need replicators. */
   const refused = 'pgquorum.v1.Leases/Get';
 
   test('calls every service', async () => {

@@ -1,6 +1,6 @@
 /**
  * Sends ten thousand invalid requests over HTTP and gRPC. Each must be answered with a client error, and afterwards the
- * gateway must work as before. PGQUORUM_TEST_SEED repeats them.
+ * gateway must work as before. Set PGQUORUM_TEST_SEED to send the same requests again.
  */
 import v8 from 'node:v8';
 import vm from 'node:vm';
@@ -24,7 +24,7 @@ afterAll(async () => {
   await gateway[Symbol.asyncDispose]();
 });
 
-/** Runs `one` `count` times, several at once. */
+/** Calls the function `one` a total of `count` times, with several calls at once. */
 async function many(count: number, one: () => Promise<void>): Promise<void> {
   let left = count;
   const worker = async () => {
@@ -82,7 +82,7 @@ const message = {
 
 const overGrpc = (sender: GrpcSender) => async () => {
   const method = grpcMethods[prng.below(grpcMethods.length)]!;
-  // Do not delete what other requests need.
+  // Delete and Detach get only random bytes, so that they do not remove a collection that other requests need.
   const destroys = /\/(Delete|Detach)$/.test(method.path);
   const bytes =
     destroys || prng.chance(50)

@@ -1,4 +1,4 @@
-/** The endpoint for agents, with the client of the official SDK. */
+/** Tests the MCP endpoint for AI agents, with the client of the official SDK. */
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
@@ -27,7 +27,7 @@ let below: Awaited<ReturnType<typeof freshNodes>>;
 beforeAll(async () => {
   below = await freshNodes({ count: 1 });
   for (const mode of ['off', 'read', 'write'] as const) {
-    // With one slot, a tool that needed a second one would wait for its own request.
+    // The gateway admits only one request at a time. A tool that needed a second admission would block itself.
     const env = {
       PGQUORUM_API_KEYS: keys.join(','),
       PGQUORUM_REQUESTS_MAX: '1',

@@ -25,7 +25,7 @@ test('it is let go with its connection, whatever is still to be sent', async () 
   client.on('error', () => undefined); // the server resets its connection
   try {
     client.write('GET / HTTP/1.1\r\nhost: localhost\r\n\r\n');
-    await once(client, 'readable'); // and it does not read
+    await once(client, 'readable'); // the client never reads the data
     const connections = promisify(server.server.getConnections.bind(server.server));
     expect(await connections()).toBe(1);
     await eventually('it is let go', async () => (await connections()) === 0);

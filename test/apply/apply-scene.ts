@@ -1,4 +1,6 @@
-/** A collection on one node, a session that applies changes to it, and an origin whose changes are made by hand. */
+/**
+ * A fixture: a collection on one node, a session that applies changes to it, and hand-made changes of a fake origin.
+ */
 import type { TableImage, WriteChange } from '#core/model/changes/change.ts';
 import type { HlcValue, NodeNumber } from '#core/model/clocks/dot.ts';
 import { hlcFromMs } from '#core/model/clocks/hlc.ts';
@@ -24,7 +26,7 @@ export interface Content {
   readonly note: string;
 }
 
-/** A change without its base. */
+/** Builds a change without `base`, the field that names the version which the write has replaced. */
 export function changeOf(table: TableImage, key: string, version: Version, content: Content): WriteChange {
   const { collection } = table;
   const change = { kind: 'write', collection, key: [key], shard: 0 as ShardNumber, version } as const;
@@ -45,9 +47,9 @@ export class ApplyScene implements AsyncDisposable {
   readonly name: string;
   readonly session: ApplySession;
   readonly image: TableImage;
-  /** The errors that the server has sent to the session. It has also written them to its log. */
+  /** The errors that the server has sent to the session. The server has also written them to its log. */
   readonly errors: string[] = [];
-  /** Why the server has refused commits. It does not log these notices. */
+  /** The notices in which the server says why it has refused a commit. They are not in the server log. */
   readonly refusals: string[] = [];
   readonly #winners = new Map<string, Version>();
   #counter = 0;
@@ -103,7 +105,7 @@ export class ApplyScene implements AsyncDisposable {
     return applyTransaction(this.session, { changes, progress: null, lockTimeoutMs: 300_000, ...more });
   }
 
-  /** Replaces `$rows`, `$versions` and `$name` by those of the collection. */
+  /** Replaces `$rows`, `$versions` and `$name` by the table, the version table and the name of the collection. */
   sql(text: string): string {
     return text
       .replaceAll('$rows', this.name)

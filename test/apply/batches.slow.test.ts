@@ -52,7 +52,7 @@ test('small commits wait for the sync interval and are applied together; a full 
   await arrived(cluster, 5);
   expect(await transactions(cluster)).toEqual([5]);
   await cluster.stopEdges();
-  // The interval is so long that only a full batch can have been applied.
+  // The sync interval is longer than the test waits, so only a full batch can be applied.
   cluster.edge(0, 1, { lanes: 1, batchSize: 4, syncIntervalMs: 60_000 });
   await write('f', 'g', 'h', 'i', 'j');
   await arrived(cluster, 9);

@@ -1,6 +1,6 @@
 /**
- * The commit is sent together with the writes, without waiting for their results. If one of them fails, the commit must
- * have no effect.
+ * The applier sends the commit together with the writes, without waiting for their results. If a write fails, the
+ * commit must have no effect.
  */
 import { expect, test } from '@jest/globals';
 import { ConcurrentLocalWrite } from '#core/replication/apply/target/outcomes.ts';
@@ -29,7 +29,7 @@ async function applyRows(
       set embedding = '[4,5,6]'`,
     [count],
   );
-  // The slot starts where it was created, so only the last writes belong to this call.
+  // The slot is read from its beginning and also returns the writes of earlier calls. So take only the last writes.
   const { last } = (
     await cluster.query<{ last: number }>(0, 'select max(counter)::int as last from pgquorum.version_docs')
   )[0]!;
@@ -60,7 +60,7 @@ test.each([1, 50])(
   'of %i rows nothing stays when the driver refuses to send one of the statements',
   async (count) => {
     await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
-    // The session already has another prepared statement with this name.
+    // This statement fails, because the session already has another prepared statement with the name `shards`.
     const refused = (session: ApplySession) => session.run('shards', 'select 1', []);
     expect(await applyRows(cluster, count, refused)).toMatchObject({
       message: expect.stringMatching(/must be unique/),

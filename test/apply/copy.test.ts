@@ -1,6 +1,6 @@
 /**
- * Many new rows at once, which a user or apply writes with `copy`. Tests what `copy` could do wrong, and cases in which
- * it cannot be used.
+ * Users and the applier write many new rows at once with `copy`. Tests what `copy` could do wrong, and the cases in
+ * which it cannot be used.
  */
 import { expect, test } from '@jest/globals';
 import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';

@@ -181,7 +181,7 @@ test('a replayed change does nothing if later versions have seen it, and is a co
     status: 200,
     body: { outcome: 'seen' },
   });
-  // The other node writes the key without having seen the dead letter.
+  // The second node writes the key itself, without having seen the write in the dead letter. So the replay conflicts.
   const beside = await refused('beside');
   await cluster.query(1, `insert into docs values ('beside', '[3,2,1]', '{"n":2}')`);
   await cluster.caughtUp();

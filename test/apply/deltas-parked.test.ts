@@ -1,4 +1,4 @@
-/** A delta that waits for a fetch has been read from the log, but it is not applied. */
+/** A delta that is parked until its whole row is fetched has been read from the log, but must not count as applied. */
 import { expect, test } from '@jest/globals';
 import { listCollections } from '#core/collections/catalog.pg.ts';
 import { isReached } from '#core/replica/postgres/token-reached.pg.ts';
@@ -38,7 +38,7 @@ test('a delta that waits for a fetch does not count for tokens, quorums, purging
       [],
     ),
     quorum: (await findWrites(target, collection!.table, [awaited])).has(awaited),
-    // Purging, verification and all hand-overs wait for this.
+    // Purging, verification and all hand-overs wait for barriers in this way.
     caughtUp:
       (
         await awaitBarriers(barriers, logsOf([{ node: cluster.nodes[1]!, client: target }]), {
@@ -49,7 +49,7 @@ test('a delta that waits for a fetch does not count for tokens, quorums, purging
       ).length === 0,
   });
 
-  // The lock holds up the fetch, but not the change log.
+  // The table lock blocks the fetch of the row, but not the reading of the change log.
   await origin.query('begin; lock table docs');
   cluster.edge(0, 1);
   await cluster.caughtUp();

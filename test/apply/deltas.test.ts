@@ -1,6 +1,6 @@
 /**
- * Updates leave out long values that did not change. These tests carry the changes from node to node by hand, so they
- * decide which edge overtakes which. They compare rows, because a wrong delta leaves the versions equal.
+ * A delta is an update that leaves out long values that did not change. These tests pass the changes from node to node
+ * by hand, so they control the order of arrival. They compare rows, because a wrong delta leaves the versions equal.
  */
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import { changeBytes, type WriteChange } from '#core/model/changes/change.ts';
@@ -55,7 +55,7 @@ async function write(origin: number, text: string): Promise<WriteChange[]> {
   return reading.writes.slice(before);
 }
 
-/** Returns `applied`, or what the node must do about each change that it names. */
+/** Returns `applied`, or one word for each delta that lacks its base row: `wait` for that row, or `fetch` it. */
 async function apply(target: number, changes: readonly WriteChange[]): Promise<string> {
   try {
     await applyTransaction(sessions[target]!, { changes, progress: null, lockTimeoutMs: 10_000 });

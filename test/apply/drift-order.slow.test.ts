@@ -1,4 +1,7 @@
-/** Parked changes with outdated columns are replaced by the rows that their origin has now, which are out of order. */
+/**
+ * If parked changes have outdated columns, the target replaces them by the current rows of their origin. These rows
+ * then arrive out of commit order.
+ */
 import { expect, jest, test } from '@jest/globals';
 import { NodeCopy } from '#core/replication/copy/copy.pg.ts';
 import { initTestCluster } from '#testing/cluster.pg.ts';
@@ -19,7 +22,7 @@ test('a row that was deleted after a change with an outdated column does not wai
   );
   await cluster.caughtUp();
   await cluster.stopEdges();
-  // The tombstone of the order cannot be copied before its line is deleted, and that waits behind the update.
+  // The target cannot delete the order before it has deleted the line, and that delete is parked behind the update.
   await commitEach(
     cluster,
     'update orders set total = 2',
@@ -41,14 +44,14 @@ test('transactions with the same outdated column share one copy from their origi
   await attachAll(cluster, 'orders', { table: 'public.orders' });
   await cluster.caughtUp();
   await cluster.stopEdges();
-  // When the first one is gone, all others are read together.
+  // The first change has another outdated column type. After it is replaced, the 30 others are fetched together.
   await cluster.query(0, `insert into orders values ('first', 0)`);
   await cluster.query(0, 'alter table orders alter total type smallint');
   await commitEach(
     cluster,
     ...Array.from({ length: 30 }, (_, n) => `insert into orders values ('${n}', ${n})`),
   );
-  // The tables differ until all changes are parked.
+  // Keep the column types of the two nodes different until all changes are parked.
   await cluster.query(1, 'alter table orders alter total type bigint');
   cluster.edge(0, 1);
   await cluster.caughtUp();
@@ -58,6 +61,6 @@ test('transactions with the same outdated column share one copy from their origi
     and application_name like 'pgquorum parked%' and clock_timestamp() - state_change < interval '1 second'`;
   await eventually('the drain is idle', async () => (await cluster.query(1, busySql)).length === 0);
   expect(await ids(cluster, 1, 'orders')).toHaveLength(31);
-  // Two are needed, and one may be repeated.
+  // Two copies are needed, one for each outdated column type. A copy may be repeated.
   expect(copies.mock.calls.length).toBeLessThan(5);
 });

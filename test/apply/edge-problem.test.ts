@@ -1,5 +1,5 @@
 /**
- * An edge that cannot start reports the reason in the row of its source, which status and health show to operators.
+ * An edge that cannot start writes the reason to its row in `pgquorum.source`. Status and health show it to operators.
  */
 import { expect, test } from '@jest/globals';
 import { loadSettings } from '#core/platform/config/settings.ts';
@@ -38,7 +38,7 @@ test('what an edge has received before its log breaks off is applied, and its pr
   await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
   let opened = 0;
   const edge = cluster.edge(0, 1, {
-    // The lanes would wait for more changes.
+    // With this long interval, the lanes are still waiting for more changes when the log fails.
     syncIntervalMs: 60_000,
     openReader: (start) => {
       if (opened++ > 0) throw new Error('the origin is gone');

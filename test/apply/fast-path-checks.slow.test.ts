@@ -32,7 +32,7 @@ const updates = (scene: ApplyScene) => [scene.write('a', whole), scene.write('b'
 const inserts = (count: number) => (scene: ApplyScene) =>
   Array.from({ length: count }, (_, at) => scene.write(`new${at}`, whole));
 
-/** Stands for the progress, which must not be stored without the changes. */
+/** Takes the place of the statement that stores the progress, which must not commit without the changes. */
 const markSql = `insert into pgquorum.heartbeat values (${originNumber}, now())
   on conflict (number) do update set at = now()`;
 
@@ -57,7 +57,7 @@ const waitsForLock = (scene: ApplyScene) =>
     return waiting.length > 0;
   });
 
-/** Only `copy` refuses with an error, which the server logs. */
+/** Checks why the server refused the batch. Only `copy` refuses with an error; other statements send a notice. */
 function expectRefusal({ errors, refusals }: ApplyScene, reason: RegExp): void {
   const found = [expect.stringMatching(reason)];
   expect({ errors, refusals }).toEqual(

@@ -126,7 +126,7 @@ test('a batch that waits for its turn shows nothing before it, and nothing if th
 test('a refused batch takes the slow path, and further conflicts do not each cause a refusal', async () => {
   await using scene = await ApplyScene.on(cluster);
   await scene.query(`insert into $rows select 'n' || i, '[0,0,0]' from generate_series(0, 19) i`);
-  // The clock stands still, so that the first pause does not end on a slow machine.
+  // After a refusal, the fast path pauses. Freeze the clock, so that the first pause does not end on a slow machine.
   const now = jest.spyOn(performance, 'now').mockReturnValue(performance.now());
   try {
     const found = [];
@@ -155,13 +155,13 @@ test('a refusal in the last collection takes back the first, without an error', 
   const changes = [first, last].map((scene) => scene.write('a', { vector: 1, note: 'theirs' }));
   const turn = jest.fn(() => Promise.resolve());
   for (const more of [{}, { turn }]) {
-    // The pause after a refusal has passed.
+    // The fast path pauses after a refusal. Advance the clock beyond that pause.
     using _ = jest
       .spyOn(performance, 'now')
       .mockReturnValue(performance.now() + first.refusals.length * 60_000);
     const request = { changes, lockTimeoutMs: 300_000, flushedLater: false, ...more };
     expect(await applyOnFastPath(first.session, request)).toBe('refused');
-    // This would commit whatever the pipeline has left.
+    // If the pipeline had left its transaction open, this would commit its writes.
     await first.session.client.query('begin; commit');
     expect([await first.rows(), await last.rows()]).toEqual([[], ['a 0']]);
   }
@@ -237,7 +237,7 @@ function isDelta(history: History, write: Stamped<Row>): boolean {
 const vectorOf = (history: History, write: Stamped<Row>): number =>
   isDelta(history, write) ? vectorOf(history, baseOf(history, write)!) : write.version.dot.counter;
 
-/** The state of a key as the tables must have it. Only a key with a loser has seen more than its winner. */
+/** The state of a key as the tables must store it. `seen` is null unless a loser makes it differ from the clock. */
 function stored(history: History, { winner, seen, losers }: KeyState<Row>) {
   if (winner === null) return [];
   const { dot, hlc, clock, deleted } = winner.version;
@@ -262,7 +262,7 @@ test('wherever the fast path applies, its result is that of mergeStates', async 
     config: { options: '-c pgquorum.apply=on -c synchronous_commit=off' },
   });
   const outcomes = { written: 0, skipped: 0, refused: 0, unfit: 0 };
-  // Each case begins an hour after the one before, so no case is spared by the pause after a refusal.
+  // The fast path pauses after a refusal. Each case begins an hour after the one before, so that the pause is over.
   const now = jest.spyOn(performance, 'now').mockReturnValue(performance.now());
   await scene.keepDefinition();
   let cases = 0;

@@ -44,7 +44,7 @@ test('a loser stands again when the version above it is covered by one that is l
     await cluster.query(place, `insert into docs values ('k', '[1,2,3]', '{"by":${place + 1}}')`);
   cluster.replicate();
   await settled(cluster);
-  // Simulates a table that was created again: its rows have new versions of its node, with the lowest time.
+  // Simulates that n3 has created its table again: the row gets a new version of n3, with the lowest timestamp.
   const anew = await cluster.client(2);
   await anew.query(
     `begin; set local pgquorum.apply = 'on'; update docs set embedding = '[4,5,6]';
@@ -76,7 +76,7 @@ test.each([false, true])(
     );
     await cluster.query(0, `delete from docs where id in ('k1', 'k2'); `);
     await cluster.query(0, `update docs set metadata = '{"n":1}' where id = 'k3'`);
-    // Confirms nothing to the slots, as if the replicator had been killed each time.
+    // Starts edges that confirm nothing to their slots, as if the replicator had been killed each time.
     const forgetful = () =>
       cluster.replicate({
         openReader: (from) => {
@@ -169,8 +169,8 @@ test.each([
     );
     await settled(cluster);
     await expectAlike(cluster);
-    // Each of the six edges delivered the hundred rows of its origin, but none of the rows that the third node applied
-    // there.
+    // Each of the six edges delivered the hundred rows that its origin wrote, but no rows that the origin had only
+    // applied from other nodes.
     for (const edge of cluster.edges) expect([edge.counts.written, edge.counts.skipped]).toEqual([100, 0]);
     const session = await ApplySession.open({
       node: cluster.nodes[0]!.address,

@@ -105,7 +105,7 @@ test('with one writer, whatever it does, there is never a conflict record', asyn
         where id = $1`,
           [key],
         )
-        .catch(() => undefined); // the new key may exist
+        .catch(() => undefined); // the new key may already exist
     else if (n % 97 === 50) await cluster.query(0, 'truncate docs');
     else
       await cluster.query(

@@ -1,6 +1,6 @@
 /**
- * A topic may have changes from a time when its node had another number. If they are parked, they must be tried again
- * like all others.
+ * A Kafka topic may have changes from a time when its node had another node number. If such changes are parked, they
+ * must be retried like all others.
  */
 import { expect, test } from '@jest/globals';
 import type { ChangeLogReader } from '#core/changelog/port.ts';

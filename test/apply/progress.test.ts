@@ -1,4 +1,4 @@
-/** An idle edge writes its progress rarely. Whoever waits for that progress can ask for it. */
+/** An idle edge rarely writes its progress. A caller that waits for the progress can ask the edge to write it now. */
 import { expect, test } from '@jest/globals';
 import { barriersOf, drain } from '#core/replication/drain/drain.ts';
 import { logsOf, PostgresLog } from '#core/replication/drain/log-replica.pg.ts';
@@ -12,7 +12,7 @@ test('an edge writes its progress at once when it is asked to', async () => {
   const from = { node: cluster.nodes[0]!, client: await cluster.client(0) };
   const to = { node: cluster.nodes[1]!, client: await cluster.client(1) };
   const [origins, targets] = [logsOf([from]), logsOf([to])];
-  // An edge writes its first progress without a pause. So only the second round needs the request.
+  // An edge writes its first progress at once. So only the second round tests that the edge reacts to the request.
   for (const _ of ['first', 'second'])
     expect(await drain(origins, targets, { withinMs: 30_000 })).toEqual([]);
   const unasked = async () => {

@@ -24,7 +24,7 @@ interface Pair extends AsyncDisposable {
   readonly first: AppProcess;
   readonly second: AppProcess;
   reported(name: 'first' | 'second'): string;
-  /** The metrics ports of both. */
+  /** The metrics ports of both replicators. */
   readonly ports: readonly number[];
 }
 
@@ -34,7 +34,7 @@ interface HeldLock {
   readonly resource: string;
 }
 
-/** The locks that are needed to copy a change from n1 to n2. The lock that is needed last comes last. */
+/** The locks that a replicator needs to copy a change from n1 to n2, in the order in which the change needs them. */
 const locksOf = (log: LogName): readonly HeldLock[] => [
   ...(log === 'kafka' ? [{ place: 0, resource: 'feed' }] : []),
   { place: 1, resource: `edge ${log} 1` },
@@ -111,7 +111,7 @@ async function arrives(cluster: TestCluster, key: string): Promise<number> {
   return performance.now() - started;
 }
 
-/** Containers are restarted and updates are delayed depending on this readiness. */
+/** Both replicators must be ready, also the standby. Container restarts and rolling updates depend on this probe. */
 const bothReady = async ({ ports }: Pair): Promise<void> => {
   for (const port of ports)
     await eventually('it is ready', async () => {
@@ -121,7 +121,7 @@ const bothReady = async ({ ports }: Pair): Promise<void> => {
     });
 };
 
-/** Checks that no change was missed, skipped or treated as a conflict, and that no process assumed so. */
+/** Checks that no change was missed, skipped or treated as a conflict, and that no replicator has reported that. */
 async function expectUnharmed(pair: Pair): Promise<void> {
   const { cluster } = pair;
   await eventually(
@@ -140,13 +140,13 @@ async function expectUnharmed(pair: Pair): Promise<void> {
 }
 
 const takeoverGoalMs = { killed: 5000, stopped: 1000 };
-/** The limit for an overloaded machine. */
+/** The longest time that a takeover may need, even on an overloaded machine. */
 const takeoverMsMax = 10_000;
 const loadOfBusy = 2;
 
 /**
- * The goals apply to a machine that only runs tests. If processes wait for each other most of the time, a missed goal
- * is only printed.
+ * Checks the duration of a takeover. The goals apply to a machine that only runs tests. If the machine is overloaded, a
+ * missed goal is only printed.
  */
 function expectQuick(log: LogName, when: string, ms: number, goalMs: number): void {
   const load = loadavg()[0]! / availableParallelism();
@@ -199,7 +199,7 @@ describe.each(logs)('through %s', (log) => {
     const { cluster, first, second } = pair;
     await bothReady(pair);
     const frozen = await holders(pair);
-    // It freezes while changes are applied but not confirmed yet, or sent but not committed yet.
+    // The first replicator freezes while changes are applied but not yet confirmed, or sent but not yet committed.
     await cluster.query(0, `insert into docs select 'bulk ' || i, '[1,2,3]' from generate_series(1, 3000) i`);
     first.signal('SIGSTOP');
     await cluster.query(0, `update docs set metadata = '{"late":true}' where id like 'bulk 1%'`);

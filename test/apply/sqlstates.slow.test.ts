@@ -65,7 +65,7 @@ const outcomes: Readonly<Record<Outcome, readonly string[]>> = {
 const states = Object.values(outcomes).flat();
 const collectionOf = (state: string): string => `c_${state.toLowerCase()}`;
 
-/** A user's trigger that raises the error in a table as long as it is there. */
+/** A user's trigger. It raises the SQLSTATE that the table `trouble` lists for the collection, if there is one. */
 const troubleSql = `create table trouble (collection text primary key, state text not null);
   create function trouble() returns trigger language plpgsql as $$
   declare named text := (select t.state from public.trouble t where t.collection = tg_table_name);
@@ -100,7 +100,7 @@ test('each collection waits, pauses or gives up a change by its SQLSTATE; none s
     await cluster.query(1, troubled(collectionOf(state)));
     await cluster.query(1, 'insert into trouble values ($1, $2)', [collectionOf(state), state]);
   }
-  // The transactions wait together, and are therefore in one batch of the applier.
+  // All transactions commit before the edge starts, so the applier gets them in one batch.
   for (const collection of [...states.map(collectionOf), 'steady'])
     await cluster.query(0, `insert into ${collection} values ('k', '[1,2,3]')`);
   cluster.edge(0, 1, { syncIntervalMs: 200 });

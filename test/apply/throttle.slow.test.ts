@@ -82,7 +82,8 @@ describe.each(logs)('through %s', (log) => {
       if (log === 'kafka') {
         const beats = (await replicator.metric('changes_fed_total', { origin: 'n1' }))! - (rows + 1);
         expect(beats).toBeGreaterThanOrEqual(0);
-        // One heartbeat per second, and some more that show verification that nodes have caught up.
+        // The feed adds one heartbeat per second, and a few more with which verification checks that nodes have caught
+        // up.
         expect(beats).toBeLessThan(rows / 4);
       }
       await eventually('it is reported', async () => {
@@ -100,7 +101,7 @@ describe.each(logs)('through %s', (log) => {
       await replicator.app.close();
       replicator = await start();
       await limited();
-      // Both voters have just started, and only a leader can change the limit.
+      // Only the Raft leader can change the limit. Both members have just restarted, so retry until one is elected.
       await eventually(
         'the cluster decides again',
         async () => (await put(gateway, { bytesPerSecond: limit })).status === 200,

@@ -18,8 +18,8 @@ const limit = 250_000;
 const filled = `select 'k' || i, jsonb_build_object('text', repeat(md5(i::text), ${rowBytes / 32}))
   from generate_series(1, ${rows}) i`;
 /**
- * The minimum time between the first and the last batch. Each batch has up to the bytes of a quarter of a second, and
- * as much may be saved up from the idle time before.
+ * The minimum time between the first and the last batch. It is less than size / limit, because a batch has up to a
+ * quarter of a second's bytes, and the limiter may have saved up as many bytes while it was idle.
  */
 const leastSeconds = ((rows * rowBytes) / limit) * 0.6;
 
@@ -34,7 +34,7 @@ test('a resync and a moving shard take the time of their bytes, and speed up whe
     body: { dimension: 1, shards: 1, replicationFactor: 2, index: { type: 'none' } },
   });
   const { logger, lines } = listeningLogger();
-  // Anti-entropy would repair what the test removes.
+  // Turn anti-entropy off, because it would repair the rows that the test removes.
   const env = { PGQUORUM_VERIFY_ROWS_PER_S: '0' };
   const replicator = await startReplicator(settingsFor(fresh.nodes, fresh.cluster, env), logger);
   const throttle = async (bytesPerSecond: number | null): Promise<void> => {

@@ -25,7 +25,7 @@ test('the backlog of a paused collection is not read again and again', async () 
         from (select * from pgquorum.parked order by id limit 1) p, generate_series($1::int, $2) i`,
       [from, to],
     );
-  // In each round, the applier writes again why the collection is paused.
+  // In each retry round, the applier updates the row in `pgquorum.pause`. So the updates of that table count rounds.
   const read = async () =>
     (
       await cluster.query<{ rounds: number; rows: number }>(
@@ -43,7 +43,8 @@ test('the backlog of a paused collection is not read again and again', async () 
     });
     return (after.rows - before.rows) / (after.rounds - before.rounds);
   };
-  // The applier keeps its plans. With a few hundred rows and no statistics, Postgres prefers the smallest index.
+  // Let the applier cache its plans while the table is small. With a few hundred rows and no statistics, Postgres
+  // prefers the smallest index.
   await park(1, 500);
   await cluster.query(1, 'alter table pgquorum.parked set (autovacuum_enabled = off)');
   await rowsInRound();
@@ -148,7 +149,7 @@ test.each([false, true])(
         for (const collection of collections) await expectAlike(cluster, collection);
         return (await parked(cluster, 0)) + (await parked(cluster, 1)) === 0;
       });
-    // If replication cannot disable the actions of foreign keys, they run after half of this time.
+    // If the applier cannot disable the actions of foreign keys, they run after half of `otherWithinMs`.
     cluster.replicate({ lanes: 3, otherWithinMs: 10_000 });
     await cluster.query(
       0,
@@ -174,7 +175,7 @@ test.each([false, true])(
     expect(await ids(cluster, 1, 'files')).toHaveLength(96);
     expect(await cluster.query(1, 'select from notes where file is null')).toHaveLength(24);
     expect(await cluster.query(1, 'select from pgquorum.conflict')).toEqual([]);
-    // Adds rows that the deleting node has never received.
+    // n2 adds rows that refer to a folder, while n1 deletes that folder without having received them.
     await cluster.stopEdges();
     await cluster.query(1, `insert into files (id, folder) values ('late', 'new f2')`);
     await cluster.query(1, `insert into notes (id, file) values ('late', 'late')`);
@@ -207,7 +208,7 @@ test('after a long lag, a delete cascades before the other node gives up the row
   await cluster.query(1, `insert into files (id, folder) values ('late', 'f')`);
   await cluster.query(0, 'delete from folders');
   cluster.edge(0, 1, { otherWithinMs: 1000 });
-  // The pause between two attempts doubles from 50 ms. The next attempt would now come 25 s later.
+  // The pause between two attempts doubles from 50 ms. So after 28 s, the next attempt would come only 25 s later.
   await eventually(
     'the delete has waited for long',
     async () => {
@@ -288,7 +289,7 @@ test('changes of a collection that was dropped meanwhile stop nothing, and never
   expect(await pauses(cluster)).toEqual([]);
   expect(await parked(cluster)).toBe(0);
   await cluster.stopEdges();
-  // The same, after another collection with a different number of shards got the name.
+  // Deliver the same old changes again, after a new collection with a different number of shards has taken the name.
   await cluster.create('docs', { shards: 2 });
   await cluster.query(1, `insert into docs values ('mine', '[1,2,3]')`);
   edge = cluster.edge(0, 1, late);

@@ -128,11 +128,11 @@ async function roundTrip(
     await cluster.query(0, `insert into docs values ('r${at}', '[1,2,3]', '{}', ${values})`);
   await cluster.caughtUp();
   await expectSame(cluster, list);
-  // The same as deltas, because values stored out of line did not change.
+  // The values must also survive an update that is sent as a delta, without the values that are stored out of line.
   await cluster.query(0, `update docs set metadata = '{"n":1}'`);
   await cluster.caughtUp();
   await expectSame(cluster, list);
-  // The same as losers of a conflict.
+  // The values must also survive a conflict, in which one of the two rows loses.
   await cluster.stopEdges();
   await cluster.query(0, `update docs set metadata = '{"by":1}'`);
   await cluster.query(1, `update docs set metadata = '{"by":2}'`);

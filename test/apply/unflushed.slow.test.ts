@@ -44,7 +44,7 @@ async function loseOne(cluster: TestCluster, target: TestServer): Promise<string
   throw new Error('the disk had all rows in time: this shows nothing');
 }
 
-// The server flushes its WAL when a transaction commits synchronously, or after this time.
+// With this setting, the server flushes its WAL only when a transaction commits synchronously, or after 10 s.
 const settings = { wal_writer_delay: '10s' };
 
 test('the log is told that a change is held when the disk of the target has it', async () => {
@@ -134,7 +134,7 @@ test.each([
         const [source, target] = [nodes.byName('n1')!, nodes.byName('n2')!];
         if (waits) {
           const arrived = await states.arrived(target, source, { collection, keys: [key] });
-          if (!arrived.has(key)) continue; // it looked too late
+          if (!arrived.has(key)) continue; // `arrived` was called too late; try again
         } else {
           await replicator.replicateFrom(target, [key], {
             collection,

@@ -1,6 +1,6 @@
 /**
- * Apply runs together with users' own statements. It gives way to them, and never combines a row with a version from
- * another moment.
+ * The applier runs concurrently with users' own statements. It gives way to them, and never combines a row with a
+ * version from another moment.
  */
 import { expect, test } from '@jest/globals';
 import type pg from 'pg';
@@ -39,8 +39,8 @@ test('a user deletes and inserts keys again in one transaction while apply waits
     `begin; delete from docs; insert into docs
       values ('updated', '[3,2,1]', '{"by":"user"}'), ('deleted', '[3,2,1]', '{"by":"user"}')`,
   );
-  // The row lock of apply returns no rows for these keys. It reads the versions one statement later, and finds them
-  // alive.
+  // The applier's locking statement returns no rows for these keys, because the user has deleted the old rows. Its next
+  // statement reads the versions, and finds that the keys exist.
   await cluster.query(
     0,
     `begin; update docs set metadata = '{"by":"remote"}' where id = 'updated';
@@ -63,8 +63,8 @@ test('a user who inserted a row and goes on to its tombstone never deadlocks wit
   await cluster.caughtUp();
   await cluster.query(0, `delete from docs`);
   await cluster.caughtUp();
-  // This trigger fires between the row and its version, only for this user. The user also checks for deadlocks long
-  // before apply does.
+  // For one user only, this trigger sleeps after the row is written and before its version is. That user also has a
+  // much shorter deadlock_timeout than the applier.
   await cluster.query(
     1,
     `create function public.dawdle() returns trigger language plpgsql as $$ begin perform pg_sleep(0.7);
@@ -110,8 +110,8 @@ test.each([
   'apply writes a row of a table %s while users insert rows that refer to it, and deletes it once nobody does',
   async (_table, column) => {
     await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
-    // An update may change this unique column too. So an upsert would take a stronger lock, and block rows that refer
-    // to this one.
+    // With this index, an upsert that sets the unique column takes a stronger row lock. That lock would conflict with
+    // the lock of a foreign key check on the row.
     if (column !== null) await cluster.query(1, `create unique index on public.docs (${column})`);
     await cluster.query(0, `insert into docs values ('parent', '[1,2,3]')`);
     cluster.replicate();
@@ -147,7 +147,7 @@ test('a user inserts a key whose tombstone apply replaces: the user never meets 
     await cluster.query(0, 'delete from docs');
     await cluster.caughtUp();
     const [one] = users as [pg.Client, pg.Client];
-    // The user has locked the row of k, but not yet the versions of its neighbors. Apply needs all three.
+    // The user has locked the row of k, but not yet the versions of a and z. The applier needs all three keys.
     await one.query(`begin; insert into docs values ('k', '[9,9,9]', '{"round":${round}}')`);
     await cluster.query(0, `insert into docs values ('a', '[1,1,1]'), ('k', '[1,1,1]'), ('z', '[1,1,1]')`);
     await applyWaits(cluster, 1);

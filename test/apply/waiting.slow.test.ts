@@ -47,7 +47,7 @@ test('an edge that stops finishes what it has read, even behind a locked row', a
   const stopped = edge.stop();
   await user.query('commit');
   await stopped;
-  await unpaused(cluster); // if this took long, the change was parked, which counts as applied for the origin
+  await unpaused(cluster); // on a slow machine, the edge may have parked the change before it stopped
   await expectAlike(cluster, 'docs');
   expect(await ids(cluster, 1, 'docs')).toHaveLength(51);
   const left = await eventually('the slot is free', () =>
@@ -99,7 +99,7 @@ test('a row that a unique index refuses waits for the other row to move, or beco
   expect(await ids(cluster, 1, 'docs')).toEqual(['after', 'ours', 'two']);
   expect(await parked(cluster)).toBe(1);
   expect(await deadLetters(cluster)).toEqual([]);
-  // On this edge, the waiting time is over immediately instead of after a minute.
+  // The first edge makes the change a dead letter immediately, instead of waiting a minute for the other row.
   await cluster.stopEdges();
   cluster.edge(0, 1, { otherWithinMs: 0 });
   cluster.edge(1, 0);
@@ -114,7 +114,7 @@ test('a row that a unique index refuses waits for the other row to move, or beco
       /"docs_slug_key": the row with key "two" exists here, and conflicts with the replicated row with key "one"$/,
     ),
   });
-  // The other node sets another slug, so the waiting row can be applied there.
+  // n1 gives its own row another slug. Then n1 can apply the row of n2, which is still waiting there.
   await cluster.query(0, `update docs set slug = 'other' where id = 'one'`);
   await cluster.caughtUp();
   await eventually('it arrived', async () => (await ids(cluster, 0, 'docs')).includes('two'));
@@ -131,7 +131,7 @@ test('a row whose foreign key waits for the parent arrives with it', async () =>
   cluster.edge(0, 1, { lanes: 1, batchSize: 1 });
   const held = await cluster.client(1);
   await held.query(`begin; insert into parents
-    values ('p', '[9,9,9]')`); // the parent cannot be applied before this ends
+    values ('p', '[9,9,9]')`); // the applier cannot insert the parent until this transaction ends
   await cluster.query(0, `insert into parents values ('p', '[1,2,3]')`);
   await cluster.query(0, `insert into docs (id, parent) values ('child', 'p')`);
   await cluster.caughtUp();
@@ -192,7 +192,7 @@ test.each([false, true])(
       `alter table docs add place int not null default 0, add turn int unique deferrable initially deferred;
         create unique index places on docs (place)`,
     );
-    // Deleting a row for a moment would also delete the rows that refer to it.
+    // With this foreign key, the applier must not delete a row and insert it again: the delete would cascade.
     if (referred)
       await cluster.everywhere(
         'create table marks (doc text references docs on delete cascade on update cascade)',
@@ -219,7 +219,7 @@ test.each([false, true])(
     await agreed();
     await cluster.query(0, 'update docs set turn = turn + 1');
     await agreed();
-    // Moves all places in a circle.
+    // Rotates the unique values of `place` among all rows.
     await cluster.query(
       0,
       'begin; update docs set place = -place; update docs set place = 1 - place % 300; commit',

@@ -1,4 +1,7 @@
-/** Guarantee G10 with several lanes, attached tables, several origins, and transactions that must be taken apart. */
+/**
+ * Guarantee G10 (transactions become visible whole and in order) with several lanes, attached tables, several origins,
+ * and transactions that must be split. A "run" is a group of transactions that one lane applies together.
+ */
 import { expect, test } from '@jest/globals';
 import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
@@ -53,7 +56,8 @@ test('lanes write consecutive runs at the same time, and commit in turn', async 
 
 test('a later run that holds a lock which an earlier one needs rolls back', async () => {
   await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
-  // The lock stands for a unique value. Without a timeout, only the later run can end the wait.
+  // The advisory lock simulates a unique value that both runs need. There is no lock timeout, so the wait ends only if
+  // the later run rolls back.
   const release = await stallFirstRun(
     cluster,
     `perform set_config('lock_timeout', '0', true);
@@ -80,7 +84,7 @@ test('a transaction waits behind a parked one of its attached table, or of one t
   const user = await holding(cluster, 'select from orders for update');
   await cluster.query(0, 'update orders set paid = true');
   await cluster.caughtUp();
-  // The run with the lines is large enough to work ahead of another.
+  // The transaction on `lines` is large enough that a lane could start it before earlier transactions have committed.
   await commitEach(
     cluster,
     insert('n', 300, 'notes'),
@@ -139,7 +143,7 @@ test('a key that is written all the time returns to the lanes after it was parke
   const edge = cluster.edge(0, 1);
   await cluster.query(0, insert('k', 1));
   await cluster.caughtUp();
-  // The drain takes so long for each transaction that the next writes always arrive meanwhile.
+  // This trigger slows down the applying of parked transactions, so that new writes always arrive meanwhile.
   await cluster.query(
     1,
     `create function public.slow() returns trigger language plpgsql as
@@ -180,7 +184,7 @@ test('a transaction that takes longer than a statement may is applied in parts',
   expect(await deadLetters(cluster)).toEqual([]);
 });
 
-/** The first node updates a row of the third, which the second has not received. The update leaves the vector out. */
+/** n1 updates a row that n3 wrote and that n2 has not received. The update is a delta: it leaves the vector out. */
 async function updateWithUnseenBase(cluster: TestCluster): Promise<void> {
   await cluster.create('docs', { dimension: 768 });
   cluster.edge(2, 0);

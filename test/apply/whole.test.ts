@@ -35,7 +35,7 @@ test('a transaction is parked whole, later ones wait behind it if they share a k
   const mark = (keys: string) => `update docs set metadata = '{"marked": true}' where id in (${keys})`;
   await commitEach(cluster, mark(`'k1', 'k2'`), mark(`'k2', 'k3'`));
   await cluster.caughtUp();
-  // An edge that starts again must find what is parked.
+  // After a restart, the edge must find out which transactions are already parked.
   await cluster.stopEdges();
   cluster.edge(0, 1);
   await commitEach(cluster, mark(`'k3', 'k4'`), mark(`'k5'`));

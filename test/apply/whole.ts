@@ -29,7 +29,7 @@ export async function marked(cluster: TestCluster): Promise<string[]> {
   return (await cluster.query<{ id: string }>(1, sql)).map(({ id }) => id);
 }
 
-/** Returns a function that tells how many changes this process has applied row by row since, for each reason. */
+/** Returns a function that counts, by reason, the changes that this process has applied row by row since this call. */
 export function countedRowByRow(): () => Record<string, number> {
   const before = rowByRowCounts();
   return () => {

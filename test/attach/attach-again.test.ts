@@ -38,7 +38,8 @@ test('a table that replaced an attached one is not mistaken for it; after a new 
   await cluster.caughtUp();
   expect(await rowsOf(cluster, 1, 'papers')).toEqual(['(1,one)', '(2,two)', '(3,three)']);
 
-  // The last changes of a dropped table. Its columns contain oids of objects, which other nodes do not know.
+  // A table is changed and dropped in one transaction. Its regtype column holds oids, which other nodes do not know, so
+  // n2 misses the last change.
   const kinds = 'create table kinds (id integer primary key, kind regtype)';
   await cluster.query(0, `${kinds}; insert into kinds values (1, 'text')`);
   await attachAll(cluster, 'kinds', { table: 'public.kinds' });
@@ -108,7 +109,7 @@ test('one call attaches a table that was dropped and created again, and says who
   const old = [1, 2, 3, 4, 5].map((id) => `(${id},old,"[1,2,3]")`);
   expect(await redoRows(cluster)).toEqual([old, old, old]);
 
-  // Keep the rows of the other nodes.
+  // First case: keep only the rows of the other nodes.
   await replaceOnFirst(cluster, `(1, 'new', null), (100, 'new', null)`);
   expect(await cluster.query(0, 'select collection, change from pgquorum.changed_table')).toEqual([
     { collection: 'redo', change: 'replaced' },
@@ -124,7 +125,7 @@ test('one call attaches a table that was dropped and created again, and says who
       },
     },
   });
-  // Changes of other nodes wait. A row that is missing in the new table was not deleted.
+  // n1 parks the changes of other nodes. A row that is missing in the new table must not count as deleted.
   await cluster.query(1, `update redo set word = 'later' where id = 2`);
   await eventually('n1 has paused the collection', async () => {
     const paused = await cluster.query(0, `select from pgquorum.pause where collection = 'redo'`);
@@ -136,8 +137,8 @@ test('one call attaches a table that was dropped and created again, and says who
   const later = old.map((row) => row.replace('(2,old', '(2,later'));
   expect(await redoRows(cluster)).toEqual([later, later, later]);
 
-  // Keep all rows. An equal row creates no conflict, a row whose key was deleted before exists again, and a different
-  // row loses and is kept in a record.
+  // Second case: keep all rows. An equal row creates no conflict. A row whose key was deleted before exists again. A
+  // row that differs loses, and is kept in a conflict record.
   await replaceOnFirst(
     cluster,
     `(1, 'new', null), (3, 'old', '[1,2,3]'), (6, 'new', null), (100, 'new', null)`,
@@ -164,8 +165,8 @@ test('one call attaches a table that was dropped and created again, and says who
     ),
   ).toEqual([{ key: '1', word: 'new' }]);
 
-  // Keep only the rows of the new table, as for a fresh start. Earlier losers are kept, and never win against a new
-  // row.
+  // Third case: keep only the rows of the new table, as for a fresh start. Earlier losers are kept, and never win
+  // against a new row.
   await cluster.query(
     0,
     `drop table redo; create table redo (id integer primary key, word text, v vector(3));
@@ -185,7 +186,7 @@ test('one call attaches a table that was dropped and created again, and says who
   const again = [0, 1, 2].map((id) => `(${id},again,)`);
   expect(await redoRows(cluster)).toEqual([again, again, again]);
 
-  // A missing table is created and filled without asking.
+  // If the table is missing on a node, attach creates and fills it, and needs no `merge` option.
   await cluster.query(0, 'drop table redo');
   expect((await attachAll(cluster, 'redo', { table })).outcome.created).toEqual(['n1']);
   expect(await redoRows(cluster)).toEqual([again, again, again]);

@@ -57,7 +57,7 @@ test('a table is attached by a job that says done when its rows are on all nodes
       attached: { embedding: 'embedding', metadata: 'metadata', updatedAt: null },
     },
   });
-  // A repeated request completes what was left, which is nothing here.
+  // A repeated request completes an unfinished attach. Here nothing is left to do.
   const again = await gateway.send('POST', '/v1/collections/items/attach', {
     body: { table: 'public.items' },
   });
@@ -125,7 +125,7 @@ test('a table that records migrations is attached with a warning, and no table i
   expect((await gateway.send('POST', path, { body })).body).toMatchObject({
     warnings: [expect.stringMatching(/records migrations, and should not be attached/)],
   });
-  // So every node has all rows after a detach.
+  // Attach refuses a replication factor, because every node must have all rows after a detach.
   expect((await gateway.send('POST', path, { body: { ...body, replicationFactor: 2 } })).status).toBe(400);
 });
 
@@ -209,7 +209,7 @@ test('texts of an attached table are searched in a column or in metadata, with o
   expect(await found('run shoe')).toEqual(['2', '1']);
   const plan = () => textPlan(gateway, 'articles', { embedding: [0, 1], text: 'shoe' });
   expect(await plan()).not.toContain('articles_words');
-  // The index from the documentation.
+  // Create the index that the documentation recommends.
   await gateway.sql(
     0,
     `create index articles_words on articles using gin (to_tsvector('pg_catalog.english'::regconfig, "Body"))`,

@@ -1,4 +1,7 @@
-/** Clashes whose changes have become dead letters, on nodes whose foreign keys act on replicated rows. */
+/**
+ * Clashes (two rows from different nodes with the same unique value) whose changes have become dead letters. On these
+ * nodes, foreign keys also act on replicated rows.
+ */
 import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
@@ -108,7 +111,7 @@ test('a foreign key is checked for orphans only after writes, and a child that w
   const client = await cluster.client(0);
   const write = (sql: string) =>
     cluster.asSuper(0, `set session_replication_role = replica; ${sql}; select pg_stat_force_next_flush()`);
-  /** Returns the number of orphans, once the checks have stopped reading the tables. */
+  /** Returns the number of orphans (rows without their parent), once the reference check has seen all writes. */
   const settled = async (writes: number): Promise<unknown> => {
     const sql = 'select orphans::int from pgquorum.reference_check where writes = $1';
     const [found] = await eventually('the check has seen all writes', async () => {

@@ -36,7 +36,7 @@ test('each node keeps an allowed unique constraint: a row that violates it becom
     1,
     `insert into users values (1, '${theirs}', 'a@B.c', false), (2, '${theirs}', 'X', true)`,
   );
-  // Normally a row waits until the other one has changed. Here the waiting time is over immediately.
+  // Normally a row waits a while for the row with the same unique value to change. Here it is a dead letter at once.
   cluster.replicate({ otherWithinMs: 0 });
   await cluster.caughtUp();
   for (const [place, here, came] of [
@@ -83,7 +83,7 @@ test('rows with a foreign key wait for their parents and are never dropped', asy
   await cluster.query(0, 'update children set id = id + 100');
   await cluster.caughtUp();
   expect(await rowsOf(cluster, 1, 'children')).toEqual([]);
-  // For some seconds, the deletes of the old keys are parked with them.
+  // The deletes of the old keys are parked too, for some seconds. So count only the new keys.
   expect(await cluster.query(1, 'select from pgquorum.parked where key::int > 100')).toHaveLength(50);
   await attachAll(cluster, 'parents', { table: 'public.parents' });
   await expectSame(cluster, 'children');
@@ -124,9 +124,9 @@ test('a transaction whose rows refer to each other arrives whole, although forei
   await arrives(
     `insert into lines values (10, 1); update orders set head = 10; delete from lines where id = 1`,
   );
-  // The new order takes the unique value of one whose line is deleted by the foreign key.
+  // The new order takes the unique value of the deleted order, whose line is deleted by the cascade.
   await arrives(`delete from orders; ${newOrder(2)}; update orders set "$1" = 1`);
-  // With a trigger of the user, deferred keys are checked after each statement too.
+  // If the table has a user's trigger, the applier checks even deferred foreign keys after each statement.
   await cluster.everywhere(`
     alter table orders alter constraint head deferrable initially deferred;
     alter table lines alter constraint lines_of_fkey deferrable initially deferred;

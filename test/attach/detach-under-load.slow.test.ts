@@ -10,7 +10,10 @@ import { startReplicator } from '../../apps/replicator/src/app.module.ts';
 import { attach, rowsOf } from './attaching.ts';
 import { settingsFor, startGateway } from '../support/gateway-fixture.ts';
 
-/** Runs transactions that read and then write, as an ORM does. The result stops them, and rejects if one failed. */
+/**
+ * Runs transactions that read and then write, as an ORM does. The returned function stops them, and rejects if one of
+ * them has failed.
+ */
 async function keepWriting(cluster: TestCluster, place: number): Promise<() => Promise<void>> {
   const user = await cluster.client(place);
   let written = 0;

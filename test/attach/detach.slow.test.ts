@@ -71,7 +71,10 @@ test('a writer on one node gets no error, and all that it wrote while attached i
   expect(others).toEqual([here, here]);
 });
 
-/** Begins a write that commits only when a detach waits to close the table. So it is on its way at that moment. */
+/**
+ * Begins a write and leaves it uncommitted. The returned function commits it as soon as a detach waits to lock the
+ * table, so the change is not yet replicated at that moment.
+ */
 async function writeLast(place: number, name: string, id: number): Promise<() => Promise<void>> {
   const user = await cluster.client(place);
   await user.query(`begin; insert into ${name} values (${id}, 'last')`);
@@ -144,7 +147,7 @@ test('dead letters refuse a detach; force detaches, and a later attach brings th
   await expect(detach('refusing')).rejects.toMatchObject(
     refusal('dead_letters', /node n2 has 1 dead letter.*replay.*"force": true/),
   );
-  // Force does not give up rows that can still arrive.
+  // Even with `force`, the detach waits for rows that can still arrive.
   await cluster.query(2, `insert into refusing select i, 'ok' from generate_series(3, 1000) i`);
   await detach('refusing', { force: true });
   expect(await holders('refusing')).toEqual([0, 0, 0]);
@@ -203,7 +206,7 @@ test('a node that stops committing while the table is closed does not keep it cl
     'the detach has closed n1, and waits for n3',
     async () => (await cluster.query(2, waiting)).length > 0,
   );
-  // The detach writes a heartbeat on each node, which waits here as it would for a commit that hangs.
+  // The detach writes a heartbeat on each node. This lock blocks the heartbeat on n2, like a commit that hangs.
   await blocker.query('begin; lock pgquorum.heartbeat in exclusive mode');
   await user.query('commit');
   expect(await detaching).toMatchObject(refusal('behind', /a node has not answered or committed/));

@@ -162,14 +162,14 @@ test('while a node has not the table of a collection, health and refused writes 
     await eventually('writes are taken again', async () => (await write()).status === 200);
     await eventually('health is silent about it', async () => !problem.test(await health()));
   }
-  // The triggers would look for rows in a table with the old name.
+  // A renamed table refuses writes, because its triggers would look for the rows in a table with the old name.
   await gateway.sql(1, 'alter table pages rename to pages_old');
   await expect(gateway.sql(1, `insert into pages_old values (100, '[1,2]')`)).rejects.toThrow(
     /table public\.pages_old has the triggers of collection pages/,
   );
   await gateway.sql(1, 'alter table pages_old rename to pages');
-  // Another table with the same name. If a write is refused, it must leave nothing behind, even before anyone has
-  // noticed the new table.
+  // Replace the table by another one with the same name. A refused write must leave nothing behind, even before
+  // pgquorum has noticed the new table.
   await gateway.sql(
     1,
     'begin; drop table pages cascade; create table pages (id integer primary key, v vector(2)); commit',
@@ -226,7 +226,7 @@ test('health names rows that a loader has written with the triggers off, and one
     [5, 'new'],
   ].map(([id, word]) => ({ id, word }));
   for (const node of [0, 1, 2]) expect(await rows(node)).toEqual(loaded);
-  // Rows of a child table, which queries on the collection's table also return.
+  // A child table: queries on the table of the collection return its rows too, but they are not replicated.
   await gateway.sql(1, `create table more () inherits (loads); insert into more values (9, 'elsewhere')`);
   await healthSays(
     /on node n2, public\.more inherits from the table of the collection, .* are not replicated/,

@@ -22,7 +22,7 @@ async function expectSame(cluster: TestCluster, table: string): Promise<void> {
   for (const other of others) expect(other).toEqual(one);
 }
 
-/** The other tests use keys of a single number or uuid. */
+/** The kinds of primary keys to test. Other tests already cover keys of a single number or uuid. */
 const kinds: readonly { name: string; columns: string; key: string; values: string; next: string }[] = [
   {
     name: 'texts',
@@ -111,7 +111,10 @@ test('rows with keys of every kind reach nodes without the table, and later writ
   }
 });
 
-/** An index can only be used for its own collation, so both tables must have the same collations. */
+/**
+ * The collations of the primary key. The version table must have the same ones as its table, because an index can only
+ * be used for its own collation.
+ */
 async function collationsOf(cluster: TestCluster, table: string): Promise<unknown[]> {
   return cluster.query(
     0,

@@ -196,7 +196,7 @@ function guideSteps(heading: string, tool: string): Step[][] {
   return lines.split('pgquorum verify || exit').map((part) => part.trim().split('\n').flatMap(stepsOf));
 }
 
-/** Follows the instructions in the refusal of a table's key. */
+/** Tries to attach the table, expects a refusal because of its key, and follows the instructions in that refusal. */
 async function setApart(table: string, body: object = { table: `public.${table}` }): Promise<void> {
   const refused: unknown = await attach(cluster, table, body).then(
     () => null,

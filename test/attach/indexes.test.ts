@@ -15,8 +15,8 @@ const rows = 300;
 const request = { table: 'public.papers', allow: { uniqueConstraints: true } };
 
 /**
- * Creates the table on the second node only. So the first node, which is normally used as the example for the others,
- * does not have it.
+ * Creates the table on the second node only. So attach cannot copy the definition from the first node, as it normally
+ * does.
  */
 async function existing(cluster: TestCluster, name: string): Promise<void> {
   await cluster.query(
@@ -122,7 +122,7 @@ test('a table that was detached has its indexes again after attach, and keeps th
   await cluster.query(1, `insert into papers (id) values (0)`);
   await cluster.caughtUp();
   const nodes = cluster.nodes.map((node) => node.address);
-  // No job has sent the rows to the other nodes.
+  // `force` is needed, because no attach job has sent the rows to the other nodes.
   await detachCollection({ nodes, name: 'papers', force: true });
   expect(await indexesOf(cluster, 0, 'papers')).toHaveLength(2);
   await attachAll(cluster, 'papers', { ...request, merge: 'all' });
@@ -134,7 +134,7 @@ test('an attach that was cut off between two nodes is finished with all indexes'
   await using cluster = await initTestCluster({ count: 3 });
   await existing(cluster, 'papers');
   await attach(cluster, 'papers', request);
-  // Simulates that the third node had not committed.
+  // Simulates that the attach did not commit on the third node.
   const third = await cluster.client(2);
   const { table } = (await readCollection(third, 'papers'))!;
   for (const statement of [...detachStatements(table), 'drop table papers']) await third.query(statement);

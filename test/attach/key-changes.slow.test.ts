@@ -11,7 +11,7 @@ import { settingsFor, startGateway, type Answer, type TestGateway } from '../sup
 let fresh: FreshNodes;
 let gateway: TestGateway;
 let replicator: INestApplicationContext;
-/** One session for each node. They keep their plans, as the sessions of an application do. */
+/** One session for each node. The sessions keep their cached plans, as those of an application do. */
 let users: pg.Client[];
 
 beforeAll(async () => {
@@ -97,7 +97,7 @@ test.each([
   const shards = `select id::text, shard from pgquorum.version_${name} where id::text in ('1', '2', '3') order by 1`;
   const before = await sql(0, shards);
 
-  // The node takes large values from the moment of its own statement.
+  // n1 accepts large keys as soon as its own column is widened, although n2 still has the old type.
   await sql(0, `alter table ${name} alter id type ${to}`);
   await sql(0, `insert into ${name} values ('${large}0', 'large')`);
   await sql(0, `insert into ${name} values ('${large}1', 'gone'), ('${large}2', 'large')`);

@@ -20,7 +20,7 @@ afterAll(() => cluster[Symbol.asyncDispose]());
 
 interface Case {
   readonly what: string;
-  /** Runs on the first node. `elsewhere` runs on the second one. */
+  /** The setup SQL for the first node. `elsewhere` is the setup SQL for the second node. */
   readonly sql: string;
   readonly elsewhere?: string;
   /** Runs as the superuser on the first node. */
@@ -259,8 +259,8 @@ test('sequences that would generate equal keys are refused, with working stateme
   }
   expect(new Set(again).size).toBe(200);
   await cluster.caughtUp();
-  // Simulates an import: both sequences are set to the greatest number, which only one node has drawn, and both would
-  // continue from there.
+  // Simulates an import: both sequences are set to the greatest id, which belongs to the series of only one node.
+  // Without a correction, both nodes would generate the same ids from there.
   const repaired: string[] = [];
   for (const place of [0, 1]) {
     await cluster.query(place, `select setval('drawn_id_seq', max(id)) from drawn`);
@@ -344,7 +344,7 @@ test('detach leaves the schema and the rows as they were, and the table can be a
     expect.stringMatching(/foreign key "kept_parent_fkey" refers to "public"\."kept"/),
   ]);
   const nodes = cluster.nodes.map(({ address }) => address);
-  // No job has sent the rows to the other node.
+  // `force` is needed, because no attach job has sent the rows to the other node.
   await detachCollection({ nodes, name: 'kept', force: true });
   const after = await dumpSchemas(cluster);
   expect(after[0]).toBe(before[0]);

@@ -21,7 +21,7 @@ async function dump(superUrl: string): Promise<string> {
 export const dumpSchemas = (cluster: Pick<TestCluster, 'servers'>): Promise<string[]> =>
   Promise.all(cluster.servers.map(({ superUrl }) => dump(superUrl)));
 
-/** The dump without what each node has of its own: the steps of sequences, and the privileges on schema public. */
+/** The dump without the parts that differ between nodes: the options of sequences, and privileges on schema public. */
 export async function objectsOf(superUrl: string): Promise<string> {
   const own =
     /^(--.*|| +(START WITH|INCREMENT BY|M..VALUE) \d+| +NO M..VALUE|(GRANT|REVOKE) .* ON SCHEMA public .*)$/;

@@ -1,4 +1,7 @@
-/** Attaches whole schemas: the plan, the objects that other nodes get, whose rights create them, and kills. */
+/**
+ * Attaches whole schemas. Tests the plan, the objects that are created on other nodes, the role that creates them, and
+ * processes that are killed meanwhile.
+ */
 import { expect, test } from '@jest/globals';
 import { readJob, startJob } from '#core/jobs/job-store.pg.ts';
 import type { Job, JobRequest } from '#core/jobs/job.ts';
@@ -49,7 +52,7 @@ const actionsOf = ({ tables }: SchemaPlan) =>
 
 const longName = 'a_table_whose_name_is_much_longer_than_that_of_any_collection';
 
-/** The databases of a test share a server, and so its roles. */
+/** The SQL that sets up an application. Role names have a prefix, because the databases of tests share a server. */
 const application = (app: string): string => `
   create role ${app}; create role ${app}_reader; create role ${app}_auditor;
   grant create on schema public to ${app};
@@ -263,7 +266,8 @@ test("the plan does not grant pgquorum a role that is a member of pgquorum's own
 test("no role gets pgquorum's rights by what it has put into the schema, nor pgquorum a superuser's", async () => {
   await using cluster = await initTestCluster({ count: 2 });
   const [stranger, deputy] = [`${cluster.cluster}_stranger`, `${cluster.cluster}_deputy`];
-  // The planner evaluates the constant part of an index for any query of the table, as the reader.
+  // The planner evaluates the constant part of an index definition for any query on the table, with the privileges of
+  // the role that runs the query.
   await cluster.asSuper(
     0,
     `create role ${stranger}; create role ${deputy} in role postgres; create sequence runs;
@@ -351,7 +355,7 @@ test('an empty database joins, health lists the tables that stay local, and sequ
     });
     return true;
   });
-  // With the event triggers, the same request also switches on the replication of schema changes.
+  // Once the event triggers are installed, the same request also turns on the replication of schema changes.
   const script = schemaChangeScript({ ownRole: 'pgquorum', migrationRole: 'pgquorum' });
   for (const node of cluster.nodes) await withClient(node.superUrl, (client) => client.query(script));
   expect(await finish('/v1/attach', { schemas: ['public'] })).toMatchObject({
@@ -379,7 +383,7 @@ test('an empty database joins, health lists the tables that stay local, and sequ
 const nextInvoice = async (cluster: Cluster, node: number): Promise<number> =>
   (await cluster.query<{ n: number }>(node, `select nextval('invoice')::int as n`))[0]!.n;
 
-/** No table tells how far the removed node has drawn. */
+/** Replaces n3 after it has drawn values from a sequence. No table shows which values the removed node has used. */
 async function replaceThirdNode(
   cluster: Cluster,
   finish: (path: string, body: object) => Promise<object>,
@@ -392,7 +396,7 @@ async function replaceThirdNode(
   expect((await nextInvoice(cluster, 3)) % 20).toBe(4);
 }
 
-/** As Django's loaddata does: rows with their numbers, and setval on the one node. */
+/** Loads rows as Django's loaddata does: inserts them with explicit ids, then calls setval on that node only. */
 async function loadFixture(cluster: Cluster, nodes: readonly number[]): Promise<void> {
   await cluster.query(
     0,
@@ -418,7 +422,7 @@ async function loadFixture(cluster: Cluster, nodes: readonly number[]): Promise<
 }
 
 async function useUpSequence(cluster: Cluster): Promise<void> {
-  // The column ends long before its sequence.
+  // The integer column reaches its maximum long before its bigint sequence does.
   await cluster.query(
     0,
     `alter sequence bills_number_seq as bigint; select setval('bills_number_seq', 2000000001)`,
@@ -430,7 +434,7 @@ async function useUpSequence(cluster: Cluster): Promise<void> {
       cluster.query(0, 'alter table bills alter number type bigint'),
     );
   });
-  // Otherwise a superuser may not change the owner.
+  // Turn off the replication of schema changes. While it is on, even a superuser may not change the owner.
   await cluster.gateway.send('DELETE', '/v1/schema-changes');
   const giveTo = (role: string) =>
     withClient(cluster.nodes[1]!.superUrl, (client) =>

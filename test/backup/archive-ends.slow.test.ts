@@ -19,7 +19,7 @@ import { Archiving, largeText, type TestBackup } from './archiving.ts';
 
 const insert = (id: string): string => `insert into docs (id, embedding) values ('${id}', '[1,2,3]');`;
 
-/** Returns a backup whose archive runs, and has a row. */
+/** Takes a backup and starts its archive. Returns the backup when the archive contains one row. */
 async function running(archiving: Archiving): Promise<TestBackup> {
   const backup = await archiving.backUp();
   archiving.start();
@@ -57,7 +57,7 @@ test('an archive continues until the next one has taken over, and none runs with
   await archiving.query(insert('between'));
   const between = await archiving.moment();
   const next = await archiving.backUp();
-  // The old archive cannot write, so it is behind when the next one is whole.
+  // Give the old archive a folder that it may not write to. So it is behind when the next backup is complete.
   const moveOld = (place: string) =>
     archiving.query('update pgquorum.archive set place = $1 where backup = $2', [place, old.backup]);
   await moveOld('/not/allowed');
@@ -236,7 +236,7 @@ test('files that overlap give each row once', async () => {
   archiving.start(5000);
   await archiving.untilReached(backup, await archiving.moment());
   await archiving.stop();
-  // A second writer cuts the same WAL into other files.
+  // Archive the same WAL a second time, with another file size, so that the files begin at other positions.
   renameSync(folder, `${folder}.first`);
   await archiving.query(
     `update pgquorum.archive set slot = slot || '_copy', position = first_position, reached_at = first_at`,

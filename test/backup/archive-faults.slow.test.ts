@@ -27,7 +27,7 @@ test('a replicator killed at each step loses and repeats nothing; health shows a
   const points = ['archive-part-written', 'archive-file-written', 'archive-position-stored'] as const;
   expect(failpointsOf('archive')).toEqual([...points, 'archive-slot-dropped']);
   await cluster.replicator.kill();
-  // This transaction is larger than a file.
+  // This transaction is larger than one archive file.
   await cluster.query(
     0,
     `insert into docs select 'large' || n, '[1,2,3]', jsonb_build_object('a', repeat('x', 1000000))
@@ -97,7 +97,7 @@ test('a new backup continues when the archived node is lost; the old slot goes w
       );
       return runs!.last !== null;
     });
-  // Without a replicator the problem stays until the test has seen it.
+  // Kill the replicator, so that nothing repairs the archive before the test has seen the health problem.
   await cluster.replicator.kill();
   const lost = await archived();
   await cluster.servers[lost.place]!.kill9();

@@ -45,7 +45,7 @@ test('a replay gives the tables that the node had at each moment, with the write
   await step(archiving.query('truncate docs'));
   expect(moments[4]!.state.filter((line) => /^conflict .*,open,|^row \(remote/.test(line))).toHaveLength(2);
 
-  // Nobody writes any more, and the archive still advances.
+  // The archive must advance even though nobody writes any more.
   await archiving.untilReached(backup, moments.at(-1)!);
   for (const { timeMs, state } of moments) expect(await archiving.replayed(backup, timeMs)).toEqual(state);
 });

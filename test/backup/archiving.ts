@@ -148,7 +148,7 @@ export class Archiving implements AsyncDisposable {
     return { target, backup, node, schema };
   }
 
-  /** Nobody may write meanwhile. */
+  /** Returns the current state of the node and its time. Nobody may write during this call. */
   async moment(): Promise<Moment> {
     const state = (await this.query<{ line: string }>(liveStateSql)).map(({ line }) => line);
     return { state, timeMs: (await this.query<{ ms: number }>(nowMsSql))[0]!.ms };
@@ -200,12 +200,12 @@ export class Archiving implements AsyncDisposable {
     return this.#watch.round();
   }
 
-  /** Returns the reason. */
+  /** Waits until a new backup is needed, and returns the reason. */
   untilBackupNeeded(): Promise<string> {
     return eventually('a new backup is needed', async () => (await this.needs()).newBackup);
   }
 
-  /** Returns the reason. */
+  /** Waits until the archive of the backup has ended, and returns the reason. */
   untilEnded({ backup }: TestBackup): Promise<string> {
     return eventually(
       'the archive has ended',

@@ -21,7 +21,7 @@ describe.each(['wal', 'kafka'] as const)('with the log %s', (log) => {
   const places = log === 'wal' ? [0, 1, 2] : [0, 1];
   let cluster: Cluster;
   let folder: string;
-  /** The places of the archived node and of its peer. */
+  /** The indexes of the archived node and of its peer in `cluster.nodes`. */
   let [archived, peer] = [0, 1];
 
   beforeAll(async () => {
@@ -57,7 +57,7 @@ describe.each(['wal', 'kafka'] as const)('with the log %s', (log) => {
   const has = async (collection: string, id: string): Promise<boolean> =>
     (await cluster.query(peer, `select from ${collection} where id = $1`, [id])).length === 1;
 
-  /** The peer writes a row while the archived node cannot apply it. Returns a moment of that time. */
+  /** The peer writes rows while a lock keeps the archived node from applying them. Returns a time in that period. */
   const whileLocked = (collection: string, ids: string[]) =>
     withClient(cluster.nodes[archived]!.url, async (locker) => {
       await until('completeAt', Date.now());
@@ -128,7 +128,7 @@ describe.each(['wal', 'kafka'] as const)('with the log %s', (log) => {
       const metrics = (await cluster.gateway.send('GET', '/metrics')).body as string;
       return Number(/^pgquorum_archive_complete_lag_seconds\S* (\S+)/m.exec(metrics)?.[1]) > 120;
     });
-    // The newest state has no named moment, and is incomplete too.
+    // A restore without a target time uses the newest state. That state is incomplete too.
     expect((await restore('other', '', { to: undefined })).error).toMatchObject({
       code: 'restore_incomplete',
     });

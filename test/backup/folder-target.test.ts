@@ -32,7 +32,7 @@ describe('a folder', () => {
     const reading = target.readWhole('a/file', { signal: cancel.signal });
     cancel.abort();
     await expect(reading).rejects.toMatchObject({ name: 'AbortError' });
-    // An error of the cancelled read would come while this one runs.
+    // If the cancelled read raised an unhandled error, it would do so during this second read.
     expect(String(await target.readWhole('a/file'))).toBe('rows');
   });
 
@@ -45,7 +45,7 @@ describe('a folder', () => {
     });
   });
 
-  // The small disk is mounted in a namespace, so it ends with its process.
+  // The small tmpfs is mounted in its own namespace, so it disappears when the process ends.
   const mount = ['-rm', 'sh', '-c', 'mount -t tmpfs -o size=1m disk "$0" && echo && cat', all.path];
   const available = spawnSync('unshare', mount, { input: '' }).status === 0;
   (available ? test : test.skip)(

@@ -1,7 +1,7 @@
 /**
  * All nodes write while a scheduled backup is made and its archive runs. A cluster that is restored to a random moment
- * must have exactly the transactions before that moment. A slot of the test says which these are, and the expected
- * rows, conflicts and counters are computed from what the writers saw.
+ * must have exactly the transactions before that moment. The test reads the commits from its own replication slot, and
+ * computes the expected rows, conflicts and counters from what the writers saw.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { expect, test } from '@jest/globals';
@@ -28,7 +28,7 @@ const counters = ['c0', 'c1', 'c2', 'c3'];
 interface Written {
   readonly id: string;
   readonly counter: string;
-  /** The operations on that counter that the node had seen, with this one. */
+  /** The vector clock of the counter's row: the increments that the node had seen, including this one. */
   readonly seen: Readonly<Record<string, number>>;
   readonly version: {
     readonly key: string;
@@ -69,7 +69,7 @@ async function writeRound(clients: readonly pg.Client[], round: number): Promise
       return [{ id, counter, seen: counted.rows[0]!.seen, version: rows[0]! }];
     } catch (cause) {
       ready[place]!.resolve();
-      // A deadlock with replication.
+      // A deadlock with the applier is expected. The transaction then counts as not written.
       if ((cause as { code?: string }).code !== '40P01') throw cause;
       await client.query('rollback');
       return [];
@@ -103,7 +103,10 @@ async function commitsOf(cluster: Cluster, place: number): Promise<Commit[]> {
   return commits;
 }
 
-/** `written` are the transactions before the moment. A change of a counter also brings the increments it has seen. */
+/**
+ * The rows, conflicts and counters that a restore must produce. `written` are the transactions before the restored
+ * moment. A change of a counter also contains all increments that its node had seen.
+ */
 function expectedState(written: readonly Written[], all: readonly Written[]): string[] {
   const lines = written.map(({ id }) => `ledger tx-${id}.`);
   const arrived = all.filter(({ counter, seen, version: { origin } }) =>
@@ -206,7 +209,7 @@ test.each([
         for (; round < lastRound; round += 1) {
           const startedMs = performance.now();
           written.push(...(await writeRound(clients, round)));
-          // The writers leave most of the time to the replicator, on any machine.
+          // Sleep three times as long as the round took, so that the replicator keeps up even on a slow machine.
           await sleep(3 * (performance.now() - startedMs));
         }
       } finally {

@@ -20,7 +20,7 @@ test('missed changes and a resync keep the complete moment where it was, while t
   const [node, origin] = [cluster.nodes[0]!, cluster.nodes[1]!.number];
   const heard = async () => {
     await cluster.caughtUp();
-    // A heartbeat may have begun before the first of these moments.
+    // Wait twice, because the heartbeat that ends the first wait may have begun before the node had caught up.
     for (let turn = 0; turn < 2; turn += 1) await archiving.untilReached(backup, await archiving.moment());
     return (await receivedBefore(backup, await pointBefore(backup, Infinity)))!.origins[0]!;
   };
@@ -62,7 +62,7 @@ test('a restore asks if a write arrived seconds after its moment, or if an origi
     for (let turn = 0; turn < 2; turn += 1) await archived();
   };
 
-  // Until the peer is heard again, nobody knows whether it has written something.
+  // Until the next heartbeat of the peer arrives, the archived node cannot know whether the peer has written anything.
   const quiet = await archived();
   const copy = await restoreInto(cluster, from, { ...quiet, as: 'copy', dryRun: true });
   expect(copy).toMatchObject({ complete: false, warnings: [expect.stringMatching(/n2 .*may be missing/)] });

@@ -119,7 +119,7 @@ test('all nodes are destroyed, and the commands of the page bring back what was 
   await cluster.converged('docs', [0, 1, 2]);
   expect(await lines(0, `select from pgquorum.version_docs where origin > ${lost.highest}`)).toHaveLength(3);
   expect(await lines(0, 'select from pgquorum.conflict')).toEqual([]);
-  // Otherwise the tombstone of the old cluster would never be purged.
+  // The purge horizon must cover the tombstone from the old cluster. Otherwise that tombstone would never be purged.
   expect(
     await lines(
       2,

@@ -1,4 +1,4 @@
-/** Restores of attached tables and of collections held in parts, with nodes that are down, and from bad backups. */
+/** Restores of attached tables and of sharded collections, with nodes that are down, and from bad backups. */
 import { createHash } from 'node:crypto';
 import { readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
@@ -194,7 +194,7 @@ test('parts are joined, with writes that were on their way, and spread over the 
   await restoreInto(cluster, taking, { allowIncomplete: true });
   expect(await rowsOn()).toEqual(rows);
 
-  // The collection has another epoch now, and the versions must follow.
+  // The collection is created again with another epoch, and the restored versions must match that epoch.
   await dropCollection({ nodes: addresses(cluster), name: 'parts' });
   const { collections } = await restoreInto(cluster, taking);
   expect(collections).toMatchObject([{ how: 'created', rows: new Set(rows.flat()).size }]);

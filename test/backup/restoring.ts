@@ -29,7 +29,7 @@ export async function restoreInto(
   });
 }
 
-/** The table must be empty. */
+/** Attaches a table without running the attach job. So the table must be empty. */
 export async function attach(cluster: TestCluster, name: string, table: string, triggers: string[] = []) {
   const allow = { uniqueConstraints: true, sequences: true, triggers };
   const request = parseAttach({ table, allow }, { shards: 4, strategy: 'lww' });

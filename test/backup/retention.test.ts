@@ -32,7 +32,7 @@ test('retention keeps every moment within the age and so many good backups, and 
   fc.assert(
     fc.property(backups, keep, (all, { count = 1, ageMs = 0 }) => {
       const good = all.filter(({ isCounted }) => isCounted);
-      // A moment needs the last good backup before it, and the archives of all later ones.
+      // A restore to a given time needs the last good backup before that time, and the archives of all later backups.
       const base = good.find(({ fromMs }) => fromMs <= nowMs - ageMs);
       const keptFromMs = Math.min(base?.fromMs ?? 0, good[count - 1]?.fromMs ?? 0);
       const older = all.filter(({ fromMs }) => fromMs < keptFromMs).map(({ id }) => id);

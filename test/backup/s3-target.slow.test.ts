@@ -42,7 +42,7 @@ function setVariables(variables: Readonly<Record<string, string | undefined>>): 
   for (const [name, value] of Object.entries(variables)) if (value !== undefined) process.env[name] = value;
 }
 
-/** The SDK must find nothing of the person who runs the tests. */
+/** Sets the variables for the AWS SDK, and hides the AWS configuration of the person who runs the tests. */
 const useVariables = (variables: Readonly<Record<string, string | undefined>>): void =>
   setVariables({
     AWS_EC2_METADATA_DISABLED: 'true',
@@ -57,7 +57,7 @@ async function throughProxy(): Promise<FaultProxy> {
   return proxy;
 }
 
-/** A stalled write of the contract has sent two parts. */
+/** Waits until each stalled upload (`stalledWrite` in target-contract.ts) has stored its two parts. */
 const untilIdle = (place: string) =>
   eventually('the parts are stored', async () => {
     const { bucket: Bucket, client } = s3;
@@ -68,7 +68,7 @@ const untilIdle = (place: string) =>
     return true;
   });
 
-/** Is true once each time that so many more bytes have passed, up to `times` times. */
+/** Decides when to cut the connection: once after every `bytes` bytes, at most `times` times. */
 function cutsEvery(bytes: number, times: number) {
   const cuts = { count: 0, passed: 0 };
   const when = (piece: Buffer): boolean => {

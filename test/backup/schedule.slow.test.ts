@@ -182,7 +182,7 @@ test('a backup that fails its verification is a problem, and does not push out t
   const target = join(folder.path, 'unverified');
   await set(target, { keep: { count: 1 } });
   const good = await untilGood(target);
-  // The replicators have only the public key.
+  // The replicators have only the public key, so they cannot decrypt a backup for a trial restore.
   await set(target, { keep: { count: 1 }, everyMs: 1000, verify: 'restore' });
   await eventually('a verification has failed', async () => {
     expect(await status()).toMatchObject({ failure: { step: 'verify', code: 'backup_key_missing' } });
@@ -208,7 +208,7 @@ test('a new leader follows the running job, and begins again if the node of that
   });
   await delayJobs('clock_timestamp()');
 
-  // The job cannot even be cancelled there.
+  // Make every update of the job fail on the node that stores it, so that the job cannot even be cancelled.
   const home = cluster.nodes.findIndex(({ name }) => name === first.home);
   await cluster.query(
     home,

@@ -9,7 +9,7 @@ import { healthOf } from '../health/health-fixture.ts';
 import { nowMsSql } from './archiving.ts';
 import { pgBin } from './taking.ts';
 
-/** Settings for an archive in this folder. On a busy machine, no node that runs is taken for lost. */
+/** Settings for an archive in this folder. The long failure timeout keeps a slow node from being declared down. */
 export const archiveEnv = (folder: string): Record<string, string> => ({
   PGQUORUM_BACKUP_TARGET: folder,
   PGQUORUM_PG_BIN: pgBin,
@@ -24,7 +24,7 @@ export async function scheduleOn(cluster: Cluster): Promise<string> {
   return eventually('an archive runs', async () => (await healthOf(cluster.gateway)).archive?.backup);
 }
 
-/** Waits until the archive has all that is committed now. Returns the keys of its rows of `docs`, in its order. */
+/** Waits until the archive has everything that is committed now. Returns the archived keys of `docs`, in order. */
 export async function archivedKeys(cluster: Cluster, folder: string, backup: string): Promise<string[]> {
   const target = await openTarget({ backupTarget: folder });
   const node = (await readManifest(target, backup)).nodes[0]!;

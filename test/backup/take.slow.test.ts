@@ -1,4 +1,4 @@
-/** Backups of attached tables and of collections held in parts, backups in trouble, and trial restores. */
+/** Backups of attached tables and of sharded collections, backups that meet failures, and trial restores. */
 import { existsSync, readdirSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { expect, test } from '@jest/globals';
@@ -194,7 +194,7 @@ test('no backup is made while all replicas of a shard are away', async () => {
   await createCollection({ nodes, name: 'parts', definition: parts, place: () => [['n1'], ['n2']] });
   using taking = new Taking({ cluster: cluster.cluster, nodes: cluster.nodes.slice(0, 1) });
   const id = await taking.start();
-  // Attempts must not count as progress, or the job would never give up.
+  // A failed attempt must not count as progress. Otherwise `failures` would not grow, and the job would never give up.
   const failed = await eventually('it has failed twice', async () => {
     const job = await taking.run(id);
     return job.failures === 2 ? job : null;

@@ -43,7 +43,7 @@ async function holding(statement: string): Promise<AsyncDisposable> {
   return { [Symbol.asyncDispose]: async () => void (await client.query('commit')) };
 }
 
-/** A backup stops at this table, when it has written some files of its first collection. */
+/** A lock on this table blocks a backup after it has written some files of its first collection. */
 const lateTable = 'pgquorum.unfolded';
 
 test('while both nodes write, a backup is one moment, and pg_restore alone restores it', async () => {

@@ -31,7 +31,10 @@ export interface TakingOptions {
 
 const logger = createLogger({ app: 'test', level: 'silent' });
 
-/** A folder for backups. Jobs are stored on the first node. No replicator may serve it, or that would take them. */
+/**
+ * A folder for backups, with methods that run backup jobs. The jobs are stored on the first node. No replicator may
+ * serve that node, because it would run the jobs itself.
+ */
 export class Taking implements Disposable {
   readonly folder = realpathSync(mkdtempSync(join(tmpdir(), 'pgquorum-backups-')));
   readonly #cluster: { readonly cluster: string; readonly nodes: readonly ClusterNode[] };

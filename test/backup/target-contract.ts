@@ -32,7 +32,7 @@ export async function newKey(folder: string): Promise<{ recipient: string; file:
   return { recipient, file };
 }
 
-/** A write that has sent more than a part of S3, and then waits, as one whose process was killed. */
+/** Starts a write that sends more than one part of an S3 multipart upload and then stalls, as if it was killed. */
 async function stalledWrite(target: BackupTarget, name: string) {
   const stalled = Promise.withResolvers<void>();
   const goOn = Promise.withResolvers<void>();
@@ -48,7 +48,10 @@ async function stalledWrite(target: BackupTarget, name: string) {
   return { written, abort, goOn };
 }
 
-/** `newPlace` returns an empty place. `untilIdle` resolves when stalled writes there have no request under way. */
+/**
+ * Defines the tests. `newPlace` returns an empty location for backups. `untilIdle` resolves when the stalled writes to
+ * that location have no request in progress.
+ */
 export function targetContract(
   newPlace: () => string,
   untilIdle?: (place: string) => Promise<unknown>,

@@ -1,4 +1,6 @@
-/** Changes whose rows are gone from their origin with a shard, while no replica of the shard can be reached. */
+/**
+ * Capture must re-read a row whose shard has moved away from the origin, but no replica of the shard can be reached.
+ */
 import { expect, test } from '@jest/globals';
 import { ReplicaFallback } from '#core/changelog/wal/replica-fallback.pg.ts';
 import type { Reread } from '#core/changelog/wal/join.ts';
@@ -33,7 +35,7 @@ test('a log that nodes read too goes on without them, and has them again when a 
   expect(missed).toEqual(['docs k']);
   const before = performance.now();
   expect(await read()).toEqual([]);
-  expect(performance.now() - before).toBeLessThan(4000); // it waits for them only once
+  expect(performance.now() - before).toBeLessThan(4000); // only the first read waits for the replicas
   for (const [at, address] of addresses.entries()) address.url = urls[at]!;
   const found = await eventually('a replica tells', async () => {
     const changes = await read();

@@ -68,7 +68,9 @@ async function sizesOf(cluster: Cluster, node: number): Promise<Counts> {
   return (await cluster.query<Counts>(node, `select ${counts.join(', ')}`))[0]!;
 }
 
-/** Returns the tables and indexes from which `work` made a node read at least as much as the table has rows. */
+/**
+ * Runs `work`. Returns the tables and indexes from which a node read at least as many entries as the table has rows.
+ */
 async function readWhole(cluster: Cluster, work: () => Promise<void>): Promise<string[]> {
   const nodes = [0, 1];
   const sizes = await Promise.all(nodes.map((node) => sizesOf(cluster, node)));
@@ -143,7 +145,7 @@ test('what an operation reads does not grow with what was written before', async
     `update docs set metadata = '{"n": 2}' where id ~ '[37]$' and id not in ('k13', 'k17')`,
   );
   await agreed();
-  // Postgres may scan small tables sequentially. With this setting, it does so only if no index can be used.
+  // Postgres may scan small tables sequentially. With enable_seqscan off, it does so only if no index can be used.
   for (const { superUrl } of cluster.nodes) {
     await query({ url: superUrl }, 'vacuum analyze');
     const [database] = await query<{ name: string }>({ url: superUrl }, 'select current_database() as name');
@@ -155,7 +157,8 @@ test('what an operation reads does not grow with what was written before', async
     await cluster.query(0, `update docs set metadata = '{"n": 4}' where id = any($1)`, [wideKeys]);
     await agreed(wideKeys);
     for (const [at, key] of wideKeys.entries()) {
-      // Each key is written on one node only. Open conflicts are counted all the time, so there should be few.
+      // Write each key on one node only, to avoid conflicts: pgquorum counts open conflicts regularly, which reads
+      // them.
       if (at % 2 === 0) {
         await cluster.query(0, `update docs set metadata = '{"n": 3}' where id = $1`, [key]);
         await cluster.query(0, `select pgquorum.counter_add('docs', $1, 'views')`, [key]);

@@ -10,7 +10,7 @@ import { eventually } from '#testing/wait.ts';
 import { laterColumns } from '#core/model/changes/delta.ts';
 import { dotText } from '#core/model/clocks/dot.ts';
 
-const dimension = 1024; // 4 kB, so it is stored out of line, and the WAL of an update that does not change it lacks it
+const dimension = 1024; // 4 kB: stored out of line, so the WAL of an update omits it unless it has changed
 
 const vector = (first: number): string =>
   `[${Array.from({ length: dimension }, (_, at) => (at === 0 ? first : (at % 7) / 8)).join(',')}]`;
@@ -40,7 +40,7 @@ describe.each([18, 16] as const)('on Postgres %i', (major) => {
         )
       )[0]!;
     const writeAsync = async (n: number) => {
-      // Uses up the counters that the WAL has already reserved. The next one is then logged together with the
+      // Uses up the sequence values that are already logged in the WAL. The next value is then logged together with the
       // transaction that draws it.
       await cluster.query(
         0,
@@ -71,7 +71,8 @@ describe.each([18, 16] as const)('on Postgres %i', (major) => {
     expect((await versionNow()).n).toBe('1');
     await cluster.query(0, `update docs set metadata = '{"n":3}'`);
     expect(await versionNow()).toEqual({ dot: lost.dot, n: '3' });
-    // The same with a reader. When it re-reads the synchronous update, it sees the vector of the asynchronous one.
+    // Repeat this with a reader. When it re-reads the row for the synchronous update, it sees the vector of the
+    // asynchronous update.
     const kept = await writeAsync(4);
     await using reading = await SlotReading.start(cluster);
     const read = await reading.until('the re-read', ({ writes }) =>
@@ -175,7 +176,7 @@ test('unchanged values that the WAL leaves out are re-read, and never pass for t
   for (const change of reading.writes)
     if (change.row === null) expect(laterColumns(change)).toEqual(['embedding']);
     else expect([change.key, metadataOf(change).vector]).toEqual([change.key, firstOf(change)]);
-  // Each write comes as itself, not as a later one.
+  // Each write arrives with its own version, not with the version of a later write.
   expect(new Set(reading.writes.map(({ version }) => dotText(version.dot))).size).toBe(keys + writes);
 });
 

@@ -1,4 +1,4 @@
-/** A reader that is far from its origin pays no round trip per transaction, and gets no vector that did not change. */
+/** A reader with a slow link to its origin needs no round trip per transaction, and receives no unchanged vector. */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { isDataChange, type LogBatch } from '#core/model/changes/change.ts';
 import { FaultProxy, totalTraffic } from '#embedded/fault-proxy.ts';

@@ -22,7 +22,7 @@ test('opening a stream ends when the server answers nothing any more', async () 
       proxy.toServer.swallowFrom = (piece) => (reached ||= piece.includes(step));
       const stream = new SlotStream({
         node: { ...origin!.address, url: proxy.through(origin!.address.url) },
-        // A slot has only one reader, so the cases that do not read it use other names.
+        // A slot allows only one reader, so the cases that fail before START_REPLICATION use other slot names.
         slot: step === 'START_REPLICATION' ? slot : `${slot}_${step.length}`,
         from: 2n ** 60n,
         publication: null,

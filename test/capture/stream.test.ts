@@ -135,7 +135,7 @@ test.each([18, 16] as const)(
     cluster.edge(0, 1);
     await cluster.query(0, `insert into docs values ('a', '[1,2,3]')`);
     await cluster.caughtUp();
-    // This happens while the stream runs, and no restart would notice it.
+    // The publication is dropped and created again while the stream runs. A check at startup would not notice that.
     await cluster.query(0, 'drop publication pgquorum');
     await cluster.query(0, `insert into docs values ('lost', '[1,2,3]')`);
     await cluster.query(
@@ -240,7 +240,7 @@ test('a commit that begins exactly at the confirmed position is delivered after 
 });
 
 test('the server is never told more than was confirmed, also by its own questions and at the end', async () => {
-  // The server asks for a status after half of this time, just before the reader would send one by itself.
+  // The server requests a status after half of wal_sender_timeout, just before the reader would send one by itself.
   await using servers = await startServers({ count: 2, settings: { wal_sender_timeout: '9s' } });
   await using cluster = await initOn(servers.nodes, { cluster: 'told', collections: ['docs'] });
   const before = await confirmed(cluster);
@@ -274,7 +274,7 @@ test('unrelated WAL does not hold the slot back, nor does it reach the peer', as
     0,
     'create table public.unrelated as select i, repeat($$x$$, 200) as filler from generate_series(1, 20000) i',
   );
-  // The same for writes in another database of the server. The slot skips them, but must still advance.
+  // Also write in another database of the server. The slot skips these writes, but must still advance.
   await cluster.asSuper(0, 'create database elsewhere');
   const elsewhere = new URL(cluster.servers[0]!.superUrl);
   elsewhere.pathname = '/elsewhere';
@@ -328,7 +328,7 @@ test('rows of all sizes arrive byte for byte while many wait', async () => {
     }),
   );
   await using reading = await SlotReading.start(cluster);
-  await delay(300); // the messages wait in the queue of the stream, longer than the driver keeps them
+  await delay(300); // the messages must stay intact in the queue while the driver reuses its buffer
   await reading.until('all', ({ writes }) => writes.length === rows.size);
   for (const change of reading.writes) {
     const key = change.key[0]!;

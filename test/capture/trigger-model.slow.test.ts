@@ -36,7 +36,7 @@ const steps: fc.Arbitrary<Step> = fc.oneof(
       kind: fc.constant('transaction'),
       statements: fc.array(statements, { minLength: 1, maxLength: 3 }),
       ends: fc.constantFrom('commit', 'commit', 'commit', 'rollback'),
-      // With an idempotency key, so that each one is remembered.
+      // The idempotency key. It is a UUID of version 8, so that the triggers remember every such request.
       request: fc.option(fc.uuid({ version: 8 })),
     }),
   },

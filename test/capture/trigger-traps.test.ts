@@ -162,7 +162,7 @@ describe.each([18, 16] as const)('triggers on Postgres %i', (major) => {
        create trigger after_row after insert on ${name} for each row execute function ${name}_after()`,
     );
     const insert = async (ids: readonly string[]) => {
-      // Uses a new session, because after a first write the triggers of a session would look up every key.
+      // Uses a new session. Once a session has written, its triggers look up every key, and this test must avoid that.
       const client = await cluster.client(0);
       const rows = ids.map((id) => `('${id}', '[1,2,3]')`).join(', ');
       await client.query(`insert into ${name} (id, embedding) values ${rows}`);

@@ -96,8 +96,8 @@ describe.each([18, 16] as const)('triggers on Postgres %i', (major) => {
     } finally {
       await sql('update pgquorum.node set number = 1, started = null');
     }
-    // The node was not confirmed to be the database that others remember. Writes are still possible, and the time since
-    // when is recorded.
+    // The identity of the node is now unconfirmed: it might be a restored copy. It still accepts writes, and records in
+    // `unconfirmed_us` since when it is unconfirmed.
     await sql('select pgquorum.fill_number_cache()');
     expect([await noted(), await origin('unconfirmed')]).toEqual([false, 1]);
     expect(
@@ -238,7 +238,7 @@ describe.each([18, 16] as const)('triggers on Postgres %i', (major) => {
     await sql(`insert into docs values ('a', '[1,2,3]'), ('b', '[1,2,3]'), ('c', '[1,2,3]')`);
     const [{ last }] = (await sql('select last_value::text as last from pgquorum.dot')) as [{ last: string }];
     const far = Number(last) + 100_000;
-    // The state after the sequence was restored to an earlier value. Two keys have seen higher counters, one of them
+    // Simulates that the sequence was restored to an earlier value. Two keys have seen higher counters, one of them
     // only in `seen`.
     await sql(`update pgquorum.version_docs set clock = clock || '{"1": ${far}, "7": 5}' where id = 'a'`);
     await sql(`update pgquorum.version_docs set seen = clock || '{"1": ${far - 10}}' where id = 'b'`);
@@ -324,7 +324,7 @@ describe.each([18, 16] as const)('triggers on Postgres %i', (major) => {
       .slice(0, 2)
       .map(({ id, counter }) => ({ key: id, request, counter: String(counter) }));
     expect(await remembered()).toEqual(replaced);
-    // Nobody repeats a request from before this time.
+    // Clients do not retry requests that are older than `request_horizon`, so the triggers do not remember those.
     const before = await sql('select last_value::text as last from pgquorum.request_horizon');
     await sql(`select setval('pgquorum.request_horizon', (select max(hlc) from pgquorum.version_docs))`);
     await client.query(`update ${name} set metadata = '{"by":"another"}' where id = 'c'`);

@@ -43,8 +43,8 @@ export class ChangeListener implements AsyncDisposable {
     }: { collection?: string; from?: string; query?: string; key?: string } = {},
   ): Promise<ChangeListener | Problem> {
     const listener = new ChangeListener();
-    // Uses its own connection. `fetch` opens connections in advance, and a gateway that shuts down waits for unused
-    // ones.
+    // Uses `http.get` with its own connection. `fetch` opens spare connections in advance, and a gateway that shuts
+    // down would wait for them.
     const request = http.get(`${base}/v1/changes/${collection}${query}`, {
       agent: false,
       headers: {
@@ -70,7 +70,7 @@ export class ChangeListener implements AsyncDisposable {
         for (const block of blocks) this.#take(block);
       }
     } catch {
-      // ended by either side; the tests check `ended`
+      // The client or the gateway has closed the connection. The tests check `ended`.
     }
     this.ended = true;
   }

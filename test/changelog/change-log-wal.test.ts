@@ -9,7 +9,7 @@ import type { WriteOp } from './write-history.ts';
 
 const collection = 'docs';
 const aheadBytesMax = 1024 * 1024;
-/** One read of the socket is always taken completely, with the rest of the message that ends in it. */
+/** How far the reader may exceed `aheadBytesMax`: it always takes a whole socket read, and completes the message. */
 const oneReadMax = 128 * 1024;
 /** Small, so that the large transaction of the suite is re-read in parts. */
 const transactionBytesMax = 2 * 1024 * 1024;

@@ -228,7 +228,7 @@ export function changeLogContract(
     }, 120_000);
 
     test('ends each transaction with its only position, or says that several streams go row by row', async () => {
-      // The large one needs several requests, fetches and batches.
+      // The transaction with 1,200 keys needs several requests, fetches and batches.
       const written = [3, 1, 1_200, 2].map((count, number) =>
         Array.from({ length: count }, (_, at) => `t${number}-${at}`),
       );
@@ -405,8 +405,8 @@ function heldAfter(batches: readonly LogBatch[], from: Positions): Positions {
 }
 
 /**
- * A consumer has a part of a transaction for good only when the last part has arrived, because only that one has a
- * position.
+ * The batches that a consumer will not get again after a restart. Only the last batch of a transaction has a position,
+ * so the earlier batches count only once that one has arrived.
  */
 const heldBatches = (batches: readonly LogBatch[]): LogBatch[] =>
   batches.filter(({ stream }, at) =>

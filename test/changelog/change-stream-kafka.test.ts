@@ -1,6 +1,6 @@
 /**
- * Change streams for other consumers with Kafka. The stream is the same as with the WAL, can be resumed at another
- * gateway while a node is down, and returns 410 if the topic was replaced.
+ * Change streams for external consumers, with Kafka as the change log. The stream is the same as with the WAL, can be
+ * resumed at another gateway while a node is down, and returns 410 if the topic was replaced.
  */
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import type { INestApplicationContext } from '@nestjs/common';

@@ -1,6 +1,6 @@
 /**
- * Change streams for other consumers with the WAL. They return every committed change, in order for each key, and can
- * be resumed at any gateway. The number of slots and the WAL that they keep are limited.
+ * Change streams for external consumers, with the WAL as the change log. They return every committed change, in order
+ * for each key, and can be resumed at any gateway. The number of slots and the WAL that they keep are limited.
  */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import pg from 'pg';
@@ -129,7 +129,7 @@ test('a transaction ends at its last change of the collection, also if it goes o
        insert into others (id, embedding) select '${prefix}' || i, '[1,2,3]' from generate_series(1, ${others}) i`,
     );
   await both('small', 2, 1);
-  // Too large for memory. Its last batches have only rows of the other collection.
+  // This transaction is too large to keep in memory. Its last batches have only rows of the other collection.
   await both('large', 1100, 2100);
   await both('next', 1, 0);
   const found = [];
@@ -199,7 +199,7 @@ test('all streams of a gateway share one slot per node, and one that catches up 
   await insert(0, ['s1']);
   await Promise.all(listeners.map((listener) => listener.until(1)));
   expect(await followSlots(0)).toBe(1);
-  // More WAL than a follower may be behind to count as up to date.
+  // Write so much WAL that a stream from the early position is too far behind to share the slot of the others.
   await fillWal(0, 12 * 1024 * 1024);
   await using late = await listen(base(), { from: early, key });
   await late.until(1);

@@ -1,4 +1,4 @@
-/** With Kafka, if the slot that feeds a topic was created again, the topic has a gap, and all its readers must copy. */
+/** If the slot that feeds a Kafka topic was created again, the topic has a gap, and all its readers must resync. */
 import { expect, test } from '@jest/globals';
 import { MemoryLog } from '#core/changelog/memory.ts';
 import { logSlot } from '#core/model/names.ts';
@@ -22,7 +22,10 @@ test('G5: a reader is in resync before it applies a change from beyond the gap, 
       },
       signal,
     );
-  /** Returns the state of the edge in the first snapshot that has the row. No copier runs, so a resync stays. */
+  /**
+   * Replicates one row. Returns the state of the edge in the first snapshot that has the row. Nothing executes resyncs
+   * here, so a requested resync stays visible.
+   */
   const replicate = async (id: string) => {
     await cluster.query(0, `insert into docs values ($1, '[1,2,3]')`, [id]);
     const stop = new AbortController();

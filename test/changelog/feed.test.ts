@@ -1,4 +1,4 @@
-/** The feed of a change log from the WAL. Tests its position when the origin or the log fails. */
+/** The feed copies changes from the WAL into a change log. Tests its position when the origin or the log fails. */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { expect, test } from '@jest/globals';
 import pg from 'pg';
@@ -137,7 +137,8 @@ test('after an append that the log refused no later one moves the position', asy
       lacks: (end) => writer.lacks(end),
       positions: () => writer.positions(),
       close: () => writer.close(),
-      // Refuses the batch with key b but accepts later ones. No real writer may behave as badly as this.
+      // Refuses the batch with key b but accepts later batches. This is worse than any real writer is allowed to
+      // behave.
       append: async (batches: readonly LogBatch[]) => {
         if (
           batches.some((batch) =>

@@ -17,7 +17,7 @@ const table = {
 const shards = 64;
 const firstCommitMs = Date.UTC(2026, 0, 1);
 
-/** An origin with consecutive writes. */
+/** A fake origin. Its writes get consecutive counters. */
 export class BatchSource {
   readonly origin: NodeNumber;
   #counter = 0;
@@ -40,7 +40,7 @@ export class BatchSource {
     };
   }
 
-  /** The same in three batches, as capture may return it if it reads rows again. The last one is empty. */
+  /** Like `batch`, but split into three batches, as capture may do when it re-reads rows. The last batch is empty. */
   parts(ops: readonly WriteOp[]): LogBatch[] {
     const batch = this.batch(ops);
     const half = Math.ceil(ops.length / 2);

@@ -1,6 +1,6 @@
 /**
- * The WAL leaves out long values that an update did not change. Consumers of Kafka and of the change stream get whole
- * rows all the same, while nodes get exactly what the transaction wrote.
+ * The WAL leaves out long values that an update did not change. Consumers of Kafka and of the change stream still get
+ * whole rows, while nodes get exactly what the transaction wrote.
  */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { changeJson } from '#core/changelog/encoding/change-json.ts';
@@ -33,7 +33,7 @@ const insert = (id: string, table = 'docs') =>
 const tag = (id: string, value: number) =>
   `update docs set metadata = '{"tag": ${value}}' where id = '${id}'`;
 
-/** Commits all transactions before it reads the first, as a feed does that is behind. */
+/** Commits all transactions before it reads the first one, like a feed that lags behind. */
 async function readLate(transactions: readonly string[], options: ReadingOptions = {}): Promise<LogBatch[]> {
   for (const text of transactions) await cluster.query(0, text);
   await using reading = await SlotReading.start(cluster, {

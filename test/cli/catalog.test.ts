@@ -56,7 +56,7 @@ test('every operation is called by a command, or is listed with a reason', () =>
   expect(uncalled.map(({ id }) => id).toSorted()).toEqual(Object.keys(withoutCommand).toSorted());
 });
 
-/** The arguments of each call of pgquorum in a line for the shell. Files and variables get a harmless value. */
+/** The arguments of each call of pgquorum in a shell command line. Files and variables get a harmless value. */
 function callsIn(line: string): string[][] {
   const start = /(?:^|[|;&(]|^\$ |\b(?:do|then|npx|if|until))\s*(?:[A-Z_]+=\S+ +)*pgquorum +(?=[a-z-])/g;
   return [...line.matchAll(start)].map(({ 0: found, index }) => {
@@ -71,7 +71,7 @@ function callsIn(line: string): string[][] {
   });
 }
 
-/** The message with which the command line refuses the line, if it does. */
+/** The error message for each call of pgquorum in the line that the argument parser refuses. */
 function mistakesIn(line: string): string[] {
   return callsIn(line).flatMap((args) => {
     try {
@@ -112,7 +112,7 @@ test('every command in the documents parses', () => {
       const lines = parts
         .filter((part, at) => at % 2 === 1 && /^(sh|bash|console)?\n/.test(part))
         .flatMap((block) => block.replaceAll(/\\\n/g, ' ').split('\n'))
-        // These two are output.
+        // "pgquorum ready" and "pgquorum stopped" are output, not commands.
         .filter((line) => !/^pgquorum (ready|stopped)\b/.test(line));
       const spans = parts
         .filter((_, at) => at % 2 === 0)

@@ -44,7 +44,7 @@ afterAll(async () => {
 const healthy = () =>
   eventually('all is well', async () => (await client.cluster.health()).status === 'healthy');
 
-/** The words of `line`, and then further arguments, which may have spaces. */
+/** Runs the command whose arguments are the words of `line`, followed by `more`, which may contain spaces. */
 const run = (line: string, ...more: string[]) => runCli([...line.split(' '), ...more], { env });
 const start = (line: string, options?: RunOptions) => startCli(line.split(' '), { env, ...options });
 const json = <Result>(line: string, ...more: string[]) =>
@@ -236,7 +236,7 @@ test('status names dead letters, with or without a gateway, and they are replaye
   );
   const databases = { PGQUORUM_NODES: JSON.stringify(gateway.nodes), PGQUORUM_CLUSTER: fresh.cluster };
   for (const settings of [env, databases, { ...databases, PGQUORUM_URL: 'http://127.0.0.1:2' }])
-    // On a busy machine, lag may be a further problem for a moment.
+    // Retry, because on a busy machine the status may also report lag for a moment.
     await eventually('status has the command', async () => {
       const { code, stdout } = await runCli(['status'], { env: settings });
       return code === 1 && /^degraded: [^]*\n {2}run: +pgquorum dead-letters /.test(stdout);
@@ -256,7 +256,8 @@ test('verify fails while nodes differ, and names the repair', async () => {
        case tgenabled when 'A' then 'always' else '' end, tgname), ';') as enable
        from pg_trigger where tgrelid = 'docs'::regclass and tgenabled in ('A', 'O')`,
   )) as [{ enable: string }];
-  // A repair that runs by itself may fetch the discarded row. It cannot see this difference.
+  // Anti-entropy may already have repaired the discarded row. So change a row without its version, which only a deep
+  // verification finds.
   await query(
     { url: fresh.nodes[1]!.superUrl },
     `alter table docs disable trigger user; update docs set year = 1 where id = 'a'; ${enable}`,

@@ -118,7 +118,7 @@ test('settings lists every setting, and neither it nor an error prints a secret'
   });
 });
 
-/** Runs the real entry. Returns the files that its process has loaded, and the sources that are bundled in them. */
+/** Runs the real entry point. Returns the files that its process has loaded, and the sources bundled in them. */
 async function loadedBy(args: string[], settings: Record<string, string> = {}) {
   const hook = `import { registerHooks } from 'node:module';
     registerHooks({ load: (url, context, next) => (console.error('loads ' + url), next(url, context)) });`;

@@ -1,4 +1,4 @@
-/** `pgquorum import`. test/imports/files.test.ts has the formats. */
+/** Tests `pgquorum import`. The file formats are tested in test/imports/files.test.ts. */
 import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';

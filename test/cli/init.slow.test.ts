@@ -50,7 +50,7 @@ test('one script and one restart prepare a database of an application, and one t
     { name: 'a', url: urls[0], zone: 'default' },
     { name: 'b', url: urls[1], zone: 'asia' },
   ]);
-  // The timeout is for the applications of the server, so no script removes it.
+  // Applications on the server may rely on statement_timeout, so init only warns, and no script removes the setting.
   expect(done.stdout).toContain('warning: statement_timeout is');
   expect(scriptsIn(done.stdout)).toEqual([expect.not.stringContaining('statement_timeout')]);
   await psql(first, scriptsIn(done.stdout)[0]!);

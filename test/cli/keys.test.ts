@@ -1,4 +1,7 @@
-/** `pgquorum keys`, which edits the settings file. test/deployment/package.slow.test.ts shows a gateway such a key. */
+/**
+ * Tests `pgquorum keys`, which edits the settings file. test/deployment/package.slow.test.ts uses such a key with a
+ * gateway.
+ */
 import { mkdtempSync, readFileSync, rmSync, statSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';

@@ -15,7 +15,7 @@ export interface RunOptions {
   readonly cwd?: string;
   /** The content of standard input. */
   readonly input?: string;
-  /** Runs it under a terminal with so many columns. Then `stdout` has all output, and `child.stdin` is the keyboard. */
+  /** Runs the command in a terminal of this width. Then `stdout` has all output, and `child.stdin` is the keyboard. */
   readonly columns?: number;
 }
 

@@ -1,4 +1,4 @@
-/** Statements for status on the connection of Raft must not hold it up. */
+/** Status queries may borrow the connection of a Raft member. They must not delay Raft. */
 import { expect, test } from '@jest/globals';
 import { ControlConnections } from '#core/cluster/control/connections.pg.ts';
 import { BorrowedSession } from '#core/cluster/nodes/borrowed-session.pg.ts';

@@ -28,7 +28,7 @@ beforeAll(async () => {
       PGQUORUM_NODES: JSON.stringify(addresses()),
       PGQUORUM_CLUSTER: cluster,
       PGQUORUM_REPLICATOR_NODES: name,
-      // So a node that was away gets a snapshot.
+      // With this low threshold, a node that was down catches up from a Raft snapshot.
       PGQUORUM_SNAPSHOT_THRESHOLD: '2',
     };
     return new AppProcess('replicator', env, join(servers.folder, `${name}.log`));
@@ -42,7 +42,7 @@ afterAll(async () => {
   await servers[Symbol.asyncDispose]();
 });
 
-/** Waits until these nodes follow one of them, and returns its place. */
+/** Waits until these nodes agree on a leader among them, and returns the index of the leader. */
 const leaderOf = (among: readonly number[]): Promise<number> =>
   eventually('they have a leader', async () => {
     const views = await Promise.all(
@@ -86,7 +86,7 @@ const histories = () =>
 test('collections come, change and go while a node is down, and its late changes enter no new one', async () => {
   for (const name of ['reborn', 'gone', 'changed']) expect(await put(name)).toMatchObject({ status: 201 });
   await leaderOf(places);
-  // Nobody reads these rows from n3 before it goes down.
+  // Stop the replicators of n1 and n2, so that the next rows are not replicated before n3 goes down.
   for (const replicator of replicators.slice(0, 2)) await replicator.kill('SIGTERM');
   for (const name of ['reborn', 'gone', 'changed'])
     await gateway.sql(2, `insert into ${name} (id) values ('late')`);
@@ -103,7 +103,8 @@ test('collections come, change and go while a node is down, and its late changes
   const body = { conflicts: { strategy: 'vector-clock' } };
   expect(await gateway.send('PATCH', path('changed'), { body })).toMatchObject({ status: 200 });
 
-  // The server of n3 is back, but nothing has told it of the decisions yet. A write into its old table would be lost.
+  // The server of n3 comes back without its replicator, so it does not learn of the decisions. The gateway must not
+  // write into the old table on n3, because such a write would be lost.
   await replicators[2]!.kill('SIGKILL');
   await servers.nodes[2]!.start();
   await eventually('the gateway reaches n3', async () => {

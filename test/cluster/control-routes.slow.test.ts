@@ -25,7 +25,7 @@ const entryOf = ([name, key]: [string, string]): string =>
   `${name}=sha256:${createHash('sha256').update(key).digest('hex')}:${grants[name]}`;
 let fresh: FreshNodes;
 let cluster: Cluster;
-/** Between the gateway and the server of all nodes. */
+/** A proxy between the gateway and the Postgres server that has all the nodes. */
 let proxy: FaultProxy;
 let gateway: TestGateway;
 let client: PgquorumClient;
@@ -163,7 +163,7 @@ test('the statements that reach Postgres grow with the time, and not with the ca
   const seconds = (performance.now() - began) / 1000;
   proxy.heal();
   expect(statements).toBeGreaterThan(0);
-  // For each of three nodes and each second: four readings of the control plane, four of the lag, and a probe.
+  // The limit per node and second is nine statements: four read the control plane, four read the lag, one is a probe.
   expect(statements).toBeLessThan(3 * 9 * (seconds + 1));
 });
 

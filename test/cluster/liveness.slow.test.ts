@@ -38,7 +38,7 @@ const livenessOf = (node: number): Promise<string> =>
 const becomes = (node: number, state: string): Promise<unknown> =>
   eventually(`${nameOf(node)} is ${state}`, async () => (await livenessOf(node)) === state);
 
-/** The leader first. */
+/** Returns the indexes of the three nodes, with the leader first. */
 async function roles(): Promise<[number, number, number]> {
   const name = await eventually('there is a leader', () =>
     one<string | null>(

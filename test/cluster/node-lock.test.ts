@@ -52,7 +52,7 @@ test('locks of a process may share a connection, and each of them is had once', 
   const other = (await NodeLock.take(node, 'shards', signal, { beside: 'locks' }))!;
   expect(await sessions()).toHaveLength(1);
 
-  // The session already holds the lock, and Postgres would give it to the same session again.
+  // The second caller must wait, although Postgres would grant the advisory lock to the same session again.
   let waits = false;
   const again = NodeLock.take(node, 'watch', signal, { beside: 'locks', onStandby: () => (waits = true) });
   await eventually('the second one waits', () => Promise.resolve(waits));
@@ -81,7 +81,7 @@ test('a shared connection does not keep a lock whose check has failed', async ()
   const other = await take('watch');
   try {
     await (await take('control'))!.release();
-    // The check locks a row. That needs this privilege, and a database that is not read-only.
+    // The check of a lock runs a locking select. That needs the update privilege, and a database that is not read-only.
     await query(node, 'revoke update on pgquorum.lock from pgquorum');
     await expect(take('control')).rejects.toMatchObject({ code: '42501' });
     const held = await query(

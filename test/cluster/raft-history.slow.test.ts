@@ -1,6 +1,6 @@
 /**
  * Clients write and read one register through a Raft group, while its nodes are cut off, stopped and started again.
- * Porcupine, a checker that others wrote, then says whether the answers fit a single register. It needs Go.
+ * Porcupine, an external checker, then decides whether the history is linearizable. Porcupine needs Go.
  */
 import { expect, test } from '@jest/globals';
 import { MemoryRaftDisk, MemoryNetwork } from '#core/raft/memory.ts';
@@ -14,7 +14,7 @@ import { check, hasGo, microseconds, type Operation } from '../leases/linearizab
 class Register implements StateMachine {
   value = 0;
 
-  /** Returns what was there before. */
+  /** Sets the register, and returns its previous value. */
   apply(command: Uint8Array): number {
     const before = this.value;
     this.value = Number(Buffer.from(command).toString());
@@ -61,7 +61,7 @@ class Group {
     await node.start();
   }
 
-  /** Goes on until there were enough faults and answers, however slow the machine is. */
+  /** Injects faults until there have been enough faults and enough answers, however slow the machine is. */
   async disturb(random: Prng): Promise<void> {
     const { signal } = this.enough;
     for (let fault = 0; fault < faults || this.answers < answersMin; fault += 1) {
@@ -109,9 +109,9 @@ async function operate(
 }
 
 /**
- * A write whose answer got lost may take effect at any later time, and each such write doubles what the checker has to
- * try. But each value is written once. If somebody found it, it was written before that answer. If nobody did, the
- * history fits a register with this write exactly if it fits without.
+ * Gives each unanswered write an end time, or removes it. Such a write may take effect at any later time, so each one
+ * doubles the work of the checker. But each value is written only once. If an operation returned the value, the write
+ * took effect before that operation ended. If none did, the write does not affect whether the history is linearizable.
  */
 const withEnds = (history: readonly Operation[]): Operation[] =>
   history.flatMap((one) => {
@@ -133,10 +133,10 @@ if (hasGo)
     for (const node of group.nodes) await node.stop();
     const history = histories.flat();
 
-    // The checker must find a read that returns what was there before an earlier write.
+    // Test the checker too: it must reject a read that returns the old value after a write has completed.
     const written = { client: 1, write: 7, found: 0, call: 1, return: 2 };
     const stale = { client: 2, write: null, found: 0, call: 3, return: 4 };
-    // And a read of a value whose write began only later, and was never answered.
+    // It must also reject a read of a value whose write began only later, and was never answered.
     const early = { ...stale, found: 7 };
     const lost = { ...written, found: null, call: 5, return: never };
     expect(await check([history, [written, stale], [early, lost]].map(withEnds))).toEqual([

@@ -133,7 +133,7 @@ test('a far follower answers in place, but only while it runs and reaches the le
     heard += 1;
     if (isAnswering) follower.send([envelope(2, 'heartbeat-answer')]);
   });
-  /** Returns how many answers the leader has received meanwhile. */
+  /** Sends this many heartbeats. Returns how many answers the leader has received meanwhile. */
   const beat = async (times: number): Promise<number> => {
     const before = answers;
     for (const last = heard + times; heard < last;) {
@@ -245,11 +245,12 @@ test('after a failover to a standby the member has to ask: the last votes may be
   expect(await query(server, `select lineage = ${lineageSql} as same from pgquorum.raft`)).toEqual([
     { same: false },
   ]);
-  // A process that remembers the last write finds it, also after a member has waited in between.
+  // A process that remembers its last write finds that write in the database, so it knows that nothing was lost. This
+  // holds even though another process has opened the storage in between.
   const remembering = new PostgresRaftStorage(server, 1, memory);
   expect(await remembering.open()).toMatchObject({ mayHaveLost: false });
   await remembering.close();
-  // Under a number that was never used it has promised nothing.
+  // A member with a new number has no stored state, so it has no earlier votes to lose.
   const anew = new PostgresRaftStorage(server, 2);
   expect(await anew.open()).toBeUndefined();
   await anew.write({ hardState: { term: 1, vote: undefined, commit: 0 } });
@@ -280,10 +281,11 @@ test('a member whose data folder is put back learns what it has forgotten, and n
 
     await exchange(backup, server.dataDir);
     expect(nodes[0]!.stateMachine.list).toHaveLength(20);
-    // What it had promised before does not count for the others any more.
+    // The other members have recorded a new start of member 1, so they no longer count its earlier votes and
+    // confirmations.
     const [after] = await query<{ start: number }>(addresses[1]!, startsSql);
     expect(after!.start).toBeGreaterThan(start);
-    // It counts again: without it there is no majority now.
+    // Member 1 counts for the majority again: with member 3 stopped, no commit is possible without it.
     await nodes[2]!.stop();
     expect(await say(nodes[0]!, 'new')).toBe(21);
   } finally {

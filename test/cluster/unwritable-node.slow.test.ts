@@ -48,7 +48,7 @@ beforeAll(async () => {
 });
 afterAll(() => stack.disposeAsync());
 
-/** Returns the nodes that have taken the writes. */
+/** Writes some rows. Returns the nodes that have coordinated the writes. */
 async function write(collection: string, round: string): Promise<string[]> {
   const vectors = Array.from({ length: 20 }, (_, at) => ({ id: `${round}${at}`, embedding: [1] }));
   const path = `/v1/collections/${collection}/vectors?consistency=quorum&timeoutMs=60000`;
@@ -80,7 +80,8 @@ afterEach(async () => {
 
 /** Call this right after n1 has lost the ability to write. */
 async function othersTakeOver(round: string, { code, cause }: Pick<HealthProblem, 'code' | 'cause'>) {
-  // Nothing is written meanwhile: the node must find out by itself. An election and a busy machine take time too.
+  // No client writes meanwhile, so n1 must detect the failure by itself. The timeout allows for an election and a busy
+  // machine.
   await eventually('n1 has no shards', async () => (await shardsOfFirst()) === 0, { withinMs: 10 * ttlMs });
   expect(await gateway.sql(0, 'select from pgquorum.shard_writer')).toEqual([]);
   await untilProblem(gateway, { code, node: 'n1', cause });
@@ -122,7 +123,7 @@ async function isBack(round: string): Promise<void> {
 
 test('a read-only node counts as down until it is writable again', async () => {
   await alterSystem('set default_transaction_read_only = on');
-  // Before anybody has noticed.
+  // Creating a collection must work even before the cluster has noticed that n1 is read-only.
   expect(await create('early')).toMatchObject({ status: 201 });
   await othersTakeOver('readonly', { code: 'node_read_only', cause: 'read_only' });
   await followAdvice(gateway, { code: 'node_read_only', node: 'n1' }, ({ says }) =>
@@ -146,13 +147,14 @@ test('so does a database that is read-only for new sessions, and these sessions 
 test('a node whose commits hang counts as down, and its sessions do not pile up', async () => {
   await alterSystem(`set synchronous_standby_names = 'gone'`);
   await othersTakeOver('hanging', { code: 'node_commits_hang', cause: 'commits_hang' });
-  // Loops give up after some seconds, and may try again. The heartbeats of n2 measure the time.
+  // Background loops give up after some seconds, and may retry. Wait for many such attempts, counting the heartbeats of
+  // n2 as a clock.
   const [{ since }] = (await gateway.sql(1, 'select now()::text as since')) as [{ since: string }];
   await eventually('many attempts could have ended', async () => {
     const beats = await gateway.sql(1, 'select from pgquorum.pulse where at > $1', [since]);
     return beats.length > (long ? 90 : 40);
   });
-  // The loops of three nodes use n1. Each may have one session that it has given up, and one new one.
+  // The loops of three nodes connect to n1. Each loop may have one abandoned session and one new session: six in all.
   const piled = await asSuper(`select application_name, wait_event, count(*) from pg_stat_activity
     where wait_event in ('SyncRep', 'transactionid', 'tuple') group by 1, 2 having count(*) > 6`);
   expect(piled).toEqual([]);
@@ -167,7 +169,7 @@ test('a node whose commits hang counts as down, and its sessions do not pile up'
 async function fill(table: string, place: number): Promise<void> {
   const { superUrl: url, dataDir } = servers.nodes[place]!;
   await withConnection({ url }, { application: 'a test' }, async (client) => {
-    // A new file, which no other session has opened yet.
+    // Truncate gives the table a new file, which no other session has opened yet.
     await client.query(`begin; truncate ${table}`);
     const { rows } = await client.query<{ path: string }>(`select pg_relation_filepath('${table}') as path`);
     rmSync(join(dataDir, rows[0]!.path));

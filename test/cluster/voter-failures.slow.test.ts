@@ -1,4 +1,4 @@
-/** Eight nodes of which only the Raft members run: who votes when a voter fails and returns. */
+/** Eight nodes, on which only the Raft members run. Tests which nodes are voters when a voter fails and returns. */
 import { test } from '@jest/globals';
 import { runControlMember } from '#core/cluster/control/member.pg.ts';
 import { raftNodeDefaults } from '#core/raft/raft-node-settings.ts';
@@ -12,7 +12,7 @@ test('a voter that is down is replaced by the eighth node, and returns as a lear
   const listed = fresh.nodes.map(({ name, url }) => ({ name, url, zone: 'one', weight: 1 }));
   await initCluster({ nodes: listed, cluster: fresh.cluster, log: 'wal' });
   const settings = { ...raftNodeDefaults, heartbeatIntervalMs: 300 };
-  // No collection exists, so there is nothing to miss.
+  // No collection exists, so a node that returns has nothing to catch up on.
   const watch = { failureTimeoutMs: 2000, hasCaughtUp: () => true };
   const start = (at: number): (() => Promise<void>) => {
     const stopping = new AbortController();

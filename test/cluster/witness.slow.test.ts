@@ -15,7 +15,7 @@ import { startGateway, type NodeUrl, type TestGateway } from '../support/gateway
 
 let fresh: FreshNodes;
 let servers: Servers;
-/** Before n2. */
+/** A proxy in front of n2. */
 let proxy: FaultProxy;
 let nodes: NodeUrl[];
 let witness: NodeUrl;
@@ -27,7 +27,7 @@ const replicator = (serves?: string[]): Cluster =>
 const topology = async (): Promise<TopologyView> =>
   (await gateway.send('GET', '/v1/cluster/topology')).body as TopologyView;
 const create = (name: string) => gateway.send('PUT', `/v1/collections/${name}`, { body: { dimension: 2 } });
-/** On a busy machine, a decision may take longer than its request waits. */
+/** Repeats a request while it returns 503. On a busy machine, a decision may take longer than the request waits. */
 const repeated = (method: string, path: string, body?: unknown) =>
   eventually(`${method} ${path} is decided`, async () => {
     const answer = await gateway.send(method, path, { body });
@@ -43,7 +43,8 @@ async function withoutN2(work: () => Promise<void>): Promise<void> {
   proxy.reset();
   try {
     await work();
-    // The gateway keeps its view for a moment. One from before the cut must not pass for the return of n2.
+    // The gateway caches the topology for a moment. Wait until it shows n2 as gone, so that the check below cannot
+    // mistake an old view for the return of n2.
     await eventually('the gateway misses n2', async () => !(await topology()).nodes[1]!.served);
   } finally {
     proxy.heal();
@@ -114,7 +115,7 @@ test('a witness that could not be added leaves nothing behind', async () => {
     expect((await add()).body).toMatchObject({ code: 'replicas_unavailable' });
     expect(await hasSchema()).toBe(false);
   });
-  // Its database fails after the cluster has decided to add it.
+  // Make the database of the witness fail after the cluster has decided to add the witness.
   const admin = { url: servers.nodes[0]!.superUrl.replace(/[^/]*$/, 'small') };
   await query(
     admin,
@@ -160,7 +161,7 @@ test('a replicator serves the witness that it names, and the cluster keeps a lea
   await using own = replicator(['w']);
   await own.start();
   await eventually('the witness is served', async () => (await topology()).nodes[2]!.served);
-  // Its stand-in may have stopped before it had applied the decision.
+  // A temporary Raft member (stand-in) ran for the witness before. It may have stopped before it applied the decision.
   await eventually('the witness knows the collection', async () => {
     expect(await query(witness, 'select name from pgquorum.topology_collection')).toEqual([
       { name: 'first' },
@@ -195,7 +196,7 @@ test('a replicator of all nodes follows when a witness is removed, added, or get
   await query({ url: superUrl }, 'drop database small with (force)');
   await query({ url: superUrl }, 'create database small owner plain template template0');
   await eventually('the witness is set up again', hasSchema);
-  // It takes part again when both nodes have answered it.
+  // The witness takes part in Raft again once both nodes have answered it.
   await eventually('the witness has the log', async () => {
     const [{ term } = { term: '0' }] = await query<{ term: string }>(
       witness,
@@ -212,7 +213,7 @@ test('G11: a dead witness is removed as health says, although a node waits for i
   await servers.nodes[0]!.stop();
   await eventually('the witness is down', async () => (await topology()).nodes[2]!.liveness === 'down');
   await replicators[0]!.stop();
-  // The servers of the nodes are shared. This is what the member of n2 finds after a failover of its own.
+  // Simulates a failover of n2 by changing its Raft row. A real failover is not possible, because its server is shared.
   await gateway.sql(1, `update pgquorum.raft set server_started = 'epoch', lineage = 'another'`);
   replicators = [replicator()];
   await replicators[0]!.start();

@@ -121,7 +121,7 @@ test('a change shows on no node before every node can make it', async () => {
 test('a change that only some nodes have made is finished by repeating it', async () => {
   await create('half', {});
   const body = { conflicts: { strategy: 'vector-clock' } };
-  // Simulates a crash between the commits. For this, the first node has to assume that it is the only one.
+  // Simulates a crash after only the first node has committed. For this, that node must assume that it is the only one.
   const alone = (retired: boolean) =>
     gateway.sql(0, 'update pgquorum.member set retired = $1 where not spare and name <> $2', [
       retired,
@@ -219,7 +219,7 @@ test.each([{}, { replicationFactor: 2 }])(
     expect((await gateway.send('PUT', path, { body: { dimension: 3, shards: 2, ...more } })).status).toBe(
       201,
     );
-    // The table is locked on every node, so the requests have found the collection and wait when it is dropped.
+    // The table is locked on every node. So the requests find the collection, and still wait when it is dropped.
     const sessions = await Promise.all(gateway.nodes.map((node) => connect(node, { application: 'a user' })));
     for (const session of sessions) await session.query('begin; lock fleeting, pgquorum.version_fleeting');
     const measuring = gateway.send('GET', path);

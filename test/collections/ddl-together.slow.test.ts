@@ -81,7 +81,7 @@ async function together(statements: readonly [Asked, Asked]): Promise<JobView[]>
   return ended;
 }
 
-/** Describes the columns with types and defaults, and the indexes. It must be the same on both nodes. */
+/** Describes the columns with types and defaults, and the indexes. Checks that both nodes have the same description. */
 async function shape(collection: string): Promise<string> {
   const [one, other] = await Promise.all(
     fresh.nodes.map((node) =>
@@ -143,7 +143,8 @@ test('a statement waits for one that stands on some nodes only, so both come in 
     collection: 'half',
     statement: `alter table half alter metadata set default '{"by": 1}'`,
   });
-  // The state after a runner died between its first and second commit. The job must continue after the other one.
+  // Simulates a job runner that died after it had committed on n1 only. The job is then delayed, so that it continues
+  // only after the second job has started.
   const statement = { job: first, sql: `alter table public.half alter metadata set default '{"by": 1}'` };
   const addresses = fresh.nodes.map((node) => ({ ...node, weight: 1 }));
   const topology = await decideOn(addresses, { kind: 'alter-table', name: 'half', revision: 1, statement });

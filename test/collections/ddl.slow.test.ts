@@ -1,4 +1,4 @@
-/** Statements for all nodes while users write, and with locks, slow nodes or runners that have died. */
+/** DDL statements for all nodes while users write, and with locks, slow nodes or job runners that have died. */
 import { randomUUID } from 'node:crypto';
 import type { INestApplicationContext } from '@nestjs/common';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
@@ -155,7 +155,7 @@ test('a table that is locked on one node is altered on no node until it is free;
     );
     return waits.length > 0;
   });
-  // Other users wait no longer than one attempt takes.
+  // The job blocks other users only for the duration of one attempt to get the lock.
   await gateway.sql(0, `insert into held (id) values ('meanwhile')`);
   expect((await columns('held')).some((found) => found.includes('n integer'))).toBe(false);
   await holder.query('rollback');
@@ -192,7 +192,7 @@ test('indexes are created and dropped on every node, built again if interrupted,
   expect(await indexes()).toEqual(both('by_n'));
   await run('indexed', 'drop index by_n');
   expect(await indexes()).toEqual([[], [], []]);
-  // The state after a runner was killed while it built the index.
+  // Simulates a job runner that was killed while it built the index.
   await stopReplicator();
   const id = await start('indexed', 'create index again on indexed (n)');
   for (const place of places)
@@ -251,7 +251,7 @@ test('a statement that was committed on one node only is finished on the others 
   await create('half');
   await stopReplicator();
   const id = await start('half', 'alter table half add n integer default 3');
-  // The state after the first commit.
+  // Simulates a job runner that died after it had committed on n1 only.
   const statement = { job: id, sql: 'alter table public.half add n integer default 3' };
   const addresses = servers.nodes.map(({ name, url, zone }) => ({ name, url, zone, weight: 1 }));
   const topology = await decideOn(addresses, { kind: 'alter-table', name: 'half', revision: 1, statement });

@@ -1,6 +1,6 @@
 /**
- * The indexes in the definition of a collection. A job builds them on every node, and searches use them. Also measures
- * their recall.
+ * The indexes in the definition of a collection. A job builds them on every node, and searches use them. The tests also
+ * measure their recall.
  */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { readCollection } from '#core/collections/catalog.pg.ts';

@@ -1,4 +1,4 @@
-/** Decisions whose proposer died before any node had committed, and which each node reconciles by itself. */
+/** The process that proposed a decision dies before any node has committed it. Each node must reconcile by itself. */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { newestEntry } from '#core/shards/moves/shards.pg.ts';
 import { initTestCluster, listeningLogger, testDefinition, type TestCluster } from '#testing/cluster.pg.ts';
@@ -27,7 +27,7 @@ beforeAll(async () => {
 });
 afterAll(() => cluster[Symbol.asyncDispose]());
 
-/** Decides a change, and reconciles no node. */
+/** Lets the cluster decide a change of a collection, but applies it on no node. */
 async function decideOnly(name: string, change: (epoch: number) => CollectionChange): Promise<void> {
   await using store = new TopologyStore(nodes);
   const topology = await store.read();
@@ -133,7 +133,7 @@ test('nothing is left to copy of a dropped collection', async () => {
 test('a write into a dropped collection is not acknowledged by a node that has the next one', async () => {
   await cluster.create('reborn');
   await using gateway = await startGateway({ nodes, cluster: cluster.cluster });
-  // Only n2 gets to the next collection, and nothing shows that to the gateway.
+  // Simulates that only n2 has dropped the collection and created it again. The gateway does not know this.
   await cluster.query(1, `update pgquorum.reconciled set epoch = 1000 where collection = 'reborn'`);
   const vectors = Array.from({ length: 20 }, (_, at) => ({ id: `k${at}`, embedding: [1, 2, 3] }));
   const answer = await gateway.send('POST', '/v1/collections/reborn/vectors?consistency=all&timeoutMs=2000', {
@@ -142,7 +142,7 @@ test('a write into a dropped collection is not acknowledged by a node that has t
   const { results } = answer.body as { results: { id: string; coordinator?: string; error?: object }[] };
   const failed = results.filter(({ error }) => error !== undefined).map(({ id }) => id);
   expect(results.filter(({ coordinator, error }) => coordinator === 'n1' && error === undefined)).toEqual([]);
-  // They were written on n1, and n2 has refused them.
+  // The failed rows were written on n1, and n2 has refused them.
   expect(failed).not.toEqual([]);
   expect(await cluster.query(0, 'select from reborn where id = any($1)', [failed])).toHaveLength(
     failed.length,

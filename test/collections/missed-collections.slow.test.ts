@@ -95,7 +95,7 @@ test('a losing row that went behind the triggers ends nothing, where a later wri
   await update(0, 'later');
   const behind = await cluster.client(1);
   await behind.query(`set pgquorum.apply = 'on'; delete from docs where id = 'b'`);
-  // Both writes are applied in one transaction.
+  // n2 applies both writes of n1 in one transaction.
   cluster.edge(0, 1, { lanes: 1, syncIntervalMs: 500 });
   cluster.copier(0, 1);
   await eventually('the later write is there', async () => {
@@ -111,7 +111,7 @@ test('a table that was taken out of the publication is put back, and what it mis
   const origin = await cluster.client(0);
   expect(await reconcilePublication(origin)).toEqual(['docs']);
   await arrived('docs', 'unpublished');
-  // The same if the person who removed the tables has added them again.
+  // Missed changes are also copied if a user has removed the tables from the publication and added them again.
   await cluster.query(0, 'alter publication pgquorum drop table docs, pgquorum.version_docs');
   await cluster.query(0, `delete from docs where id = 'a'`);
   await cluster.query(0, 'alter publication pgquorum add table docs, pgquorum.version_docs');

@@ -13,7 +13,7 @@ let gateway: TestGateway;
 const vectors = '/v1/collections/docs/vectors';
 
 beforeAll(async () => {
-  // One node gets all writes. Batches are atomic per node, so this shows whole batches.
+  // With one node, a batch is not split. Batches are atomic per node, so here each batch is atomic as a whole.
   gateway = await freshGateway({ count: 1 });
   const made = await gateway.send('PUT', '/v1/collections/docs', {
     body: { dimension: 3, conflicts: { models: ['small', 'large', 'huge'] } },

@@ -26,7 +26,7 @@ test('an HNSW index is built without parallel workers only before pgvector 0.8.2
 
 test('preflight warns of an old pgvector only if there is an HNSW index outside the schema pgquorum', async () => {
   await using cluster = await initTestCluster({ count: 1 });
-  // This view hides that of the catalog.
+  // This view hides the catalog view of the same name, and reports an old pgvector.
   await cluster.asSuper(
     0,
     `create view public.pg_available_extensions as select 'vector' as name, '0.8.1' as default_version;

@@ -51,7 +51,7 @@ test('a change with a column that was dropped everywhere is applied without it, 
     const parked = await cluster.query(1, `select from pgquorum.parked where collection = 'forgotten'`);
     return parked.length > 0;
   });
-  // The state after the table was replaced there.
+  // Simulates that the table was replaced on n1 by an empty one without the column.
   await cluster.query(
     0,
     `begin; set local pgquorum.apply = 'on'; delete from forgotten; delete from pgquorum.version_forgotten;

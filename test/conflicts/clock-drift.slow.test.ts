@@ -1,6 +1,6 @@
 /**
- * G3 with a node whose clock is wrong: a write that has seen another one never loses to it. The wrong clock must also
- * be reported.
+ * One node has a wrong clock. A write that has seen another write must still never lose to it (guarantee G3). The wrong
+ * clock must also be reported.
  */
 import { afterAll, beforeAll, describe, expect, jest, test } from '@jest/globals';
 import type { INestApplicationContext } from '@nestjs/common';
@@ -18,7 +18,7 @@ const found = findFakeClock();
 const missing = 'missing' in found ? found.missing : undefined;
 if (missing !== undefined) process.stderr.write(`skipped: a node with a wrong clock (${missing})\n`);
 
-/** The index of the node whose clock is set. */
+/** The index of the node with the wrong clock. */
 const wrong = 2;
 const places = [0, 1, wrong];
 const hour = 3600;
@@ -100,7 +100,7 @@ interface NodeItem {
     let last = '';
     let hlc = -1n;
     for (let step = 0; step < steps; step++) {
-      // The order has all pairs of nodes in both directions, and twice the same node.
+      // This order has every pair of nodes in both directions, and one node twice in a row.
       const place = places[[0, 2, 1, 2, 2, 0, 1, 0][step % 8]!]!;
       if (last !== '') await seen(place, id, last);
       between(step);
@@ -204,7 +204,7 @@ interface NodeItem {
       };
       return edges.find(({ from, to }) => from === 'n3' && to === 'n1')!.ms ?? NaN;
     };
-    // What the edge has applied so far may have been committed before the clock was set.
+    // The last change that the edge has applied may be from before the clock was set. So send a new change.
     await put(wrong, 'ahead', 'ahead');
     await seen(0, 'ahead', 'ahead');
     await eventually('nothing lags', async () => (await lagMs()) < 500);
@@ -227,7 +227,7 @@ interface NodeItem {
       clock.set(0);
     });
     await offsetIs(0);
-    // Until the next heartbeat, the last one seems to be a day old.
+    // Until the node writes its next heartbeat, its last heartbeat seems to be a day old.
     await eventually('all are alive', async () =>
       (await nodes()).every(({ status, problem }) => status === 'alive' && problem === null),
     );

@@ -47,7 +47,7 @@ const records = (node: number, key: string) =>
     [key],
   );
 
-/** Only open records. A write that its own node has overwritten may also have been recorded and closed. */
+/** Returns only open records. A write that its own node has overwritten may also have a record, which is closed. */
 const openRecords = async (node: number, key: string): Promise<Stored[]> =>
   (await records(node, key)).filter(({ state }) => state === 'open');
 
@@ -104,7 +104,7 @@ test('a loser that was recorded before a column came is the same record where it
       code: 'x',
     },
   });
-  // Generated columns are in no record.
+  // A conflict record does not contain generated columns.
   expect(Object.keys(first!.row!)).not.toContain('twice');
 });
 

@@ -40,7 +40,7 @@ export async function addRecord(gateway: TestGateway, loser: Loser): Promise<str
         loser.foundAt ?? null,
       ],
     );
-    // Like after a merge, the key has seen the loser.
+    // As after a real merge, the version of the key records that it has seen the loser.
     await gateway.sql(
       node,
       `update pgquorum.version_${collection}

@@ -74,8 +74,8 @@ describe.each([
         [0, 1, 2].map(() => ({ tags: ['n1', 'n2', 'n3'] })),
       );
     const { items } = await conflictsOf(cluster, name);
-    // The nodes may have met the losers in a different order, but all conflicts must be decided by this text of the
-    // resolver.
+    // The nodes may have received the losers in a different order. But the same version of the resolver must have
+    // decided all conflicts.
     expect(items.length).toBeGreaterThanOrEqual(keys.length);
     for (const { state, decidedBy, attempt } of items.filter((one) => one.state !== 'superseded')) {
       expect(decidedBy).toMatch(new RegExp(`^custom:${resolver}@[0-9a-f]{12}$`));

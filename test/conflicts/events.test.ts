@@ -113,7 +113,7 @@ test('a conflict is told when it is found, resolved and restored, once each', as
   await using listener = await Listener.open();
   const resolved = await found('a');
   const restored = await found('b');
-  // Use the node whose events are streamed. Without replication, only the coordinator has them.
+  // Use the node whose events are streamed. There is no replication, so other nodes do not get these updates.
   await listener.until(2);
   const node = gateway.nodes.findIndex(({ name }) => name === listener.reported[0]!.data['node']);
   await gateway.sql(
@@ -268,8 +268,8 @@ test('gRPC streams the same', async () => {
 test('a position that is forgotten is refused, and a stream that ends with its gateway goes on after it', async () => {
   await using listener = await Listener.open();
   const ids = [await found('h'), await found('i')];
-  // In the order in which the gateway receives the events, which may differ from the order in which the conflicts were
-  // found. Earlier events may still come in between.
+  // Our two events, in the order in which the gateway received them. The conflicts may have been found in another
+  // order, and events of earlier conflicts may arrive in between.
   const ours = () => listener.reported.filter(({ data }) => ids.includes(data['conflictId'] as string));
   await eventually('both are reported', () => ours().length === 2);
   const [first, second] = ours();
@@ -279,8 +279,8 @@ test('a position that is forgotten is refused, and a stream that ends with its g
   await eventually('the stream has ended', () => listener.ended);
   gateway = await start();
   await using resumed = await Listener.open(first!.id);
-  // A gateway that has just started may not reach that node yet. Then it continues with another node, with the events
-  // of the last minutes.
+  // A gateway that has just started may not yet reach the node that the event came from. Then the stream continues on
+  // another node, and repeats the events of the last minutes.
   await eventually('the event after it is reported', () =>
     resumed.reported.some(({ data }) => data['conflictId'] === second!.data['conflictId']),
   );

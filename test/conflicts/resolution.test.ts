@@ -32,7 +32,7 @@ afterAll(async () => {
 
 let counter = 5000;
 
-/** Creates a row, unless `metadata` is null, and two open losers of its key that it has seen. */
+/** Creates a row, and deletes it if `metadata` is null. Adds two open losers that the key's version has seen. */
 async function contended(collection: string, key: string, metadata: string | null): Promise<Dot> {
   await client.query(`insert into ${collection} (id, embedding, metadata) values ($1, '[1,2,3]', $2)`, [
     key,

@@ -17,13 +17,13 @@ const shards = 8;
 export async function startResolving(folder: string, log: LogName = 'wal'): Promise<Cluster> {
   const env = { PGQUORUM_RESOLVERS_DIR: folder, PGQUORUM_RESOLVER_TIMEOUT_MS: '400' };
   const cluster = await startCluster({ log, env, replicatorEnv: { PGQUORUM_METRICS_PORT: '0' } });
-  // On a busy machine the first election may take longer than a creation waits for it.
+  // On a busy machine the first election may take longer than a request to create a collection waits for a leader.
   const ledSql = 'select from pgquorum.topology t where t.leader is not null';
   await eventually('there is a leader', async () => (await cluster.query(0, ledSql)).length === 1);
   return cluster;
 }
 
-/** Null deletes the row. */
+/** Returns the statement that writes the row with these tags. If `tags` is null, the statement deletes the row. */
 function writeSql(
   place: number,
   name: string,

@@ -8,7 +8,7 @@ import { startReplicator } from '../../apps/replicator/src/app.module.ts';
 import { REPLICATION, type Replication } from '../../apps/replicator/src/tokens.ts';
 import { settingsFor } from '../support/gateway-fixture.ts';
 
-/** Adds a record in each state for each age. `agesMs` is the time since its state last advanced. */
+/** Adds a record in each state for each age. An age is the time since the state of the record last changed. */
 async function addRecords(cluster: TestCluster, place: number, agesMs: readonly number[]): Promise<void> {
   await cluster.query(
     place,

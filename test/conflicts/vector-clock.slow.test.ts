@@ -154,7 +154,8 @@ describe.each(logs)('through %s', (log) => {
           sum + (to === target && collection === 'docs' ? value : 0),
         0,
       );
-    // A node may receive the record of a sibling before it finds the conflict itself. Then it does not count it.
+    // A node may receive the record of a sibling before it finds the conflict itself. Such a node does not count the
+    // conflict.
     const totals = ['n1', 'n2', 'n3'].map(total);
     expect(Math.max(...totals)).toBeLessThanOrEqual(2);
     expect(totals.reduce((sum, one) => sum + one, 0)).toBeGreaterThanOrEqual(2);

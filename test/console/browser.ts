@@ -9,7 +9,7 @@
  *       });
  *     });
  *
- * A test fails if its page reports an error, violates the content security policy or asks another host.
+ * A test fails if its page reports an error, violates the content security policy or sends a request to another host.
  */
 import { existsSync, readFileSync } from 'node:fs';
 import { createRequire } from 'node:module';
@@ -19,21 +19,24 @@ import type * as Playwright from 'playwright-core';
 
 const require = createRequire(import.meta.url);
 
-/** The whole browser renders its own toolbars for each new context, which takes longer than most pages of ours. */
+/**
+ * Prefers the headless shell. The full browser renders its toolbars for each new context, which takes longer than
+ * rendering most of our pages.
+ */
 const executablePath = ['chromium-headless-shell', 'chromium', 'chromium-browser', 'google-chrome']
   .flatMap((name) => (process.env['PATH'] ?? '').split(delimiter).map((folder) => join(folder, name)))
   .find((path) => existsSync(path));
 const available =
   executablePath !== undefined && !(process.env['PGQUORUM_TEST_SKIP'] ?? '').split(',').includes('chromium');
 
-/** A folder for pictures of each look that is checked. */
+/** If set, `checkAppearance` saves a screenshot of each theme and width in this folder. */
 const screenshots = process.env['PGQUORUM_TEST_SCREENSHOTS'];
-/** Only what never happens takes this long. A smaller value helps while writing a test. */
+/** The time limit for each wait. It is so long that only a real failure reaches it. Lower it while you write a test. */
 const waitMs = Number(process.env['PGQUORUM_TEST_BROWSER_WAIT_MS'] ?? 120_000);
 
 const desktop = { width: 1360, height: 860 };
 const phone = { width: 375, height: 740 };
-/** A name that resolves to this machine, as that of an attacker does after DNS rebinding. */
+/** A host name that resolves to this machine, as an attacker's host name does after DNS rebinding. */
 export const reboundHost = 'rebound.example';
 
 export interface Visit {
@@ -42,11 +45,11 @@ export interface Visit {
   readonly requests: readonly string[];
   /** Allows errors whose text matches. Chromium reports each failed request, as `… status of 409 (Conflict) <url>`. */
   readonly allowErrors: (pattern: RegExp) => void;
-  /** Runs axe-core in light, dark and at a phone's width, where the page must not scroll sideways. */
+  /** Runs axe-core in the light theme, the dark theme and at a phone's width. The page must not scroll sideways. */
   readonly checkAppearance: (name: string) => Promise<void>;
 }
 
-/** With `apiKey`, the tab is signed in. Each visit has a storage of its own, and ends with its test. */
+/** Opens a page. With `apiKey`, the tab is signed in. Each visit has its own storage, and ends with its test. */
 export type Open = (url: string, options?: { readonly apiKey?: string }) => Promise<Visit>;
 
 /** Like `describe`. Its tests share one browser. They are left out if there is no Chromium. */
@@ -90,7 +93,7 @@ function launch(): Promise<Playwright.Browser> {
   return chromium.launch({ executablePath: executablePath!, args });
 }
 
-/** Chromium reports a violation of the content security policy as an error, too. */
+/** Records the errors and requests of a page. Violations of the content security policy count as errors. */
 function watch(page: Playwright.Page, origin: string): { errors: string[]; requests: string[] } {
   const errors: string[] = [];
   const requests: string[] = [];
@@ -113,7 +116,7 @@ const seriousFindings = (options: object): string => `
       .filter(({ impact }) => impact === 'serious' || impact === 'critical')
       .flatMap(({ id, nodes }) => nodes.map((node) => id + ': ' + node.html + ' ' + node.failureSummary)))`;
 
-/** A theme changes only colours, and a width only the layout. The rules about the rest run once. */
+/** A theme changes only colours, and a width only the layout. So all other axe rules run only once, in `light`. */
 const looks = [
   {
     look: 'dark',

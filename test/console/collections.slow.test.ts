@@ -1,4 +1,6 @@
-/** The console's Collections. Each test has collections of its own, except for `papers`, which none of them changes. */
+/**
+ * The Collections pages of the console. Each test has its own collections. Only `papers` is shared, and never changed.
+ */
 import { createHash } from 'node:crypto';
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
@@ -39,7 +41,7 @@ const papers = Array.from({ length: 60 }, (_, n) => ({
   },
 }));
 
-/** The page may ask for a collection and its shards once more while it is removed. */
+/** Allowed errors: the page may request a collection and its shards once more while the collection is dropped. */
 const goneShards = /status of \d+.*\/(shards\/|collections\/(hashes|wide)\b)/;
 
 const press = (within: Page | Locator, name: string) =>
@@ -184,7 +186,7 @@ describeInBrowser('the collections', (open) => {
   test('an edit keeps long integers, and does not overwrite a concurrent change', async () => {
     await client.collections.put('notes', { dimension: 3, vectorType: 'sparsevec', shards: 2 });
     const { page, allowErrors, checkAppearance } = await visit('/notes');
-    // A page that is served without TLS lacks it.
+    // Browsers do not offer `crypto.randomUUID` to a page that is served without TLS.
     await page.evaluate('delete Crypto.prototype.randomUUID');
     await press(page, 'Add row');
     await labelled(page, 'Id').fill('a/b');
@@ -238,7 +240,7 @@ describeInBrowser('the collections', (open) => {
     await press(page, 'Add');
     await page.getByText('The row p00 exists').waitFor();
     await press(page, 'Cancel');
-    // So many rows are deleted by a job.
+    // Adds enough rows that the delete runs as a job.
     const more = Array.from({ length: 555 }, (_, n) => ({ id: `more${n}`, embedding: null }));
     await client.vectors.upsert('drafts', more);
     await page.reload();
@@ -277,7 +279,7 @@ describeInBrowser('the collections', (open) => {
     await page.getByRole('radio', { name: 'Text' }).check();
     await page.getByLabel('Words').fill('storage 11');
     await press(page, 'Search');
-    // Any word matches, and the row that has both comes first.
+    // A row matches if it has any of the words. The row that has both words comes first.
     await page
       .getByRole('region', { name: '15 matches' })
       .getByRole('columnheader', { name: 'Relevance' })

@@ -47,7 +47,9 @@ const views = (page: Page) => page.getByRole('navigation').getByRole('link');
 const hasFocus = (element: Locator) => element.and(element.page().locator(':focus')).waitFor();
 const loaded = (page: Page) => page.getByLabel('Loading').first().waitFor({ state: 'detached' });
 
-/** Elements that look clickable, but that the keyboard cannot reach. A row may leave that to a control in it. */
+/**
+ * Finds elements that look clickable, but that the keyboard cannot reach. A table row with a link or button is fine.
+ */
 const onlyForTheMouse = `[...document.querySelectorAll('main *')]
   .filter((one) => getComputedStyle(one).cursor === 'pointer')
   .filter((one) => !one.closest('a, button, summary, label, input, [tabindex], tr:has(a, button)'))
@@ -251,7 +253,7 @@ describeInBrowser('the console', (open) => {
         0,
         `select id from pgquorum.conflict where key = 'restored'`,
       )) as [{ id: string }];
-      // This call needs no body, so that a form can send it.
+      // A restore needs no request body, so an HTML form on another site could send it.
       const restore = `${urlOf(gateway)}/v1/conflicts/${id}/restore`;
       const list = `${urlOf(gateway)}/v1/conflicts`;
       for (const host of ['127.0.0.1', reboundHost]) {

@@ -43,7 +43,7 @@ async function startUp(run: string): Promise<void> {
       PGQUORUM_HTTP_PORT: '0',
       PGQUORUM_GRPC_PORT: '0',
       PGQUORUM_ARCHIVE_INTERVAL_MS: '200',
-      // The background comparison would repair what the tests repair by hand.
+      // Turns off anti-entropy, which would repair the differences that the tests repair by hand.
       PGQUORUM_VERIFY_ROWS_PER_S: '0',
       PGQUORUM_API_KEYS: `admin=sha256:${digest(keys.admin)},reader=sha256:${digest(keys.reader)}:${grants}`,
     },
@@ -65,7 +65,7 @@ const states = async (): Promise<string> => (await client.embedded.nodes()).map(
 const cli = (...args: string[]) =>
   jsonOfCli(args, { env: { PGQUORUM_URL: started.http, PGQUORUM_API_KEY: keys.admin } });
 
-/** After a start, the nodes need a moment until all of them decide and replicate again. */
+/** After a start, the nodes need a moment until all of them take part in decisions and replicate again. */
 const settled = (): Promise<unknown> =>
   eventually('the cluster is at rest', async () => {
     await client.cluster.waitForStable();
@@ -103,7 +103,7 @@ async function finish(page: Page, title: string): Promise<string> {
 describeInBrowser('the console of pgquorum up', (open) => {
   const visit = async (view: string, apiKey = keys.admin) => {
     const visited = await open(`${started.http}/#/${view}`, { apiKey });
-    // A request may meet a node that stops, or an election. The client or the next poll repeats it.
+    // A request may fail because a node stops or an election runs. The client or the next poll repeats it.
     visited.allowErrors(/status of 50[34] /);
     return visited;
   };
@@ -250,7 +250,7 @@ describeInBrowser('the console of pgquorum up', (open) => {
   });
 
   test('a throttled sync shows its time left among the jobs, and is cancelled', async () => {
-    // With the limit, these rows keep the job running for minutes.
+    // The job is throttled, so these rows keep it running for minutes.
     await sql('n1', `insert into tour_writes select 'bulk' || n, '[1,1]' from generate_series(1, 5000) n`);
     await eventually('n3 has them', () =>
       valueOn('n3', `select true from tour_writes where id = 'bulk5000'`),
@@ -334,7 +334,7 @@ describeInBrowser('the console of pgquorum up', (open) => {
     await page.getByText('No dead letters').waitFor();
     expect(await valueOn('n2', `select count(*)::int from parts where id = 'replayed'`)).toBe(1);
 
-    // A session that claims to apply changes writes behind the triggers.
+    // With `pgquorum.apply` on, the write bypasses the triggers and is not replicated.
     await sql(
       'n3',
       `set local pgquorum.apply = 'on'; update parts set embedding = '[9,9]' where id = 'replayed'`,
@@ -412,7 +412,7 @@ describeInBrowser('the console of pgquorum up', (open) => {
     await press(page, 'Dry run');
     await row(page, 'Restored collections', 'copy').getByText('created').waitFor();
     expect(await valueOn('n1', `select to_regclass('copy')`)).toBeNull();
-    // Another request needs another dry run.
+    // After a change to the form, the page requires a new dry run.
     await page.getByLabel('Under another name').fill('other');
     await page.getByRole('button', { name: 'Dry run' }).waitFor();
     await page.getByLabel('Under another name').fill('copy');
@@ -500,7 +500,7 @@ describeInBrowser('the console of pgquorum up', (open) => {
   test('events arrive live, are filtered and paused, and only the last ones are kept', async () => {
     const { page, checkAppearance } = await visit('events');
     const rows = page.getByRole('table', { name: 'Events' }).locator('tbody tr');
-    // The stream has only what happens after it was opened.
+    // The event stream shows only what happens after it was opened, so create conflicts until one is shown.
     await eventually(
       'an event is shown',
       async () => {
@@ -617,7 +617,7 @@ describeInBrowser('the console of pgquorum up', (open) => {
     expect(await cli('nodes', 'stop', 'n1')).toEqual({ name: 'n1', state: 'stopped' });
     expect(await cli('nodes', 'start', 'n1')).toEqual({ name: 'n1', state: 'running' });
     await settled();
-    // Postgres refuses to start in a folder that everybody may write.
+    // Postgres refuses to start if its data folder is writable by everybody.
     const data = join(folder, 'data/nodes/n2/data');
     chmodSync(data, 0o777);
     try {

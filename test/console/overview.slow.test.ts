@@ -53,7 +53,10 @@ async function confirm(page: Page, action: string, name: string): Promise<void> 
   await dialog.getByRole('button', { name: action }).click();
 }
 
-/** Waits until an answer costs exactly so many statements. One that was kept costs fewer. Probes do not count. */
+/**
+ * Waits until a request to `path` makes the gateway send exactly `count` statements. A cached answer needs fewer.
+ * Probes do not count.
+ */
 async function expectStatements(path: string, count: number): Promise<void> {
   const tookMs = await eventually(`${path} costs ${count} statements`, async () => {
     using query = jest.spyOn(pg.Client.prototype, 'query');
@@ -128,7 +131,7 @@ describeInBrowser('the overview', (open) => {
     await page.getByRole('table', { name: 'Edges' }).getByRole('row', { name: 'n2 to n1 Active' }).waitFor();
   });
 
-  // The gateway's answer is multiplied, because 24 servers would starve the machine.
+  // The 24 nodes are copies of those in a real answer of the gateway, because 24 servers would overload the machine.
   test.each([8, 0])('24 nodes in %i replica sets are readable', async (count) => {
     const { page, checkAppearance } = await open(urlOf(gateway));
     const real = (await gateway.send('GET', '/v1/overview')).body as Overview;
@@ -224,7 +227,7 @@ describeInBrowser('the overview', (open) => {
   });
 
   test(`requests and statements stay few with ${size.nodes} nodes and ${size.collections} collections`, async () => {
-    // Otherwise each edge would follow each of these changes.
+    // Stop the replicator, or every edge would have to react to each new collection.
     await replicator.close();
     for (let number = 2; number <= size.collections; number++) await create(`c${number}`);
     await replicate();

@@ -106,7 +106,10 @@ const agreeMsMax = 300_000;
     expect(stdout).toContain('"totalNodes":3');
   });
 
-  /** Without an init process. Returns the exit code after `docker stop`, which is sent when the log has `sign`. */
+  /**
+   * Runs the image without an init process. Sends `docker stop` when the log contains `sign`, and returns the exit
+   * code.
+   */
   async function stopAsFirstProcess(args: readonly string[], sign: string): Promise<string> {
     const started = await run('docker', [
       'run',

@@ -202,8 +202,8 @@ test('many clients operate on all nodes, with writes, deletes and inserts betwee
     ),
   );
   await settled(cluster);
-  // The record of a lost operation has the row from the moment when the loss was found, and what that row had seen.
-  // These may differ between nodes (model/versioning/merge.ts).
+  // The record of a lost operation has the row as it was when the node found the loss, and what that row had seen. Both
+  // may differ between nodes (model/versioning/merge.ts).
   const [one, ...further] = (await cluster.states('docs')).map((lines) =>
     lines.filter((line) => !line.startsWith('conflict ')),
   );
@@ -230,15 +230,15 @@ test('an operation that a dropped repeat of a request had seen is superseded on 
     );
   };
   const later = () => cluster.query(0, 'select pg_sleep(0.01)');
-  // The attempt on the second node has seen the increment. The attempt on the first node is greater and has not seen
-  // it.
+  // Two attempts of one request. The attempt on n2 has seen the increment. The attempt on n1 has the greater version,
+  // and has not seen the increment.
   await cluster.query(1, `select pgquorum.counter_add('docs', 'k', 'views', 1)`);
   await retry(1);
   await later();
   await retry(0);
   await later();
   await cluster.query(2, `delete from docs where id = 'k'`);
-  // The first node gets the attempt before the delete that undoes the increment, and drops it.
+  // n1 receives the attempt of n2 and discards it. Only then does n1 receive the delete that undoes the increment.
   cluster.edge(1, 0);
   await cluster.applied();
   cluster.edge(2, 0);

@@ -100,7 +100,7 @@ describe.each([18, 16] as const)('on Postgres %i', (major) => {
     const name = await collection();
     const row = () => one(`select xmin::text, ctid::text from ${name} where id = 'a'`);
     const [before, rowBefore] = [await version(name), await row()];
-    // The state after replication wrote the row last.
+    // Simulates that the last write of the row came from replication.
     await cluster.query(
       0,
       `update pgquorum.version_${name} set applied = true, seen = clock || '{"2": 7}' where id = 'a'`,
@@ -173,7 +173,8 @@ describe.each([18, 16] as const)('on Postgres %i', (major) => {
     expect((await change(client, name, operations, request(2))).rows[0]).toMatchObject({
       crdt: { likes: 4 },
     });
-    // A request without increments is remembered only by the node, and a request of another node only in the state.
+    // A request without increments is recognized only by the node's table `pgquorum.request`. A request from another
+    // node is recognized only by the state of the key. The delete below simulates that second case.
     await change(client, name, { tags: { add: 'x' } }, request(3));
     await change(client, name, { tags: { remove: 'x' } });
     expect((await change(client, name, { tags: { add: 'x' } }, request(3))).rows[0]).toMatchObject({
@@ -215,7 +216,7 @@ describe.each([18, 16] as const)('on Postgres %i', (major) => {
     );
     expect(valueOf(merged, 'tags', 'or-set')).toEqual(['white']);
 
-    // A repeated request does nothing, whatever happened since, also if the first one had nothing to do.
+    // A repeated request does nothing, whatever happened since. This also holds if the first try changed nothing.
     await one(`select pgquorum.counter_add('${name}', 'a', 'stock', 4)`);
     expect(await assign(less, request(1))).toMatchObject({ repeated: true, crdt: { stock: 5 } });
     expect(await assign({ stock: 5 }, request(2))).toMatchObject({ repeated: false, crdt: { stock: 5 } });
@@ -287,7 +288,7 @@ describe.each([18, 16] as const)('on Postgres %i', (major) => {
       'the operation waits for the row',
       async () => (await cluster.query(0, `select from pg_locks where not granted`)).length > 0,
     );
-    // The operation does not hold a lock that the user needs next.
+    // The waiting operation has not locked the version, which the user needs next.
     await user.query(`select from pgquorum.version_${name} where id = 'a' for update nowait`);
     await user.query('delete from ' + name + ` where id = 'a'; commit`);
     await expect(counting).rejects.toMatchObject({ code: 'PQ002' });

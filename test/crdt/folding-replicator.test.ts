@@ -1,4 +1,7 @@
-/** Replicators fold the increments of requests, with both change logs, and continue to do so after a node returns. */
+/**
+ * Replicators compact ("fold") the increments of requests into the counters of the nodes, with both change logs. They
+ * continue to do so after a node returns.
+ */
 import { randomUUID } from 'node:crypto';
 import { join } from 'node:path';
 import pg from 'pg';

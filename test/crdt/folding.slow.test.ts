@@ -1,6 +1,6 @@
 /**
- * Increments by requests on three nodes are folded into the counters of the nodes. At every moment each counts exactly
- * once, whatever is repeated where and when.
+ * On three nodes, the increments of requests are compacted ("folded") into the counters of the nodes. At every moment
+ * each increment counts exactly once, wherever and whenever its request is repeated.
  */
 import { randomUUID } from 'node:crypto';
 import { expect, test } from '@jest/globals';
@@ -130,7 +130,7 @@ test('increments are folded while others are made and repeated, and each counts 
       for (const place of places) expect(await valuesOf(cluster, place)).toEqual(expected);
     }
   }
-  // Some were folded during the test, not only at the end.
+  // Some keys were folded while the requests ran, not only at the end.
   expect(folded).toBeGreaterThan(0);
   await foldAll(cluster, compactors);
   for (const place of places) expect(await valuesOf(cluster, place)).toEqual(expected);
@@ -219,7 +219,7 @@ test('increments that come one by one are folded over the same connections', asy
     );
   };
   const first = await sessionsAfterOneMore();
-  // One is that of the node's own compactor.
+  // One of the sessions belongs to the compactor of n2 itself. The others come from the compactors of other nodes.
   expect(first.length).toBeGreaterThan(1);
   expect(await sessionsAfterOneMore()).toEqual(expect.arrayContaining(first));
 });

@@ -52,7 +52,7 @@ describe.each([18, 16] as const)('on Postgres %i', (major) => {
     await denied(add());
     await denied(get());
     await cluster.query(0, `grant update on ${name} to ${role}`);
-    // The result has values that the caller may not read.
+    // UPDATE alone is not enough, because the function returns values that the caller may not read.
     await denied(add());
     await cluster.query(0, `revoke update on ${name} from ${role}; grant select on ${name} to ${role}`);
     await denied(add());

@@ -51,7 +51,7 @@ export class Pods implements AsyncDisposable {
       }
   }
 
-  /** The jobs that the Prometheus Operator would make of the PodMonitors. */
+  /** The scrape jobs that the Prometheus Operator would generate from the PodMonitors. */
   scrapeJobs(): object[] {
     return ofKind(this.#manifests, 'PodMonitor').map((monitor) => {
       const { port, path, honorLabels, relabelings, authorization } = monitor.spec.podMetricsEndpoints[0]!;
@@ -63,7 +63,7 @@ export class Pods implements AsyncDisposable {
         metrics_path: path,
         honor_labels: honorLabels,
         authorization: authorization && { credentials: this.#secret(authorization.credentials) },
-        // Many installations give targets these labels, with another meaning.
+        // Many installations add the labels `cluster` and `node` to targets, with a meaning that differs from ours.
         static_configs: [{ targets, labels: { cluster: 'kubernetes', node: 'machine' } }],
         relabel_configs: relabelings.map((one) => ({
           target_label: one.targetLabel,
@@ -79,7 +79,9 @@ export class Pods implements AsyncDisposable {
     return value;
   }
 
-  /** `$(NAME)` is replaced only if that variable is defined further up. */
+  /**
+   * Returns the environment of a container. As in Kubernetes, `$(NAME)` is replaced only if NAME is defined earlier.
+   */
   #environment({ env, envFrom = [] }: Container): NodeJS.ProcessEnv {
     const own: Record<string, string> = {};
     for (const { secretRef } of envFrom) Object.assign(own, this.#secrets[secretRef.name]);
@@ -87,7 +89,7 @@ export class Pods implements AsyncDisposable {
       own[name] = valueFrom
         ? this.#secret(valueFrom.secretKeyRef)
         : value!.replaceAll(/\$\((\w+)\)/g, (whole, other: string) => own[other] ?? whole);
-    // The cache of a pod is its own folder. Here it would be shared with all users of the machine.
+    // A real pod has its own cache folder. Here the default folder would be shared with other programs of the machine.
     return cleanEnvironment({
       ...own,
       XDG_CACHE_HOME: join(this.#folder, 'cache'),

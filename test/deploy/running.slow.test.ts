@@ -135,7 +135,7 @@ async function podsFor(servers: Servers, [httpPort, grpcPort, ...metricsPorts]: 
   test('passes the Job, whose doctor misses no setting and no right', () => {
     expect(job['migrate']).toMatch(/^n1: applied .+\nn2: applied .+\nn3: applied .+\n$/);
     expect(job['doctor']).toContain('found no errors');
-    // The other findings depend on this machine.
+    // Findings about the disk and the clock are ignored, because they depend on this machine.
     const findings = job['doctor']!.match(/^[A-Z]+ .*/gm) ?? [];
     expect(findings.filter((line) => !/^\w+ \w+ (disk|clock)/.test(line))).toEqual([]);
   });
@@ -167,7 +167,7 @@ async function podsFor(servers: Servers, [httpPort, grpcPort, ...metricsPorts]: 
   });
 
   test('has every metric that a rule names', async () => {
-    // A counter that has not risen has no series, but its process declares it.
+    // A counter that was never incremented has no series. So check the metadata, in which its process declares it.
     const declared = await prometheus.get<object>('metadata');
     const named = rules.groups.flatMap((group) =>
       group.rules.flatMap(({ expr }) => expr.match(/\bpgquorum_\w+/g) ?? []),
@@ -197,7 +197,7 @@ async function podsFor(servers: Servers, [httpPort, grpcPort, ...metricsPorts]: 
         '1',
         '1',
       ]);
-      // The alert on WAL matters most while the target is down.
+      // The alert on retained WAL matters most while the target node is down, so its metric must exist then.
       const unread = `select slot_name from pg_replication_slots where not active and restart_lsn is not null`;
       const slots = await query<{ slot_name: string }>({ url: servers.nodes[0]!.superUrl }, unread);
       expect(slots).not.toEqual([]);

@@ -12,7 +12,7 @@ const probes = {
   systemd: ['systemd-analyze', '--version'],
 } as const;
 
-/** scripts/test.mjs reports the tests that are left out for lack of a tool. */
+/** Whether all these tools can be used. scripts/test.mjs reports the tests that are skipped because one is missing. */
 export const available = (...tools: (keyof typeof probes)[]): boolean =>
   tools.every(
     (tool) =>
@@ -102,7 +102,7 @@ export const chartArguments = [
   '--values=-',
 ];
 
-/** Renders the chart with the values of the example, and these on top. */
+/** Renders the chart with the values of the example. `values` overrides them. */
 export async function render(values: object, ...options: string[]): Promise<Manifest[]> {
   const input = JSON.stringify({ image: { repository: 'example/pgquorum' }, ...values });
   const text = await outputOf('helm', ['template', ...chartArguments, '--name-template=x', ...options], {
@@ -114,7 +114,7 @@ export async function render(values: object, ...options: string[]): Promise<Mani
 export const ofKind = (manifests: readonly Manifest[], kind: string): Manifest[] =>
   manifests.filter((one) => one.kind === kind);
 
-/** The Deployments and Jobs whose pods a budget, a Service or a PodMonitor selects. */
+/** The Deployments and Jobs whose pods a PodDisruptionBudget, a Service or a PodMonitor selects. */
 export function selectedBy(manifests: readonly Manifest[], { spec: { selector } }: Manifest): Manifest[] {
   const wanted = Object.entries(selector.matchLabels ?? selector);
   return [...ofKind(manifests, 'Deployment'), ...ofKind(manifests, 'Job')].filter(({ spec }) =>

@@ -47,7 +47,8 @@ test('files beside the one file are found', async () => {
     for (const [place, { url }] of nodes.entries())
       await query(url, `insert into docs values ('k', '[1,2,3]', '{"tag": ${place}}')`);
     const env = {
-      // Both programs must also start beside such Services. The second one sets PGQUORUM_METRICS_PORT.
+      // Kubernetes sets variables for each Service. Both programs must start although these variables look like our
+      // settings: the second Service sets PGQUORUM_METRICS_PORT.
       ...serviceLinks('pgquorum-gateway', '10.0.0.7', { port: 8080, name: 'http' }),
       ...serviceLinks('pgquorum-metrics', '10.0.0.8', { port: 9090 }),
       PGQUORUM_NODES: JSON.stringify(nodes),

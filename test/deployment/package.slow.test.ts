@@ -30,7 +30,7 @@ const folder = realpathSync(mkdtempSync(join(tmpdir(), 'pgquorum-package-')));
 const app = join(folder, 'app');
 const installed = join(app, 'node_modules/pgquorum');
 const data = join(app, '.pgquorum');
-/** Without what npm gives to the scripts of this project, such as the project's own Node. */
+/** The environment without what npm adds for the scripts of this project, such as the project's own Node. */
 const env: NodeJS.ProcessEnv = {
   ...Object.fromEntries(
     Object.entries(cleanEnvironment({ PGQUORUM_HTTP_PORT: '0', PGQUORUM_GRPC_PORT: '0' })).filter(
@@ -50,7 +50,7 @@ async function must(file: string, args: readonly string[], cwd = app): Promise<s
 }
 const pgquorum = (...args: string[]): Promise<string> => must(join(app, 'node_modules/.bin/pgquorum'), args);
 
-/** The long form packs a copy that has neither packages nor a build. */
+/** Returns the folder to pack. The long form of the test packs a copy without installed packages or a build. */
 async function sourceFolder(): Promise<string> {
   if (process.env['PGQUORUM_TEST_LONG'] !== '1') return projectRoot;
   const files = await must('git', ['ls-files', '--cached', '--others', '--exclude-standard'], projectRoot);

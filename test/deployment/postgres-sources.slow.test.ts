@@ -1,6 +1,6 @@
 /**
- * Where the Postgres of embedded nodes comes from. Scripts stand in for installers here, and install the wheel's
- * programs. package.slow.test.ts takes the real default of the machine, and test/containers the real Docker.
+ * Where the Postgres of embedded nodes comes from. Scripts replace the installers here, and install the programs of the
+ * Python wheel. package.slow.test.ts uses the real default of the machine, and test/containers uses the real Docker.
  */
 import {
   chmodSync,
@@ -33,7 +33,7 @@ import { eventually } from '#testing/wait.ts';
 
 const wheel = (await testInstallation(16)).folder!;
 const environment = { ...process.env };
-/** A packaged Postgres is found without the PATH, and would be the first choice of every test. */
+/** A Postgres from a system package is found even without the PATH, and would be the first choice in every test. */
 const packaged = await findPostgres({ ...plain(), pgSource: 'machine' }).catch(() => undefined);
 if (packaged !== undefined)
   process.stderr.write(`skipped: the order of the sources (there is ${packaged.folder})\n`);
@@ -75,7 +75,7 @@ function program(name: string, script: string): void {
   writeFileSync(join(folder, 'bin', name), text, { mode: 0o755 });
 }
 
-/** The fourth argument is the prefix. */
+/** The script of a fake installer. Its fourth argument is the folder to install into. */
 const installs = `umask 077; mkdir "$4"; ln -s ${wheel} "$4/bin"`;
 const cached = (): string[] => readdirSync(join(folder, 'cache'));
 
@@ -103,7 +103,7 @@ testOrder('the machine comes first, then conda-forge, then Docker, then the whee
   });
 });
 
-/** The wheel is in the machine's cache, where conda-forge's programs may be too. */
+/** Creates a cache that has only the wheel. The machine's own cache may also have the programs of conda-forge. */
 function cacheWithWheel(): string[] {
   const unpacked = dirname(dirname(dirname(wheel)));
   mkdirSync(join(folder, 'pgquorum'));
@@ -163,7 +163,7 @@ testOrder(
         majorOfNodes,
       );
     program('micromamba', installs);
-    // A folder from before there was a choice.
+    // A data folder that has nodes but no recorded source uses the wheel.
     expect(await choose(16)).toMatchObject({ origin: { pgSource: 'wheel' } });
 
     const own = join(folder, 'own');
@@ -181,7 +181,7 @@ testOrder(
     expect(await choose(16)).toMatchObject({ origin: { pgSource: 'conda' } });
 
     await choose(16, { pgBin: join(own, 'bin') });
-    // The default index is not exposed to the faults of this version.
+    // The default index is not affected by the faults of pgvector 0.8.1, so there is no warning.
     expect(said.at(-1)).toMatch(/with pgvector 0\.8\.1$/);
     expect(said.join('\n')).not.toContain('faults');
     rmSync(own, { recursive: true });

@@ -68,7 +68,7 @@ interface Descriptors {
   readonly file: readonly { readonly sourceCodeInfo: { location: { leadingComments: string }[] } | null }[];
 }
 
-// It follows the .proto files, which may just have been written.
+// This test must come after the one above, which may just have regenerated the .proto files.
 test('the descriptors for reflection are those of the .proto files, of health and of errors', () => {
   const buf = join(projectRoot, 'node_modules/@bufbuild/buf/bin/buf');
   const compiled = (folder: string): Buffer =>
@@ -83,7 +83,7 @@ test('the descriptors for reflection are those of the .proto files, of health an
   const folders = [protoFolder, 'node_modules/grpc-health-check/proto', 'libs/api/generate'];
   const { FileDescriptorSet } = descriptor;
   const decoded = FileDescriptorSet.decode(Buffer.concat(folders.map(compiled)));
-  // Only comments are kept. The gateway would start later if it had to read all other locations.
+  // Keep only the source locations that have comments. Reading all the others would slow the start of the gateway.
   for (const { sourceCodeInfo: info } of (decoded as unknown as Descriptors).file)
     if (info !== null) info.location = info.location.filter(({ leadingComments }) => leadingComments !== '');
   const set = FileDescriptorSet.encode(decoded).finish();

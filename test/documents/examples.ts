@@ -29,7 +29,7 @@ export async function print(
   env: Record<string, string> = {},
   timeout = 300_000,
 ): Promise<string[]> {
-  // In the folder of the package, so that it can import the package by its name.
+  // The file is in the folder of the package, so that the example can import the package by its name.
   const file = join(root, `.example-${process.pid}.mjs`);
   await writeFile(file, code.replace("'@pgquorum/client'", "'pgquorum/client'"));
   try {

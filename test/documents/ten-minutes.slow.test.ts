@@ -33,8 +33,8 @@ test('an ML engineer imports a Parquet file, searches it, cleans it up and expor
 });
 
 /**
- * Both began as copies of one database. Then each got rows of its own, and Tokyo changes twenty prices. The
- * test servers have a role `pgquorum`, which the servers of a new user do not have.
+ * The SQL for the shop database of one site. Both sites began as copies of one database. Then each got its own rows,
+ * and Tokyo changed twenty prices. The role `pgquorum` is renamed, because the servers of a new user do not have it.
  */
 const shop = (own: number): string => `
   alter role pgquorum rename to earlier;

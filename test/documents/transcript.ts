@@ -1,6 +1,7 @@
 /**
- * Follows a page of the documents as a reader does: it types each line that begins with `$ ` into a shell, in an empty
- * folder, and compares the output with the lines below it. There, `…` stands for any text, and lines may be left out.
+ * Follows a page of the documents as a reader does: types each line that begins with `$ ` into a shell, in an empty
+ * folder, and compares the output with the lines below the command. In those lines, `…` stands for any text, and lines
+ * of the output may be left out.
  */
 import { spawn, type ChildProcess } from 'node:child_process';
 import { once } from 'node:events';
@@ -45,16 +46,16 @@ function shows(output: string, expected: readonly string[]): boolean {
 /** A reader repeats these commands until the cluster has caught up. They change nothing. */
 const onlyReads =
   /^pgquorum (status|search|get|rows (count|list)|(conflicts|dead-letters) list|backup schedule$)|^psql .*"select /;
-/** A command has the exit code 1 if, and only if, the page shows such a line. */
+/** A command must exit with code 1 if, and only if, its output on the page has a line that matches this. */
 const failure = /^(pgquorum: |degraded: |\w+ is not ready)/;
 
 export interface Reader extends AsyncDisposable {
   readonly folder: string;
-  /** Runs the commands up to the next one that begins so, or all that are left. Returns the last output. */
+  /** Runs the commands up to the next one that starts with `upTo`, or all remaining ones. Returns the last output. */
   follow(upTo?: string): Promise<string>;
 }
 
-/** `places` replaces texts of the page, such as the names of hosts. */
+/** `places` maps texts of the page, such as host names, to their replacements. */
 export async function readerOf(
   path: string,
   places: Readonly<Record<string, string>> = {},

@@ -14,7 +14,7 @@ if (problem !== undefined) process.stderr.write(`skipped: the guide for a whole 
 
 const appUrl = ({ port }: TestServer): string => `postgres://app:app-secret@127.0.0.1:${port}/shop`;
 
-/** The rows of all tables but the sessions, as the application reads them. */
+/** The rows of all tables except `django_session`, as the application reads them. */
 const rowsOn = (server: TestServer) =>
   withClient(appUrl(server), async (client) => {
     const tables = await client.query<{ name: string }>(

@@ -163,7 +163,7 @@ describe('rows of SQL', () => {
     await cluster.query(0, insert('lose', 'first version'));
     await cluster.caughtUp();
     await held.arrived;
-    // This write is earlier than the embedding, and does not see it.
+    // The user's update is earlier than the write of the embedding, and does not see that write.
     await using user = await cluster.session((holder + 1) % 3);
     await user.query(`begin; update docs set metadata = metadata || '{"kept": true}' where id = 'lose'`);
     held.release();

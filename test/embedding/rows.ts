@@ -7,14 +7,14 @@ import type { Cluster } from '../harness/cluster.ts';
 interface Expected {
   /** Default: the name of the collection. */
   readonly table?: string;
-  /** SQL. */
+  /** The SQL expression for the text of a row. */
   readonly text?: string;
   readonly column?: string;
   readonly model?: string;
   readonly where?: string;
 }
 
-/** Waits until no row of any node lacks its embedding. A row with a wrong one fails at once. */
+/** Waits until every row on every node has an embedding. Fails at once if a row has a wrong embedding. */
 export async function embedded(cluster: Cluster, name: string, expected: Expected = {}): Promise<void> {
   const { text = `metadata ->> 'text'`, column = 'embedding', model = 'first-4', where = 'true' } = expected;
   const { table = name } = expected;

@@ -1,5 +1,5 @@
 /**
- * Runs transactions as applications do. After an error, a client goes back to its savepoint if there is one, and
+ * Runs transactions as applications do. After an error, a client rolls back to its savepoint if there is one, and
  * repeats nothing. Committed transactions are written to the journal with the versions that they created.
  */
 import pg from 'pg';
@@ -48,7 +48,7 @@ export class Clients {
         options: `-c timezone=${timeZones[at % timeZones.length]} -c lock_timeout=5s`,
       });
       pool.on('error', () => undefined); // the server was restarted
-      pool.on('connect', (client) => client.on('error', () => undefined)); // the statement that fails rejects
+      pool.on('connect', (client) => client.on('error', () => undefined)); // the query gets the error too
       return pool;
     });
   }
@@ -94,7 +94,8 @@ export class Clients {
         await client.query('rollback');
       }
     } catch (error) {
-      // If the server reports an error for a commit, it has failed. If the connection was lost, it may have succeeded.
+      // If the server reports an error, the commit has failed. If the connection was lost, the commit may have
+      // succeeded.
       const code = (error as { code?: string }).code ?? '';
       if (isUnreachable(error)) {
         if (outcome !== 'commit not answered') outcome = 'unreachable';
@@ -127,7 +128,7 @@ export class Clients {
         await this.#pools[node]!.query(sql);
         return true;
       } catch (error) {
-        // It was never prepared, or it was ended and the answer was lost.
+        // The transaction was never prepared, or an earlier attempt ended it and the answer was lost.
         if ((error as { code?: string }).code === '42704') return true;
         if (!isUnreachable(error)) throw error;
         return false;

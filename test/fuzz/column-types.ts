@@ -129,8 +129,8 @@ export const columnTypes: Readonly<Record<string, ColumnType>> = {
 const seeds = Array.from({ length: 40 }, (_, at) => at + 1);
 
 /**
- * Columns that Postgres stores out of line, so that the WAL leaves them out if an update does not change them. They
- * have many values: if a node keeps the wrong one, it is rarely the right one by chance.
+ * Columns that Postgres stores out of line, so that the WAL leaves them out if an update does not change them. Each
+ * type has many values, so a node that keeps a wrong value rarely matches the right one by chance.
  */
 export const toastedTypes: Readonly<Record<string, ColumnType>> = {
   'toasted vector': { sql: 'vector(520)', values: seeds.map((seed) => `public.wide_vector(520, ${seed})`) },

@@ -15,7 +15,7 @@ export class Faults {
   readonly #without: ReadonlySet<string>;
   readonly counts: Partial<Record<FaultKind, number>> = {};
   isDown = false;
-  /** When something was down last, as a value of `performance.now()`. */
+  /** The last time that a process was down, as a value of `performance.now()`. */
   lastMs = 0;
 
   constructor(cluster: Cluster, choice: Choice, without: ReadonlySet<string>) {
@@ -25,7 +25,7 @@ export class Faults {
   }
 
   async run(signal: AbortSignal): Promise<void> {
-    // A third of the scenarios have no faults, so that every delay of the control collection counts there.
+    // A third of the scenarios have no faults. In those, no fault can excuse a delay of the control collection.
     const restMs = this.#choice.of([null, 3000, 15_000]);
     if (restMs === null) return;
     const pause = (ms: number): Promise<void> => sleep(ms, undefined, { signal }).catch(() => undefined); // aborted

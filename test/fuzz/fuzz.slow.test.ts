@@ -1,7 +1,7 @@
 /**
  * Random application tables are attached on three nodes, and random transactions write to them on all nodes, while
- * edges are delayed and nodes and replicators are killed. No node may show a version with another row than its writer
- * had. At the end, all nodes must agree, every acknowledged write must be accounted for, and the control collection
+ * edges are delayed and nodes and replicators are killed. A version must have the same row on every node as on its
+ * writer. At the end, all nodes must agree, every acknowledged write must be accounted for, and the control collection
  * must never have waited for other tables.
  *
  * Each round has its own seed, new servers and new tables. A failure prints the seed, and the tables and transactions

@@ -1,5 +1,6 @@
 /**
- * Checks what must be true when nobody writes any more and everything runs. Prints a short description of what is not.
+ * Checks what must be true after the writes have ended and all processes run. Prints a short description of each
+ * violation.
  */
 import type { TestServer } from '#testing/servers.pg.ts';
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -44,7 +45,7 @@ export async function judge(judged: Judged): Promise<void> {
   await nothingMended(judged);
 }
 
-/** Whenever a node showed a version, its row must have been the one that the writer of that version had. */
+/** Checks that every version that was read during the run had the same row as on the node that wrote it. */
 function sightedAsWritten(judged: Judged): void {
   const nameOf = ({ collection, key, dot }: Written): string => `${collection} ${dot} ${key}`;
   const committed = judged.journal.entries.filter(({ outcome }) => outcome === 'committed');
@@ -118,7 +119,8 @@ async function settled(judged: Judged): Promise<void> {
 }
 
 async function troublesIn({ cluster, jobs, replaced }: Judged): Promise<string[]> {
-  // If a table was replaced on the origin of a delta, no node may have the row any more. An operator would discard it.
+  // A delta carries only the changed columns. If the table was replaced on its origin, it is possible that no node has
+  // the whole row any more. An operator would discard such a dead letter.
   for (const node of cluster.servers)
     await query(
       node,

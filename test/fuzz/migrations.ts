@@ -27,9 +27,7 @@ export interface MigrationStep {
 export interface Migration {
   readonly kind: MigrationKind;
   readonly steps: readonly MigrationStep[];
-  /**
-   * The table that was replaced on one node. Rows that are written there have no versions until it is attached again.
-   */
+  /** The table that was replaced on one node. Rows written there have no versions until the table is attached again. */
   readonly replaced?: Table;
 }
 
@@ -87,7 +85,8 @@ function replaceTable(choice: Choice, tables: readonly Table[], nodes: number): 
     table.references.length === 0 &&
     !table.features.includes('referred to by a plain table') &&
     tables.every(({ references }) => references.every((reference) => reference.table !== table));
-  // The rows of a replaced table are not compared with what was written, so the first table, which is free, stays.
+  // Never replace the first table, which all nodes write: the rows of a replaced table are not compared with the
+  // writes.
   const table = tables.slice(1).find(isAlone);
   if (table === undefined) return { kind: 'replace table', steps: [] };
   const target = `public.${table.name}`;

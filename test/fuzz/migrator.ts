@@ -1,6 +1,6 @@
 /**
- * Runs migrations one after the other. A migration that has started is completed on all nodes, even after the time is
- * over.
+ * Runs migrations one after the other. A migration that has started is completed on all nodes, even after the signal
+ * aborts.
  */
 import pg from 'pg';
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -11,7 +11,7 @@ import type { MigrationKind, MigrationStep } from './migrations.ts';
 import type { Scenario } from './scenario.ts';
 import type { Table } from './tables.ts';
 
-/** A careful migration gives way to writers and tries again after these errors. */
+/** Lock timeout and deadlock. A careful migration gives way to writers, and tries again after these errors. */
 const waits = new Set(['55P03', '40P01']);
 /** These errors mean that the step was already done, if the connection was lost during an earlier attempt. */
 const isDone = new Set(['42701', '42710', '42P07', '42703', '42704', '42P01']);
@@ -51,7 +51,7 @@ export class Migrator {
         application_name: 'fuzz migration',
         options: '-c lock_timeout=1s',
       });
-      client.on('error', () => undefined); // the statement rejects
+      client.on('error', () => undefined); // the query gets the error too
       try {
         await client.connect();
         await client.query(sql);

@@ -1,6 +1,7 @@
 /**
- * Reads the rows of all nodes while the clients write, and remembers which content stood under which version. A wrong
- * delta leaves the versions equal, and the next write of the row may hide it before the round ends.
+ * Reads the rows of all nodes while the clients write, and records the content that each version had. A check at the
+ * end is not enough: a wrong delta (a change with only some columns) leaves the versions equal, and the next write of
+ * the row may hide the error.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { isConnectionError } from '#core/postgres/classify.ts';
@@ -15,7 +16,7 @@ export interface Sighting extends Written {
 }
 
 const pollMs = 250;
-/** A migration has renamed a column or replaced the table, or the reader was chosen to end a deadlock with it. */
+/** Errors that a migration causes: it has renamed a column, replaced the table, or deadlocked with the reader. */
 const migrating = new Set(['42703', '42P01', '40P01']);
 
 export class Sightings {

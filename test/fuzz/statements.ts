@@ -22,7 +22,7 @@ export type StatementKind =
   | 'lock'
   | ToastKind;
 
-/** Statements after which the last message of a key in the WAL calls a value unchanged, rightly or not. */
+/** Statements after which the last WAL message of a key reports a TOASTed value as unchanged, even if it did change. */
 const toastWeights = {
   'change toasted': 10,
   'change and touch': 5,
@@ -293,8 +293,8 @@ function rarerStatementOf(
             when ${isKey(table, key)} then ${slotOf(other)} else ${slotOf(key)} end where (${isKey(table, key)})
             or (${isKey(table, other)})`,
         };
-      // If the constraint is checked after each statement, applications remember both numbers and set one to null
-      // first.
+      // If the constraint is checked after each statement, an application swaps two slots in steps: it remembers both
+      // numbers, and first sets one of them to null.
       const remember = (name: string, of: readonly string[]): string =>
         `set_config('app.${name}', coalesce(${slotOf(of)}::text, ''), true)`;
       const put = (name: string, of: readonly string[]): string =>

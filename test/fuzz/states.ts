@@ -73,7 +73,7 @@ export async function statesOf(node: TestNode, table: Table): Promise<Map<string
   );
 }
 
-/** The state that the ledger checks. */
+/** The final state of a table on a node, which the ledger compares with the acknowledged writes. */
 export async function finalState(node: TestNode, table: Table): Promise<FinalState> {
   const versions = await query<FinalVersion>(
     node,

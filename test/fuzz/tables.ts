@@ -3,7 +3,7 @@
  *
  * Tables that refer to each other form a family. Constraints across rows cannot be guaranteed if several nodes are
  * written at once (docs/guides/existing-tables.md). So a family with such constraints is written on one node only, and
- * there no row may ever be set aside. All other families are written on every node.
+ * replication must never set one of its rows aside. All other families are written on every node.
  */
 import type { Choice } from '../harness/choice.ts';
 import { chooseType, columnTypes, toastedTypes } from './column-types.ts';
@@ -31,7 +31,7 @@ export interface Table {
   readonly keys: readonly (readonly string[])[];
   /** Columns that statements write, without the key, `mark` and the columns of references. */
   readonly columns: readonly Column[];
-  /** The columns among them whose values are nearly always stored out of line. */
+  /** Those of `columns` whose values are nearly always stored out of line. */
   readonly toasted: readonly Column[];
   readonly references: readonly Reference[];
   /** Whether the table has a column `slot` with unique numbers, and when the constraint is checked. */
@@ -43,7 +43,9 @@ export interface Table {
 }
 
 export interface TablesOptions {
-  /** Whether replication can prevent that triggers and foreign key actions run again. */
+  /**
+   * Whether replication may set `session_replication_role`, so that triggers and foreign key actions do not run again.
+   */
   readonly replicaRole: boolean;
   readonly families: number;
   readonly nodes: number;
@@ -216,7 +218,10 @@ class TableMaker {
     return columns;
   }
 
-  /** Deltas meet conflicts where all nodes write, so a free table always has these columns. */
+  /**
+   * Adds columns that are stored out of line. Their updates travel as deltas, without the unchanged values. A `free`
+   * table always gets these columns, because all nodes write it, so its deltas are involved in conflicts.
+   */
   #toasted(): Column[] {
     return Object.entries(toastedTypes).flatMap(([type, { sql, values }], at) => {
       if (!this.#has(type, this.#options.kind === 'free' ? 100 : 50)) return [];

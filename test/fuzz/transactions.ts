@@ -9,7 +9,7 @@ export type Step =
 export type Isolation = 'read committed' | 'repeatable read' | 'serializable';
 
 export interface Transaction {
-  /** The client and the number of the transaction. Rows have this name in `mark`. */
+  /** The client and the number of the transaction. The rows that it writes have this name in their column `mark`. */
   readonly name: string;
   readonly node: number;
   readonly isolation: Isolation;
@@ -40,7 +40,8 @@ export function chooseTransaction(choice: Choice, options: TransactionOptions): 
   const count = choice.chance(50) ? 1 : choice.between(2, 6);
   // Most transactions use only one table.
   const about = tables.length === 0 ? [] : choice.some(tables, choice.chance(60) ? 1 : 3);
-  // The first table has columns that are stored out of line. It gets more writes, so that its deltas meet each other.
+  // The first table has columns that are stored out of line. It gets more writes, so that its deltas (changes without
+  // the unchanged values) conflict with each other.
   if (about.length > 0 && choice.fork('first table').chance(30)) about[0] = tables[0]!;
   const steps: Step[] = [];
   let saved = false;

@@ -66,7 +66,7 @@ const verbs: readonly ((id: string) => Promise<{ status: number }>)[] = [
   () => gateway.send('POST', '/v1/collections/notes/search', { body: { embedding: [1], k: 1 } }),
 ];
 
-/** Runs every request for every key, a few at a time. Returns the longest time after leaving out the slowest ones. */
+/** Runs every request for every key, a few at a time. Returns the `share` quantile of their durations. */
 async function slowest(share = 0.99): Promise<number> {
   const work = ids.flatMap((id) => verbs.map((verb) => () => verb(id)));
   const took: number[] = [];
@@ -114,7 +114,7 @@ test('a repeat is answered at once by those who know what the first did, whoever
   const repeated = await send('consistency=one&timeoutMs=1000');
   expect(repeated.status).toBe(200);
   expect(versions(repeated.body)).toEqual(versions(first.body));
-  // A probe that was lost unnoticed would make the node count as silent during the next test.
+  // Wait until the gateway notices the silence. Otherwise a lost probe could open the breaker during the next test.
   await eventually('it is found out', async () => (await breaker()) === 'open');
   proxy.heal();
 });
@@ -125,7 +125,7 @@ test('a key that is reused for another body is refused, even if the nodes that k
       body: { vectors: [{ id, embedding }] },
       headers: { 'idempotency-key': `for ${id}` },
     });
-  // One by one. Requests that wait for a connection to a slow node go on without that node.
+  // Send the requests one by one. A request that has to wait for a connection to a slow node continues without it.
   const some = ids.slice(0, 3);
   for (const id of some) expect((await send(id, [3])).status).toBe(200);
   proxy.toClient.delayMs = 300;
@@ -143,7 +143,8 @@ test('a node that answers too late is as good as none, until it is quick again',
   expect(await slowest(0.9)).toBeLessThan(3 * usual + 100);
   // The breaker may be testing the node at this moment.
   expect(await breaker()).not.toBe('closed');
-  // Other gateways may still run their transactions on it, so this one must not take the locks elsewhere.
+  // Other gateways may still run their transactions on the slow node. So this gateway must not take the locks on
+  // another node.
   const operations = [{ op: 'get', collection: 'notes', ids: ['k0'], forUpdate: true }];
   const locking = await gateway.send('POST', '/v1/transactions/run?timeoutMs=500', { body: { operations } });
   expect(locking.body).toMatchObject({ code: 'transaction_aborted', reason: 'node' });
@@ -172,7 +173,7 @@ test('a probe that comes too late does not cost the server a new connection', as
 });
 
 test('a write at ALL waits while a node counts as lost only because a connection was', async () => {
-  // Finding out that the node is there takes this long for each round trip.
+  // The delay slows down each round trip that the gateway needs to find out that the node is still up.
   proxy.toClient.delayMs = 50;
   for (const id of ids.slice(0, 4)) {
     let isCut = false;

@@ -1,6 +1,6 @@
 /**
  * Counts the connections of a gateway to each node. Whatever the gateway does, there must never be more than the limit.
- * A running decision has one connection beside them.
+ * A cluster decision that is in progress may use one more connection.
  */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { setTimeout as pause } from 'node:timers/promises';
@@ -98,8 +98,8 @@ async function atOnce<T>(count: number, width: number, work: (at: number) => Pro
 }
 
 /**
- * Makes all writes to docs on the node slow until the end of the block. They keep their connections meanwhile, which
- * writes that wait for a lock do not.
+ * Makes all writes to docs on the node stall until the end of the block. A trigger sleeps, so the writes keep their
+ * connections. Writes that wait for a lock would release them.
  */
 async function blockWrites(place: number): Promise<AsyncDisposable> {
   const client = new pg.Client(fresh.nodes[place]!.url);
@@ -171,7 +171,7 @@ test('writes with a key do not depend on a node that has no connection free for 
   const stuck = Array.from({ length: 2 * requestsMost }, (_, at) =>
     upsert(`f${at}`, 'consistency=one&timeoutMs=6000'),
   );
-  // The key decides on which node the request is stored.
+  // The idempotency key decides which node stores the request, so try several keys.
   for (const key of ['a', 'b', 'c', 'd'])
     expect(
       await gateway.send('POST', `${other}/vectors?consistency=one`, {

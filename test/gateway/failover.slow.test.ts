@@ -74,7 +74,7 @@ test('writes and reads go on while a node is down, and it is used again when it 
     status: 'degraded',
     totalNodes: 3,
   });
-  // The other two are a majority.
+  // The other two nodes are a majority.
   expect(await gateway.send('PUT', '/v1/collections/half', { body: { dimension: 3 } })).toMatchObject({
     status: 201,
   });
@@ -107,7 +107,7 @@ test('a repeat on another node under the same key carries the same request', asy
     );
   expect(await requests(1)).toEqual(await requests(0));
   expect(await requests(0)).toHaveLength(1);
-  // A node that answers now remembers the request, so it is not written a third time.
+  // The nodes remember the request, so a third try writes nothing.
   const dots = async () => [await dotsOf(gateway, 0), await dotsOf(gateway, 1)];
   const before = await dots();
   const third = await upsert(gateway, ids, { key: 'k' });
@@ -141,11 +141,11 @@ test('a node whose commits do not come back gets writes last until they do, and 
   const during = await upsert(gateway, ids);
   expect(performance.now() - began).toBeLessThan(1000);
   expect(coordinatorsOf(during)).toEqual(['n1']);
-  // Each request with a key is first stored on one of the nodes.
+  // A request with an idempotency key is first stored on one of the nodes. That must not wait for the stalled node.
   for (const key of ['a', 'b', 'c', 'd', 'e', 'f'])
     expect((await upsert(gateway, [ids[1]!], { query: '?timeoutMs=1000', key })).status).toBe(200);
   expect((await gateway.send('GET', `${vectors}/${ids[1]}`)).status).toBe(200);
-  // Only one connection tests the node, however long that takes.
+  // The gateway tests the stalled node with only one connection, however long its commit takes.
   await delay(3000);
   const trials = await gateway.sql(2, `select from pg_stat_activity where application_name like '%commits'`);
   expect(trials).toHaveLength(1);
@@ -277,10 +277,11 @@ test('writes that queue for a far node when it falls silent go to another node, 
     const far = results.filter(({ coordinator }) => coordinator === 'n1').map(({ id }) => id);
     return far.length >= 5 && far.slice(0, 5);
   });
-  // The silence is noticed last if it begins just after a probe was answered. Probes are sent at whole seconds.
+  // The gateway needs longest to notice a silence that begins just after a probe was answered. Probes are sent at whole
+  // seconds.
   await delay(1520 - (Date.now() % 1000));
   proxy.blackHole();
-  // Two groups take the sessions. The later writes wait behind them.
+  // Two group commits occupy the sessions. The later writes wait behind them.
   const answers = await Promise.all(ids.map((id, at) => delay(20 * at).then(() => upsert(gateway, [id]))));
   expect(answers.map(({ status, body }) => body.code ?? status)).toEqual(ids.map(() => 200));
 });
@@ -304,7 +305,7 @@ test('a write that reached a frozen node is not done when the node continues', a
   const written = await upsert(gateway, ids, { query: '?timeoutMs=60000' });
   servers.nodes[0]!.signal('SIGCONT');
   expect(written.body.results.every((result) => result.coordinator === 'n2')).toBe(true);
-  // It has read everything that it was sent when it finds that the gateway has gone.
+  // A session ends when it finds that the gateway has disconnected. By then it has read everything that was sent.
   await eventually('the session of the write has ended', async () => {
     const left = await sessions();
     return old.some((pid) => !left.includes(pid));

@@ -38,6 +38,6 @@ test('a batch of 1.5 MB over gRPC takes a few trips', async () => {
   proxy.toServer.delayMs = proxy.toClient.delayMs = oneWayMs;
   await upsert(1);
   const far = await timed(500);
-  // With windows of 64 KiB it would be 24 round trips.
+  // With flow control windows of 64 KiB, the message would take 24 round trips.
   expect((far - near) / tripMs).toBeLessThan(12);
 });

@@ -1,6 +1,6 @@
 /**
- * No request may hold the gateway's event loop for 250 ms: neither a hostile one nor the largest that is allowed. The
- * time is that of the processor, so a busy machine does not matter. PGQUORUM_TEST_VERBOSE=1 prints it.
+ * No request may block the gateway's event loop for 250 ms: neither a hostile one nor the largest that is allowed. The
+ * test measures processor time, so a busy machine does not matter. PGQUORUM_TEST_VERBOSE=1 prints the times.
  */
 import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -23,7 +23,7 @@ function parsingMs(): number {
   return (user + system) / 1000;
 }
 
-/** The promise holds for a processor that needs at most 50 ms for that. A slower one gets more time in proportion. */
+/** The limit is 250 ms if `parsingMs` is at most 50 ms. A slower processor gets more time in proportion. */
 const turnMsMax = 250 * Math.max(1, Math.min(parsingMs(), parsingMs(), parsingMs()) / 50);
 const mega = 1_000_000;
 
@@ -63,7 +63,7 @@ beforeAll(async () => {
         'PUT',
       ),
     ).toBe('ok');
-  // The first message loads the package.
+  // The first MCP message loads the MCP package. Do that before the measurements.
   await tool('list_collections', '{}');
 });
 
@@ -102,7 +102,7 @@ const rpc = (method: string, ...fields: Buffer[]): Promise<string> =>
     );
   });
 
-/** A field of a message. The messages are made by hand, because a library would take longer than the gateway. */
+/** Encodes a protobuf field. Messages are built by hand, because a library would take longer than the gateway does. */
 const field = (id: number, ...parts: (Buffer | string)[]): Buffer =>
   protobuf.Writer.create()
     .uint32((id << 3) | 2)
@@ -366,8 +366,8 @@ const cases: [name: string, outcome: string, request: () => Promise<string>][] =
 ];
 
 /**
- * The host of a virtual machine can stall a process that touches new memory, and that counts as its processor time. It
- * only ever adds time. So a request gets three tries, and one that needs too much itself fails in all of them.
+ * The host of a virtual machine can stall a process that touches new memory, and the stall counts as processor time.
+ * Stalls only add time, so a request gets three tries. A request that is really too slow fails in all three.
  */
 async function longestTurnMs(request: () => Promise<void>): Promise<number> {
   let leastMs = Infinity;

@@ -46,7 +46,7 @@ async function call(gateway: TestGateway, who: string): Promise<Refusal | null> 
   );
 }
 
-/** Reads the metrics. */
+/** Returns how many requests run and how many wait, according to the metrics. */
 async function requests(gateway: TestGateway): Promise<string> {
   const text = (await gateway.send('GET', '/metrics', as('bob'))).body as string;
   const of = (state: string) =>
@@ -149,7 +149,7 @@ describe('a gateway that works on three requests at once and has two wait', () =
     await using _locked = await lock('pgquorum.node');
     socket.end(`POST /v1/collections/unknown/search HTTP/1.1\r\n${head}\r\n\r\n{}`).resume();
     await once(socket, 'close');
-    // This request waits for the same probe.
+    // This request waits for the same answer from the nodes as the first one.
     await gateway.send('GET', '/v1/collections/unknown/vectors/a?timeoutMs=1', as('alice'));
     await noneRuns();
   });
@@ -159,7 +159,7 @@ describe('a gateway that works on three requests at once and has two wait', () =
     let closed: Promise<void>;
     {
       await using _blocked = await lock('docs');
-      // One more than the gateway accepts. When one was refused, all others have been accepted.
+      // One request more than the gateway accepts. As soon as one is refused, all others have been accepted.
       sent = crowd.map((who) => write(gateway, who, who));
       expect((await Promise.race(sent)).status).toBe(503);
       closed = gateway.gateway.close();
@@ -195,7 +195,7 @@ test('requests that wait for other zones leave the slots to those that do not', 
         .call('Vectors', 'Delete', { collection: 'docs', ids: ['other'], options: { consistency: 'all' } })
         .catch(() => undefined),
     ];
-    // The request for the metrics runs too.
+    // The request for the metrics also counts as running.
     await eventually('all have arrived', async () => (await requests(gateway)) === '3 run, 2 wait');
     expect((await send('bob', 'POST', 'free/vectors?consistency=one&', { vectors })).status).toBe(200);
     expect(await requests(gateway)).toBe('3 run, 2 wait');

@@ -1,4 +1,4 @@
-/** Loaded into a process under test. Reports the most processor time that passed between two rounds of timers. */
+/** Loaded into a process under test. Reports the longest processor time between two timer ticks of its event loop. */
 const usedMs = () => {
   const { user, system } = process.threadCpuUsage();
   return (user + system) / 1000;

@@ -4,7 +4,7 @@
  * But no process may end, no answer may be a 500, and nothing but log lines may be printed. Afterwards the cluster is
  * healthy, has every acknowledged write, and the processes have given back their connections and their memory.
  *
- * The starving takes a minute, and twenty for each change log in the long form.
+ * The starving takes one minute. In the long form it takes twenty minutes for each change log.
  *
  *   PGQUORUM_TEST_SEED=<seed>               repeats the random choices, but not the timing
  *   PGQUORUM_TEST_STARVATION_SECONDS=<n>    how long the starving takes
@@ -36,7 +36,9 @@ const connectionsPerNode = 8;
 /** Two of the connections are only for probes. */
 const poolMax = connectionsPerNode - 2;
 const requestsPerSecond = 25;
-/** What a process sets up when a path runs for the first time stays. The limit is the same for a run of any length. */
+/**
+ * The allowed growth of memory, for a run of any length. A process keeps what it allocates when a code path first runs.
+ */
 const bytesMoreMax = 10 * 1024 * 1024;
 
 interface Usage {
@@ -77,7 +79,7 @@ async function run(servers: Servers, named: ReadonlyMap<string, AppProcess>): Pr
   const prng = new Prng(seed);
   const callers = new Callers(gateway, prng);
   const end = new AbortController();
-  // A slow machine may get nothing done during the hardships. There must be writes that could be lost.
+  // First wait for some acknowledged writes that could be lost. A slow machine may complete none during the faults.
   const starving = eventually('some writes are acknowledged', () => callers.acknowledged.length >= 5)
     .then(() => starve({ servers: servers.nodes, apps }, prng, AbortSignal.timeout(seconds * 1000)))
     .finally(() => end.abort());
@@ -88,7 +90,7 @@ async function run(servers: Servers, named: ReadonlyMap<string, AppProcess>): Pr
   for (const app of apps) app.checkRunning();
   expect(callers.wrong.slice(0, 20)).toEqual([]);
   expect([...named.keys()].flatMap((name) => complaintsIn(logOf(servers, name)))).toEqual([]);
-  // The run was hard enough.
+  // Checks that the run was hard enough: every kind of fault happened, and some callers left or timed out.
   expect(Object.keys(hardships).sort()).toEqual(hardshipNames.toSorted());
   expect(Object.keys(callers.outcomes)).toEqual(expect.arrayContaining(['200', 'left', 'timeout']));
 
@@ -156,7 +158,7 @@ const healthy = (http: string): Promise<void> =>
     expect(health.problems).toEqual([]);
   });
 
-/** Lines that are not log lines, such as warnings of Node, and errors that only a mistake of ours can cause. */
+/** Returns lines that are not log lines, such as warnings of Node, and errors that only a bug in pgquorum can cause. */
 function complaintsIn(logFile: string): string[] {
   const mistake = /"type":"(Type|Range|Reference)Error"|"msg":"request failed"|^\{"level":60/;
   const lines = readFileSync(logFile, 'utf8').split('\n').slice(0, -1);
@@ -165,8 +167,8 @@ function complaintsIn(logFile: string): string[] {
 }
 
 /**
- * No request keeps its place or its connection, no pool has become smaller, and no session is left in a transaction or
- * behind a lock.
+ * Checks that no request still holds a slot or a connection, that no pool has become smaller, and that no session is in
+ * a transaction or waits for a lock.
  */
 const nothingIsBusy = (http: string, servers: readonly TestServer[]): Promise<void> =>
   passes('nothing is busy', async () => {

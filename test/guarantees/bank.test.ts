@@ -1,4 +1,4 @@
-/** Transactions arrive whole, and in the order of their origin. The chaos run has these tables under load. */
+/** Transactions arrive whole, and in the order of their origin. The chaos run tests the same tables under load. */
 import { expect, test } from '@jest/globals';
 import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
@@ -29,7 +29,7 @@ test('a row lock holds back its whole transaction, and the later ones of the sam
 
   await holder.query('begin; select from accounts where id = 1 for share');
   await write(cluster, 'transfer(0, 0, 1, 30, false)', 'transfer(0, 2, 3, 5, false)', 'add_line(0, 7)');
-  // The order has nothing to do with the accounts, so its line passes.
+  // The tables of orders are not linked to `accounts`, so the new order line is applied while the transfers wait.
   expect(await shown()).toEqual({ faults: [], transfers: 0, lines: 2 });
 
   await holder.query('select from orders for no key update');

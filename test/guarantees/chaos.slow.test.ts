@@ -4,7 +4,7 @@
  *
  *   PGQUORUM_TEST_SEED=<seed>    repeats the choices, but not the timing
  *   PGQUORUM_TEST_LOG=kafka      changes travel through a broker, which has faults too
- *   PGQUORUM_TEST_ACTS=<regexp>  plays only the acts with such a fault
+ *   PGQUORUM_TEST_ACTS=<regexp>  runs only the acts (phases) that have a matching fault
  */
 import { expect, test } from '@jest/globals';
 import { actsOf, available, finish, play, startChaosCluster, workloads } from '../harness/chaos.ts';

@@ -1,6 +1,6 @@
 /**
- * A small chaos run for what the large one lacks: changes also travel through Kafka, and our role may neither use
- * replication origins nor set session_replication_role. So foreign keys also act on replicated rows.
+ * A small chaos run for cases that the large run does not cover: changes also travel through Kafka, and our role may
+ * neither use replication origins nor set session_replication_role. So foreign keys also act on replicated rows.
  */
 import { test } from '@jest/globals';
 import { changeLogs } from '#testing/change-logs.ts';

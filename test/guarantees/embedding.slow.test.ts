@@ -1,4 +1,4 @@
-/** Three regions write texts by SQL, while the holder of the lease is killed again and again. */
+/** Three regions write texts by SQL, while the process that holds the embedding lease is killed again and again. */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { expect, test } from '@jest/globals';
 import { EmbeddingEndpoint } from '#testing/embedding-endpoint.ts';
@@ -7,7 +7,7 @@ import { embedded, queuesAreEmpty } from '../embedding/rows.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { attachTable, openConflicts } from '../merging/tables.ts';
 
-/** The place of the node that has written the newest embedding. */
+/** The index of the node that has written the newest embedding. */
 async function lastEmbedder(cluster: Cluster): Promise<number | undefined> {
   const sql = `select from pgquorum.node n where n.number = (select v.origin from pgquorum.version_article v
     where pgquorum.derived_from(v.request, v.counter) is not null order by v.hlc desc limit 1)`;
@@ -31,7 +31,8 @@ test('each text ends with the embedding of its last version, and is paid for onc
   await attachTable(cluster, 'article', { columns, conflicts: { strategy: 'vector-clock' } });
   await cluster.insist('PATCH', '/v1/collections/article', { embedder: { column: 'body' } });
 
-  // A region inserts rows, and edits its own recent ones, often while they are being embedded. All write `shared`.
+  // Each region inserts rows and edits its own recent ones, often while they are being embedded. All regions also write
+  // the `shared-` rows.
   let [isOver, written] = [false, 0];
   const edits = new Map<string, number>();
   const writers = cluster.places.map(async (place) => {
@@ -70,6 +71,6 @@ test('each text ends with the embedding of its last version, and is paid for onc
   expect((await openConflicts(cluster, 'article')).filter(isOwn)).toEqual([]);
   process.stderr.write(`${written} texts were written, and ${endpoint.texts.length} were sent\n`);
   expect(endpoint.texts.length).toBeLessThanOrEqual(1.1 * written);
-  // Texts that were replaced in time are never sent, which must not hide others that are sent twice.
+  // A text that was replaced early is never sent. That could hide texts that were sent twice, so check them separately.
   expect(endpoint.texts.length).toBeLessThanOrEqual(1.1 * new Set(endpoint.texts).size);
 });

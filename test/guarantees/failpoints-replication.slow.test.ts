@@ -34,7 +34,7 @@ async function makeCollection(cluster: Cluster): Promise<void> {
   });
   const made = async (place: number): Promise<number> =>
     (await cluster.query(place, 'select from pgquorum.collection')).length;
-  // It is decided, so the second node may have created it by itself already.
+  // The cluster has decided to create the collection, so the second node may already have it too.
   expect(await made(0)).toBe(1);
   await cluster.query(
     0,

@@ -1,7 +1,7 @@
 /**
- * Faults of the links that the chaos run leaves alone: those of a replicator to its own node, and to the broker. A link
- * that falls silent is never reset here. The programs must notice that within a limited time, health must report it
- * meanwhile, and no connection may be left over.
+ * Faults of the links that the chaos run does not cover: from a replicator to its own node, and to the broker. A link
+ * that drops all packets is never reset here. The programs must notice the silence within a limited time, health must
+ * report it meanwhile, and no connection may be left over.
  */
 import { readFileSync } from 'node:fs';
 import { expect, test } from '@jest/globals';
@@ -35,7 +35,7 @@ async function stuckEdges(replicator: Program): Promise<number> {
   return codes.reduce((sum, code) => sum + metricIn(text, 'pgquorum_problems', { code })!, 0);
 }
 
-/** Starts the programs, each with its own links to the nodes. Returns the links of each, the replicators first. */
+/** Starts the programs, each with its own links to the nodes. Returns the links per program, the replicators first. */
 async function startPrograms(cluster: Cluster): Promise<FaultProxy[][]> {
   await cluster.initialize();
   const all = [];
@@ -70,7 +70,7 @@ async function survives(
   await silence();
   for (const link of links) link.heal();
   await recovers();
-  // A few connections may just be opened.
+  // Allow a few more connections than before, because some may be opening at this moment.
   await eventually('no connection is left over', () => {
     expect(links.map(({ open }, at) => open - before[at]!).filter((more) => more > 3)).toEqual([]);
     return true;
@@ -123,7 +123,7 @@ withKafka('in the long form, the same holds for the links to the broker', async 
     link.blackHole();
     for (const replicator of cluster.replicators)
       await eventually('the metrics report it', async () => (await stuckEdges(replicator)) > 0, noticed);
-    // Connections without an answer are closed, and the new ones get no answer either.
+    // The programs close connections that get no answer, and open new ones, which get no answer either.
     const before = link.opened;
     await eventually('the silence is noticed', () => link.opened > before, noticed);
   });

@@ -46,7 +46,7 @@ const docs = '/v1/collections/docs';
 const row = (id: string, metadata: object) => ({ id, embedding: [1, 2], metadata });
 const post = (path: string, body?: unknown, headers = {}) => gateway.send('POST', path, { body, headers });
 
-/** Writes rows without a key, to all nodes. */
+/** Writes rows to all nodes, without an idempotency key. */
 const put = (ids: readonly string[], metadata: object, collection = 'docs') =>
   eventually('all nodes have the rows', async () => {
     const vectors = ids.map((id) => row(id, metadata));
@@ -67,11 +67,11 @@ async function commit(operations: readonly object[], headers: Headers): Promise<
 }
 
 interface Case {
-  /** Whether the row with the id of the case exists before the first try. It is always written after that. */
+  /** Whether the row with the id of the case exists before the first try. After that try, the test always writes it. */
   readonly exists?: true;
   readonly before?: (id: string) => Promise<unknown>;
   readonly send: (id: string, headers: Headers) => Promise<Answer>;
-  /** Of the first try. Default: 200. */
+  /** The HTTP status of the first try. Default: 200. */
   readonly status?: number;
 }
 
@@ -88,7 +88,7 @@ const deleteWhere: Case['send'] = (id, headers) =>
   post(`${docs}/vectors/delete`, { filter: { id } }, headers);
 const committedAs = new Map<string, string>();
 
-/** By the id of the operation. */
+/** The cases for each operation id of the API. */
 const cases: Record<string, Record<string, Case>> = {
   upsertVectors: { upsert: { send: upsert }, skipped: { exists: true, send: upsert } },
   deleteVectors: {
@@ -155,7 +155,8 @@ const cases: Record<string, Record<string, Case>> = {
     post('/v1/transactions/run', { operations: [clear(id)] }, headers),
   ),
   acquireLease: {
-    // A request that is not known as a repeat gets `lease_held`. The epoch may differ: a failover can end the lease.
+    // A repeat that is not recognized gets `lease_held`. The epoch is not compared, because a failover can end the
+    // lease.
     lease: { send: (id, headers) => post(`/v1/leases/${id}`, { holder: 'me', ttlMs: 600_000 }, headers) },
   },
 };
@@ -167,7 +168,7 @@ test('each operation that takes an idempotency key has a case', () => {
   expect(Object.keys(cases).toSorted()).toEqual(keyed.map(({ id }) => id).toSorted());
 });
 
-/** What must be the same in the answer to a repeat. */
+/** The parts of an answer that must be the same when the request is repeated. */
 function gist({ status, body }: Answer): unknown[] {
   const text = typeof body === 'string' ? body.trim().split('\n').at(-1)! : JSON.stringify(body);
   const pattern = /"(id|count|written|failed|code|holder)":("[^"]*"|\d+)/g;
@@ -196,7 +197,7 @@ const allAreUp = () =>
   );
 
 test('a repeat gets the first answer with each node down in turn, and fails without a majority', async () => {
-  // The key of a write by filter chooses the node that stores its record first.
+  // For a write by filter, the idempotency key decides which node stores its record first. So try three keys.
   const tries = Object.values(cases)
     .flatMap((some) => Object.entries(some))
     .flatMap(([name, one]) =>
@@ -218,7 +219,7 @@ test('a repeat gets the first answer with each node down in turn, and fails with
     const view = body as { state: string; home: string };
     return view.state === 'done' && view;
   });
-  // A request that runs again changes these rows.
+  // If a repeated request were executed again, it would change these rows.
   for (const { id } of tries) await put([id], { id, by: 'a later write' });
   const others = async (node: TestServer) => (await stateOf(node)).filter((one) => !one.startsWith('probe '));
   const state = await others(servers.nodes[0]!);
@@ -226,7 +227,7 @@ test('a repeat gets the first answer with each node down in turn, and fails with
   for (const node of servers.nodes) {
     await node.stop();
     for (const { id, send } of tries) {
-      // Only its node can show a job.
+      // Only the node that stores a job can return it.
       const isHidden = id === 'job-1' && job.home === node.name;
       const answer = await eventually(`${id} is answered without ${node.name}`, async () => {
         const one = await send(id, headersOf(id, true));
@@ -243,7 +244,7 @@ test('a repeat gets the first answer with each node down in turn, and fails with
   }
   for (const id of ['increment-1', 'deposit-1']) expect(await viewsOf(id)).toEqual({ views: 1 });
 
-  // The node that is left has no record, as if the change log had not brought them yet.
+  // The remaining node has no request records, as if the change log had not delivered them yet.
   const [left, ...down] = servers.nodes;
   await query(left!, 'delete from pgquorum.request_record');
   await Promise.all(down.map((node) => node.stop()));

@@ -71,7 +71,7 @@ const behind = [20, 10, 0];
         retries: 100,
         deadlineMs: 300_000,
       });
-    // The first try stays in the region that is cut off, with a later time than the retry would get.
+    // The first try stays in the region that is cut off. Its timestamp is later than the one that the retry would get.
     const firstTryApart = async (): Promise<void> => {
       expect((await upsert(apart, 'begun-apart', false, 1500)).status).toBeGreaterThan(500);
       await eventually(
@@ -80,7 +80,8 @@ const behind = [20, 10, 0];
       );
       await remove('begun-apart');
     };
-    // The retry comes to that region before the first try does, and before its gateway knows that it is cut off.
+    // The retry reaches the isolated region before the first try is replicated there, and before the gateway of that
+    // region knows that it is cut off.
     const retryApart = async (): Promise<void> => {
       expect((await upsert(apart, 'retried-apart', true, 8000)).status).toBeGreaterThan(500);
     };

@@ -39,7 +39,7 @@ import { tallies } from './workloads/tallies.ts';
 export const workloads: readonly Workload[] = [
   keys,
   searches,
-  // A truncate would wait for a backup, and all writers of its table would wait behind it.
+  // No `truncate` here: it would wait for a running backup, and all writers of its table would wait behind it.
   contended({ truncates: false }),
   shop,
   orderedWrites,
@@ -90,7 +90,10 @@ export const faults: Readonly<Record<string, Fault | undefined>> = {
   'writers handed over': writersHandedOver,
 };
 
-/** Faults that happen together. They hit the node at `place`, or one that the seed chooses. */
+/**
+ * A group of faults that are injected together. They hit the node with the index `place`, or by default the next node
+ * in rotation.
+ */
 export interface Act {
   readonly faults: readonly string[];
   readonly place?: number;
@@ -99,9 +102,10 @@ export interface Act {
 export const backupAct: Act = { faults: ['changes parked during a backup'] };
 
 /**
- * Each kind of fault once, in an order that the seed chooses. The first node runs the transactions. Backups begin near
- * the end, because most acts would begin a new one, and that takes longer than the act. A removed node cannot return,
- * so each round has a spare database of its own that joins and leaves, as long as there is one.
+ * Returns the acts of one round: each kind of fault once, in an order that the seed chooses. The first node runs the
+ * transactions, so several acts target it. Backups begin near the end, because most acts would trigger a new backup,
+ * which takes longer than the act. A removed node cannot return. So each round uses another spare database that joins
+ * and leaves, until no spare is left.
  */
 export function actsOf({ cluster, choice, initialNodes }: Run, round = 0): Act[] {
   const spare = initialNodes.length + round;
@@ -134,11 +138,11 @@ export function actsOf({ cluster, choice, initialNodes }: Run, round = 0): Act[]
 }
 
 export interface Tempo {
-  /** Kinds of work that must go on during each act. */
+  /** The kinds of work that must still succeed during each act. */
   readonly available: readonly string[];
-  /** The least time of an act, and of the pause after it. */
+  /** Returns the minimum duration of an act, and of the pause after it. */
   readonly timesMs?: (choice: Choice) => readonly [number, number];
-  /** The place of a replicator that is never killed, because a restart would hide a leak of memory. */
+  /** The index of a replicator that is never killed, because a restart would hide a memory leak. */
   readonly spared?: number;
 }
 
@@ -150,13 +154,13 @@ export const available = [
 ];
 
 /**
- * An act lasts until the others have done work without its node. It is over when all kinds of work go on again. So a
- * slow machine takes longer, and does the same.
+ * Injects the faults of each act. The faults last until the clients have completed some work despite them. The next act
+ * begins when all kinds of work succeed again. So a slow machine takes longer, but tests the same things.
  */
 export async function play(run: Run, acts: readonly Act[], tempo: Tempo): Promise<void> {
   let place = run.choice.of(run.initialNodes);
   for (const act of acts) {
-    // A node that fails again and again returns later each time. So the nodes take turns.
+    // Rotate through the nodes, because a node that fails repeatedly is taken back into use later each time.
     place = act.place ?? (place + 1) % run.initialNodes.length;
     if (place === tempo.spared && act.faults.includes('replicator killed')) place += 1;
     const [lastsMs, pauseMs] = tempo.timesMs?.(run.choice) ?? [0, 0];
@@ -165,7 +169,7 @@ export async function play(run: Run, acts: readonly Act[], tempo: Tempo): Promis
       act.faults.map((name) => faults[name] ?? run.faults[name]!),
       place,
       async () => {
-        // The only broker is needed for all replication.
+        // If there is only one broker, its failure stops all replication. Then only writes at ONE can succeed.
         const isStalled = run.cluster.ownBrokers.length === 1 && act.faults[0]!.startsWith('broker');
         await Promise.all([
           run.goesOn(isStalled ? ['contended writes'] : tempo.available, 2),

@@ -1,6 +1,6 @@
 /**
- * Random choices from a seed. Each part of a scenario uses its own fork, which is named after the part. So leaving out
- * one part does not change the others.
+ * Random choices from a seed. Each part of a scenario forks its own generator, which is named after the part. So
+ * leaving out one part does not change the choices of the others.
  */
 import { Prng } from '../simulation/prng.ts';
 

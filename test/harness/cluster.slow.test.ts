@@ -1,4 +1,4 @@
-/** Other tests rely on the cluster to notice what goes wrong. */
+/** Tests the test cluster itself, because other tests rely on it to notice a crashed program. */
 import { expect, test } from '@jest/globals';
 import { eventually } from '#testing/wait.ts';
 import { startCluster } from './cluster.ts';

@@ -49,7 +49,7 @@ import { Program, type Env } from './program.ts';
 export interface ClusterOptions extends FreshNodesOptions {
   /** The number of nodes at the start. Default: 3. */
   readonly count?: number;
-  /** The number of further databases, which are no nodes yet. */
+  /** The number of additional databases that are not nodes yet. They can join later. */
   readonly spare?: number;
   /** Gives each database a server of its own. */
   readonly servers?: true | Pick<ServersOptions, 'settings' | 'environment' | 'fsync'>;
@@ -58,27 +58,30 @@ export interface ClusterOptions extends FreshNodesOptions {
   readonly log?: LogName;
   /** Default: `shared`. */
   readonly brokers?: BrokerChoice;
-  /** The region of each database, which is also its zone. True: each has a region of its own, with its name. */
+  /** The region of each database, which is also its zone. True: each database gets its own region, named after it. */
   readonly regions?: true | readonly string[];
-  /** Sets the distances before a program starts. One that has measured a node as near keeps treating it as near. */
+  /**
+   * Sets the latencies between regions before any program starts. A program that has once measured a node as near keeps
+   * treating that node as near.
+   */
   readonly shape?: (regions: Regions<Endpoint>) => void;
   /** Each value overrides fields of `testDefinition`. */
   readonly collections?: Readonly<Record<string, Partial<CollectionDefinition>>>;
-  /** One replicator for all nodes, which is the default, or one for each. With regions, each has its own. */
+  /** One replicator for all nodes (the default), or one for each node. With regions, the default is `each`. */
   readonly replicators?: 'one' | 'each' | 'none';
   /** Default: 1. With regions, the first gateway is in the first region, and so on. */
   readonly gateways?: number;
   /** Which programs run as child processes. */
   readonly children?: 'replicators' | 'gateways' | 'all';
-  /** Starts a child again if it has crashed, or could not start because a node was down. */
+  /** Restarts a child process that has crashed, or that could not start because a node was down. */
   readonly supervised?: boolean;
-  /** Settings of all programs. Unless they say otherwise, the default consistency level is ONE. */
+  /** Settings for all programs. The default consistency level is ONE, unless it is set here. */
   readonly env?: Env;
   /** Further settings of the replicators. */
   readonly replicatorEnv?: Env;
   /**
-   * False: the test calls `start`, or starts the programs itself. Until then the databases are no nodes. `gateways`:
-   * the test starts only the replicators itself.
+   * False: the test calls `start`, or starts the programs itself. Until then the cluster is not initialized.
+   * `gateways`: only the gateways are started, and the test starts the replicators itself.
    */
   readonly started?: boolean | 'gateways';
   /** Databases that the test has prepared, instead of new ones. */
@@ -90,7 +93,7 @@ export interface ProgramChoice {
   readonly beside?: number;
   readonly env?: Env;
   readonly isChild?: boolean;
-  /** The folder of another build. */
+  /** Runs the program from the build in this folder, instead of the current build. */
   readonly root?: string;
 }
 
@@ -102,7 +105,7 @@ export interface JobBody {
   readonly error?: { readonly code: string; readonly detail: string };
 }
 
-/** The environment of the tests deletes these folders, unless a test has failed. */
+/** The Jest environment deletes the folders in this list, unless a test has failed. */
 const logFolders = (globalThis as Record<symbol, string[] | undefined>)[Symbol.for('pgquorum.logFolders')];
 
 /** Resolves when all programs run. Their edges may not be ready yet: see `healthy`. */
@@ -144,13 +147,13 @@ export class Cluster implements AsyncDisposable {
   readonly name: string;
   /** All databases, also the spare ones. */
   readonly nodes: readonly TestNode[];
-  /** The places of the databases that are nodes. A program has these in its settings from its next start. */
+  /** The indexes of the databases that are currently nodes. A program sees a change of this list at its next start. */
   places: readonly number[];
-  /** The first nodes with their numbers, as functions of the core take them. */
+  /** The initial nodes with their node numbers, in the form that the functions of libs/core expect. */
   numbered: readonly ClusterNode[] = [];
   readonly replicators: Program[] = [];
   readonly gateways: Program[] = [];
-  /** Has the logs. Tests may put their own files there. */
+  /** The folder for the logs. Tests may also put their own files there. */
   readonly folder = mkdtempSync(join(tmpdir(), 'pgquorum-logs-'));
   readonly #options: ClusterOptions;
   readonly #parts: Parts;
@@ -237,7 +240,10 @@ export class Cluster implements AsyncDisposable {
     return this.#parts.endpoints?.[place]!.region ?? missing('regions');
   }
 
-  /** The address of a database: the direct one, or the one for a program in the region of the node `from`. */
+  /**
+   * Returns the address of a database. With `from`, it is the address of the proxy that a program in the region of the
+   * node `from` must use.
+   */
   address(place: number, from?: number): NodeAddress {
     const { regions, weights } = this.#options;
     const { name, zone } = this.nodes[place]!;
@@ -255,7 +261,10 @@ export class Cluster implements AsyncDisposable {
     return this.places.map((place) => this.address(place, from));
   }
 
-  /** The settings of a program, such as the command line. With regions, it runs in that of the node `beside`. */
+  /**
+   * Returns the environment for a program, such as the CLI. With regions, the program runs in the region of the node
+   * `beside`.
+   */
   env(beside?: number): Record<string, string> {
     const isRegional = this.#options.regions !== undefined && beside !== undefined;
     const brokers = this.#parts.network.brokersFor(isRegional ? this.regionOf(beside) : undefined);
@@ -273,7 +282,7 @@ export class Cluster implements AsyncDisposable {
     };
   }
 
-  /** Defines a further program without starting it. It ends with the cluster. */
+  /** Defines an additional program without starting it. The program ends with the cluster. */
   program(app: 'gateway' | 'replicator', { beside, env, isChild, root }: ProgramChoice = {}): Program {
     const { children, replicatorEnv, supervised = false } = this.#options;
     const node = beside === undefined ? undefined : this.nodes[beside]!.name;
@@ -295,7 +304,9 @@ export class Cluster implements AsyncDisposable {
     return program;
   }
 
-  /** A client of the gateway with this index. It follows the gateway through restarts. */
+  /**
+   * Returns a client of the gateway with this index. The client still works after the gateway restarts on a new port.
+   */
   client(at = 0, options: Partial<ClientOptions> = {}): PgquorumClient {
     const url = 'http://gateway';
     const following: typeof fetch = (input, init) =>
@@ -309,13 +320,13 @@ export class Cluster implements AsyncDisposable {
     return (await this.gateway.send(method, path, body === undefined ? {} : { body })).body as T;
   }
 
-  /** For a request that may be repeated, and must succeed. `call` would return an error like any other answer. */
+  /** Sends a request that is safe to retry, and throws if it fails. `call` would return the error as a normal body. */
   async insist(method: string, path: string, body?: unknown): Promise<void> {
     const answer = await this.#answered(method, path, body);
     if (answer.status >= 300) throw new Error(`${method} ${path}: ${JSON.stringify(answer.body)}`);
   }
 
-  /** Repeats the request, because on a busy machine the gateway may assume that a node is down. */
+  /** Retries after status 503 or 504, because on a busy machine the gateway may wrongly assume that a node is down. */
   #answered(method: string, path: string, body: unknown): Promise<{ status: number; body: unknown }> {
     return eventually(`${method} ${path} is answered`, async () => {
       const found = await this.gateway.send(method, path, body === undefined ? {} : { body });
@@ -328,7 +339,7 @@ export class Cluster implements AsyncDisposable {
     return (await (await fetch(`${this.gateways[0]!.url}/v1/jobs/${id}`)).json()) as JobBody;
   }
 
-  /** Waits until the job has ended, in whatever way. */
+  /** Waits until the job is done, has failed or is cancelled. */
   finished(id: string, options?: WaitOptions): Promise<JobBody> {
     const ended = async (): Promise<JobBody> => {
       const job = await this.job(id);
@@ -362,19 +373,19 @@ export class Cluster implements AsyncDisposable {
     return this.use(Object.assign(client, { [Symbol.asyncDispose]: () => client.end() }));
   }
 
-  /** Disposes of something, such as a workload, before the cluster ends. */
+  /** Registers a resource, such as a workload, to be disposed before the programs of the cluster end. */
   use<T extends AsyncDisposable>(user: T): T {
     return this.#users.use(user);
   }
 
-  /** Disposes of the sessions, and of all that was given to `use`. */
+  /** Disposes of the sessions, and of all resources that were registered with `use`. */
   endUsers(): Promise<void> {
     const users = this.#users;
     this.#users = new AsyncDisposableStack();
     return users.disposeAsync();
   }
 
-  /** Disposes of something that the programs need, such as a proxy, after they have ended. */
+  /** Registers a resource that the programs need, such as a proxy, to be disposed after they have ended. */
   outlasting<T extends AsyncDisposable>(thing: T): T {
     return this.#parts.stack.use(thing);
   }
@@ -386,7 +397,7 @@ export class Cluster implements AsyncDisposable {
     const replicas = Array.from({ length: replicationFactor === undefined ? 0 : shards }, (_, shard) =>
       nodes.map((_, at) => nodes[(shard + at) % nodes.length]!.name).slice(0, replicationFactor),
     );
-    // On a busy machine, connecting may take longer than a change of the collections allows.
+    // Retry, because on a busy machine connecting to a node may exceed the time limit for creating a collection.
     const outcome = await eventually(`collection ${name} is created`, () =>
       createCollection({ nodes, name, definition, place: () => replicas }).catch((cause: Error) => {
         if (isPgquorumError(cause) && cause.code === 'replicas_unavailable') throw cause;
@@ -441,7 +452,7 @@ export class Cluster implements AsyncDisposable {
       `select number, (pg_current_wal_insert_lsn() - '0/0'::pg_lsn)::bigint::text as lsn, ${edgesIndexSql} as index
        from pgquorum.node`,
     );
-    // On an idle node, only a heartbeat moves the positions further.
+    // On an idle node, only a heartbeat advances the positions that its peers have applied.
     await this.everywhere('update pgquorum.heartbeat set at = clock_timestamp()');
     const sql = `select from (values ($1::int, $2::bigint, $3::bigint)) b(origin, position, index)
       where ${hasAppliedSql('b')}`;
@@ -456,7 +467,7 @@ export class Cluster implements AsyncDisposable {
   /** Waits until all replicas have the same state of each key, and no other node has the key. */
   async converged(collection: string, places = this.places): Promise<void> {
     const nodes = places.map((place) => this.nodes[place]!);
-    // Nodes without any key would be equal, too.
+    // Wait for a first key, because empty nodes would be equal too.
     const anyKey = `select from pgquorum.version_${collection} limit 1`;
     await eventually(`${collection} has a key`, async () =>
       (await Promise.all(nodes.map((node) => query(node, anyKey)))).some(({ length }) => length > 0),
@@ -474,7 +485,7 @@ export class Cluster implements AsyncDisposable {
       if (this.crashes.length > 0) throw new Error(this.crashes.join('\n'));
     });
     stack.defer(async () => {
-      // Programs in this process stop in order, which needs the network.
+      // Restore the network first. The programs in this process need it to shut down cleanly.
       this.#parts.network.regions?.reconnect();
       this.#parts.network.regions?.shape({ roundTripMs: 0 });
       await Promise.all(this.#programs.map((program) => program[Symbol.asyncDispose]()));

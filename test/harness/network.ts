@@ -11,8 +11,8 @@ export interface Endpoint {
 }
 
 /**
- * `shared`: the broker of the test run. `own`: one broker that the test may kill. `regional`: such a broker in each
- * region. Or the addresses of brokers that the test has started.
+ * `shared`: the broker that the whole test run shares. `own`: one broker that the test may kill. `regional`: one broker
+ * in each region, which the test may kill. A list: the addresses of brokers that the test has started.
  */
 export type BrokerChoice = 'shared' | 'own' | 'regional' | readonly string[];
 
@@ -23,7 +23,7 @@ export interface Network {
   brokersFor(region?: string): readonly string[];
 }
 
-/** Without `nodes` there are no regions. `stack` ends all that is started here. */
+/** Starts the regions and the brokers. Without `nodes` there are no regions. Disposing of `stack` ends them all. */
 export async function startNetwork(
   nodes: readonly Endpoint[] | undefined,
   choice: BrokerChoice,
@@ -36,7 +36,10 @@ export async function startNetwork(
   return { regions, ownBrokers, brokersFor: () => brokers };
 }
 
-/** A broker tells clients where the others are. So it needs a listener for each region, with the links of that. */
+/**
+ * Starts one broker in each region. Brokers advertise their addresses to clients. So each broker needs one listener for
+ * each region, which advertises the proxy that the clients of that region must use.
+ */
 async function startRegionalBrokers(
   nodes: readonly Endpoint[],
   stack: AsyncDisposableStack,

@@ -1,6 +1,6 @@
 /**
- * Runs replicators and a gateway as real processes, which a test may kill. They end with the test, because their IPC
- * channel to it closes. The command line program (`cli`) does not, so give it a guard.
+ * Runs replicators and gateways as real processes, which a test may kill. They exit when the test process ends, because
+ * their IPC channel closes. The command line program (`cli`) does not, so the test must give it a guard process.
  */
 import { spawn, type ChildProcess } from 'node:child_process';
 import { appendFileSync } from 'node:fs';
@@ -38,7 +38,7 @@ export class AppProcess {
   #messages: Message[] = [];
   readonly #root: string;
 
-  /** `root` is the folder of another build. */
+  /** With `root`, the program runs from the build in that folder, instead of the current build. */
   constructor(
     app: App,
     env: Readonly<Record<string, string>>,
@@ -82,7 +82,7 @@ export class AppProcess {
       throw new Error(`the ${this.#app} ended by itself with code ${exitCode}; see ${this.#logFile}`);
   }
 
-  /** Waits for the message that the process sends when it works. Null if it has ended before. */
+  /** Waits for the message that the process sends when it is ready. Returns null if the process ends before that. */
   async started(): Promise<Message | null> {
     for (;;) {
       const found = this.#messages.find(({ kind }) => kind === 'listening' || kind === 'started');
@@ -123,7 +123,8 @@ export class AppProcess {
     if (child?.kill(signal) !== true) throw new Error(`the ${this.#app} is not running`);
     this.#thawer?.kill('SIGKILL');
     if (signal === 'SIGCONT') return;
-    // A frozen child cannot notice the end of this process. This shell does, because its input closes.
+    // A frozen child cannot notice that the test process has ended. This shell notices it, because its input closes,
+    // and then lets the child continue.
     const script = `read -r _; kill -CONT ${child.pid}`;
     this.#thawer = spawn('sh', ['-c', script], { stdio: ['pipe', 'ignore', 'ignore'], detached: true });
   }

@@ -1,6 +1,7 @@
 /**
  * A gateway or a replicator of a test cluster. It runs in the process of the test, which is cheap, or as a child
- * process, which can also be killed and frozen. A child that ends without being told to has crashed.
+ * process, which can also be killed and frozen. If a child ends although the test did not end it, that counts as a
+ * crash.
  */
 import { appendFileSync, existsSync, readFileSync } from 'node:fs';
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -23,7 +24,7 @@ export interface ProgramOptions {
   readonly isChild: boolean;
   /** Starts the child again if it crashes, or if it cannot start because a node is down. */
   readonly isSupervised: boolean;
-  /** The folder of another build. */
+  /** Runs the program from the build in this folder, instead of the current build. */
   readonly root?: string | undefined;
 }
 
@@ -31,16 +32,16 @@ const restartPauseMs = 500;
 
 export class Program {
   readonly name: string;
-  /** Describes each time that the child has crashed. The cluster fails the test if there is an entry at its end. */
+  /** One description for each crash of the child. If there is any when the cluster ends, the test fails. */
   readonly crashes: string[] = [];
-  /** The failpoints at which it has died. */
+  /** The failpoints at which the program has died. */
   readonly reached = new Set<Failpoint>();
-  /** Where a gateway listens, or has listened last. */
+  /** The current or last URL of a gateway. */
   url = '';
-  /** False while it is frozen, and from its end until it has started again. */
+  /** False while the program is frozen or not running. */
   isAwake = false;
   readonly #options: ProgramOptions;
-  /** Aborts when the test ends the present run of the program. */
+  /** Is aborted when the test stops or kills the program. Each start creates a new controller. */
   #run = new AbortController();
   #child: AppProcess | undefined;
   #embedded: Promise<AsyncDisposable> | undefined;
@@ -51,7 +52,7 @@ export class Program {
     this.#options = options;
   }
 
-  /** The child of the last start. */
+  /** The child process that was started last. */
   get process(): AppProcess {
     if (this.#child === undefined) throw new Error(`${this.name} has not been started as a child process`);
     return this.#child;
@@ -62,13 +63,16 @@ export class Program {
     return this.#gateway;
   }
 
-  /** All that it has logged, in all of its runs. */
+  /** Everything that the program has logged, across all restarts. */
   get log(): string {
     const { logFile } = this.#options;
     return (existsSync(logFile) ? readFileSync(logFile, 'utf8') : '') + (this.#gateway?.log.join('') ?? '');
   }
 
-  /** Resolves when it works, or when the test has ended it. `more` is added to its settings this time only. */
+  /**
+   * Resolves when the program is ready, or when the test has ended it. `more` is added to its settings for this start
+   * only.
+   */
   async start(more: Env = {}): Promise<void> {
     if (this.isAwake) throw new Error(`${this.name} runs already`);
     const { signal } = (this.#run = new AbortController());
@@ -77,7 +81,7 @@ export class Program {
     this.isAwake = !signal.aborted;
   }
 
-  /** Stops it in order. Fails if it does not end cleanly. */
+  /** Shuts the program down with SIGTERM. Fails if its exit code is not 0. */
   async stop(): Promise<void> {
     const wasAwake = this.isAwake;
     const code = await this.#end('SIGTERM');
@@ -97,8 +101,8 @@ export class Program {
   }
 
   /**
-   * Ends the program, starts it as a child, and waits until it dies at the `time`th pass of the failpoint.
-   * `during` runs meanwhile. The program stays dead.
+   * Kills the program, restarts it as a child, and waits until it dies when it reaches the failpoint for the `time`th
+   * time. `during` runs meanwhile. The program is not started again.
    */
   async dies(
     point: Failpoint,

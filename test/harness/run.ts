@@ -1,12 +1,13 @@
 /**
  * Runs workloads on a cluster while the caller injects faults, and then runs the checkers. See
- * docs/internals/chaos.md. A new subject brings one of the three types below.
+ * docs/internals/chaos.md. To test something new, add a `Fault`, a `Workload` or a `Checker`.
  *
- *     await using run = await Run.start(cluster, [bank('parts', 'single')]);
+ *     await using run = await Run.start(cluster, [bank({ accounts: 'parts', ledger: 'single' })]);
  *     await run.under([serverKilled], 1, () => run.goesOn());
- *     await run.finish([nodesAreEqual]);
+ *     await run.finish([replicasAreEqual]);
  *
- * Something wrong is a finding. It is printed at once, and fails the run at its end, because the rest may show more.
+ * A "finding" is an unexpected error or a failed check. It is printed at once. The run fails only at its end, because
+ * the rest of the run may reveal more.
  */
 import { appendFileSync } from 'node:fs';
 import { join } from 'node:path';
@@ -25,14 +26,14 @@ import type { Program } from './program.ts';
 export type Fault<Needs extends keyof Target = keyof Target> = (
   target: Pick<Target, Needs>,
 ) => Heal | Promise<Heal>;
-/** Prepares its data, and returns its clients. */
+/** Prepares the data of a workload, and returns the steps that its clients repeat. */
 export type Workload = (run: Run) => Promise<Load>;
-/** Throws if the cluster is not as it must be when nobody writes any more. */
+/** Checks the cluster after all clients have stopped. Throws if something is wrong. */
 export type Checker = (run: Run) => Promise<unknown>;
 
 export type Heal = () => unknown;
 
-/** Faults that happen together hit the same node, so that the others keep their majority. */
+/** The node that a fault hits. Simultaneous faults hit the same node, so that the other nodes keep a majority. */
 export interface Target {
   readonly run: Run;
   readonly cluster: Cluster;
@@ -44,8 +45,8 @@ export interface Target {
 
 export interface Load {
   /**
-   * For each kind of work, one step of a client. It returns whether it got its work done. If it throws an error that a
-   * fault explains, it counts as not done. Any other error is a finding.
+   * For each kind of work, one step of a client. A step returns whether it has done its work. If it throws an error
+   * that an injected fault can cause, it counts as not done. Any other error fails the run.
    */
   readonly steps: Readonly<Record<string, (client: Client) => Promise<boolean>>>;
   /** The mean pause between two steps of a client. */
@@ -54,7 +55,7 @@ export interface Load {
   readonly clients?: number;
   /** Faults that only this workload can cause or check, by name. */
   readonly faults?: Readonly<Record<string, Fault>>;
-  /** Throws unless the data agrees with what the clients were told. */
+  /** Throws unless the data agrees with the responses that the clients have received. */
   check(): Promise<unknown>;
 }
 
@@ -66,7 +67,7 @@ export interface Client {
   readonly choice: Choice;
 }
 
-/** The collections that the workloads share. Each workload has keys of its own. */
+/** The definitions of the collections that the workloads share. Each workload uses its own keys. */
 const layouts = {
   everywhere: { index: undefined }, // the default index
   parts: { replicationFactor: 3, shards: 4 },
@@ -98,7 +99,7 @@ export const patient = {
 export const hasCode = (cause: unknown, ...codes: string[]): boolean =>
   cause instanceof PgquorumError && codes.includes(cause.code);
 
-/** Whether a fault explains this error of a request or a statement. It never explains status 500. */
+/** Whether an injected fault can cause this error of a request or a statement. HTTP status 500 is never expected. */
 export const isExplained = (cause: unknown): boolean =>
   cause instanceof PgquorumError
     ? [503, 504].includes(cause.status) ||
@@ -106,7 +107,7 @@ export const isExplained = (cause: unknown): boolean =>
       hasCode(cause, 'transaction_aborted', 'transaction_not_found')
     : isUnreachable(cause) || isKind(cause, 'deadlock');
 
-/** Repeats work while it fails with an error that a fault explains, or with one of the codes. */
+/** Retries `work` while it fails with an error that an injected fault can cause, or with one of the `codes`. */
 export async function surely<T>(what: string, work: () => Promise<T>, ...codes: string[]): Promise<T> {
   const attempt = () =>
     work().then(
@@ -139,9 +140,9 @@ export class Run implements AsyncDisposable {
   readonly initialNodes: readonly number[];
   /** The faults of the workloads. */
   readonly faults: Record<string, Fault> = {};
-  /** Gateways that are frozen or cut off. Only loyal clients still use them. */
+  /** Gateways that are frozen or cut off. Only clients that were created with `isLoyal` still use them. */
   readonly avoided = new Set<Program>();
-  /** True while a fault makes nodes copy rows. Copied rows arrive apart from their transactions. */
+  /** True while a fault causes a resync. A resync copies rows one by one, so readers may see partial transactions. */
   isCopying = false;
   readonly #number = (runs += 1);
   readonly #beganMs = performance.now();
@@ -193,7 +194,7 @@ export class Run implements AsyncDisposable {
     return name;
   }
 
-  /** Creates a collection through a gateway. A field that is undefined gets the default of the product. */
+  /** Creates a collection through a gateway. A field of `more` that is undefined gets the default of pgquorum. */
   async create(name: string, more: object): Promise<void> {
     const definition = { dimension: 3, shards: 4, index: { type: 'none' as const }, ...more };
     await surely(`${name} is created`, () => this.client().api.collections.put(name, definition));
@@ -201,8 +202,8 @@ export class Run implements AsyncDisposable {
   }
 
   /**
-   * A client behind a load balancer. Most requests go to one gateway, and a retry goes to any. A loyal client stays
-   * with its gateway also while that is frozen or cut off.
+   * Returns a client behind a simulated load balancer. Most requests go to the client's home gateway, and a retry goes
+   * to any gateway. With `isLoyal`, the client uses its home gateway even while that gateway is frozen or cut off.
    */
   client(isLoyal = false): Client {
     const id = this.#clients++;
@@ -235,7 +236,7 @@ export class Run implements AsyncDisposable {
     });
   }
 
-  /** Begins the faults in their order at one node, runs `meanwhile`, and ends them in the opposite order. */
+  /** Injects the faults on one node in the given order, runs `meanwhile`, and ends the faults in reverse order. */
   async under(faults: readonly Fault[], place: number, meanwhile?: () => Promise<unknown>): Promise<void> {
     const { cluster } = this;
     const heals: Heal[] = [];
@@ -256,7 +257,7 @@ export class Run implements AsyncDisposable {
     await Promise.all([...this.#loads].map(([kinds, load]) => this.guard(kinds, () => load.check())));
     for (const checker of last) await this.guard(checker.name, () => checker(this));
     this.say('the checks have ended');
-    // The end of a long output may be all that is kept of it. So the error repeats the first finding of each kind.
+    // A long output may be cut down to its last lines. So the error repeats the first finding of each kind.
     const found = [...this.#findings].map(
       ([kind, [first, ...more]]) => `${kind} (${1 + more.length}): ${first}`,
     );
@@ -269,12 +270,12 @@ export class Run implements AsyncDisposable {
     appendFileSync(join(this.cluster.folder, 'run.log'), line);
   }
 
-  /** Runs `work`, and takes what it throws as a finding. */
+  /** Runs `work`. If it throws, the error is recorded as a finding, which fails the run at its end. */
   async guard(kind: string, work: () => Promise<unknown>): Promise<void> {
     try {
       await work();
     } catch (cause) {
-      // The errors of `expect` have their whole text twice.
+      // `inspect` would print the text of an `expect` error twice, so use only the stack of such an error.
       const text = Object.hasOwn(cause as object, 'matcherResult') ? (cause as Error).stack : inspect(cause);
       const texts = [
         ...(this.#findings.get(kind) ?? []),
@@ -285,7 +286,7 @@ export class Run implements AsyncDisposable {
     }
   }
 
-  /** Stops the clients after their present steps. */
+  /** Stops the clients after their current steps. */
   async [Symbol.asyncDispose](): Promise<void> {
     this.#end.abort();
     await Promise.all(this.#loops);
@@ -305,7 +306,7 @@ export class Run implements AsyncDisposable {
         );
         counts[outcome] = (counts[outcome] ?? 0) + 1;
       });
-      // After a slow step the pause is longer. So a slow machine gets less load.
+      // Pause longer after a slow step, so that a slow machine gets less load.
       const meanMs =
         pauseMs * (this.options.slowdown ?? 1) + Math.min(2 * (performance.now() - beganMs), 3000);
       await sleep((meanMs * client.choice.between(50, 150)) / 100, undefined, { signal }).catch(

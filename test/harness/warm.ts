@@ -1,11 +1,12 @@
 /**
- * The warm cluster of a Jest worker, for tests that do not hurt a cluster. It has the defaults of `startCluster`: three
- * nodes, a replicator and a gateway.
+ * A running cluster that the tests of one Jest worker reuse. It is for tests that do not damage a cluster. It has the
+ * defaults of `startCluster`: three nodes, a replicator and a gateway.
  *
  *     await using cluster = await warmCluster();
  *
- * One test or file has it at a time, and gets it without collections. Disposing of it drops the collections and the
- * objects that the test has created. It fails unless the cluster is healthy then, and the next test gets a new one.
+ * Only one test or file uses the cluster at a time, and gets it without collections. Disposing of the cluster drops the
+ * collections and the objects that the test has created. If the cluster is not healthy then, the test fails, and the
+ * next test gets a new cluster.
  *
  * An idle replicator takes processor time, and its transactions delay the new slots of other clusters. So the files
  * that name `warmCluster` run one after the other, and scripts/jest/environment.mjs ends the cluster after them.
@@ -20,10 +21,10 @@ interface Warm {
   end(): Promise<void>;
 }
 
-/** This module is loaded again for each test file. */
+/** The cluster is kept in `globalThis`, because Jest loads this module again for each test file. */
 const worker = globalThis as { pgquorumWarm?: Warm | undefined };
 
-/** `patience` limits the wait for a healthy cluster at the end. */
+/** `patience` limits how long disposing of the cluster waits for it to become healthy. */
 export async function warmCluster(patience?: WaitOptions): Promise<Cluster> {
   const warm = (worker.pgquorumWarm ??= await start());
   if (warm.isTaken) throw new Error('another test has not disposed of the warm cluster');
@@ -56,7 +57,7 @@ async function giveBack(warm: Warm, patience: WaitOptions | undefined): Promise<
   }
 }
 
-/** Drops the other schemas, and what `public` has besides extensions. */
+/** Drops all schemas that a test has created, and all objects in `public` except extensions. */
 const dropObjectsSql = `do $$ declare object record; begin
   for object in
     select (pg_identify_object(classid, objid, 0)).* from pg_depend
@@ -71,7 +72,7 @@ const dropObjectsSql = `do $$ declare object record; begin
   end loop;
 end $$`;
 
-/** One decision drops all collections. That is much cheaper than a request for each. */
+/** Drops all collections with one Raft command, which is much cheaper than one request for each. */
 async function clean(cluster: Cluster): Promise<void> {
   await using store = new TopologyStore(cluster.addresses());
   const { index, collections } = await store.read();

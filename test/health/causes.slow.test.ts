@@ -1,4 +1,6 @@
-/** Health names the cause of each problem, and its advice helps. The causes are real, on servers of this test. */
+/**
+ * Health must name the cause of each problem, and its advice must help. The tests cause real problems on real servers.
+ */
 import { execFile } from 'node:child_process';
 import { existsSync, readFileSync, rmSync, symlinkSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -29,7 +31,7 @@ let servers: Servers;
 let gateway: TestGateway;
 let replicator: INestApplicationContext;
 
-/** All trouble happens on n2. */
+/** Runs SQL as superuser on n2, where the tests cause all problems. */
 const asSuper = <R extends object>(sql: string) => query<R>({ url: servers.nodes[1]!.superUrl }, sql);
 const addresses = () => settingsFor(servers.nodes, cluster).nodes!;
 const put = (name: string) =>
@@ -60,7 +62,7 @@ async function holding(statement: string, application = 'billing') {
     connectionString: servers.nodes[1]!.superUrl,
     application_name: application,
   });
-  client.on('error', () => undefined); // the advice may be to end it
+  client.on('error', () => undefined); // a test may follow the advice to terminate this session
   await client.connect();
   const { rows } = await client.query<{ pid: number }>('select pg_backend_pid() as pid');
   await client.query(`begin; ${statement}`);
@@ -73,7 +75,7 @@ const terminating = /select pg_terminate_backend\(\d+\)/;
 const endSession = ({ says }: Advice) => asSuper(says(terminating));
 const codes = async (): Promise<string[]> => (await healthOf(gateway)).problems.map(({ code }) => code);
 
-/** Undoes a change at the end of the block. */
+/** Executes `change` now, and `undo` at the end of the block. */
 async function changed(change: string, undo: string): Promise<AsyncDisposable> {
   await asSuper(change);
   return { [Symbol.asyncDispose]: async () => void (await asSuper(undo)) };
@@ -192,7 +194,7 @@ test('an edge that cannot apply its first change names the lock in its way', asy
   }
 });
 
-/** The edge from n2 to n1 misses changes. */
+/** Drops the replication slot on n2, so that the edge from n2 to n1 misses changes. */
 const dropSlot = () =>
   eventually('the slot is dropped', async () => {
     await asSuper(
@@ -297,7 +299,7 @@ test.each([
      alter table docs enable trigger user`,
   );
   await verified({ collection: 'docs', deep });
-  // This cannot see the difference in the rows, so it must not end the problem.
+  // A verification that is not deep cannot see the difference in the rows, so it must not end the problem.
   if (deep) await verified({ collection: 'docs', repair: 'merge' });
   await followAdvice(gateway, { code: 'nodes_differ', collection: 'docs' }, async ({ what, call }) => {
     expect(what).toContain('differ in 1 of its keys');
@@ -323,12 +325,12 @@ test('a read-only database is named', async () => {
     });
     expect(why).toContain('default_transaction_read_only');
     await untilProblem(gateway, { code: 'too_few_voters', cause: 'read_only' });
-    // Its missing heartbeats and its edges are no problems of their own.
+    // The missing heartbeats and the edges of the read-only node are not reported as separate problems.
     await eventually('the edge is named with it', async () =>
       (await untilProblem(gateway, { code: 'node_read_only' })).what.includes('n1 to n2'),
     );
     expect((await codes()).filter((code) => /^(node|edge)_/.test(code))).toEqual(['node_read_only']);
-    // No database knows when it began.
+    // `since` must stay the same, although no database records when the node became read-only.
     expect(await untilProblem(gateway, { code: 'node_read_only' })).toMatchObject({ since });
   } finally {
     await set('off');
@@ -471,7 +473,7 @@ const fullDevice = existsSync('/dev/full') ? 'available' : 'missing';
   async () => {
     const blobs = nameWithPrimary('blobs', 'n2', 2);
     expect(await put(blobs)).toMatchObject({ status: 201 });
-    // A new file, which no session of the server has opened yet.
+    // Gives the table a new file, which no session of the server has opened yet.
     await asSuper(`vacuum full ${blobs}`);
     const [file] = await asSuper<{ path: string }>(`select pg_relation_filepath('${blobs}') as path`);
     const path = join(servers.nodes[1]!.dataDir, file!.path);

@@ -49,7 +49,7 @@ const readinessOf = async (name: string): Promise<number> =>
 /** Follows the advice to end a session on n3. */
 const endSession = ({ says }: Advice) => gateway.sql(2, says(/select pg_terminate_backend\(\d+\)/));
 
-/** Waits until health has only one problem, of n3, which includes what the leader has decided. */
+/** Waits until health reports only one problem. It must be about n3, and mention what the leader has `decided`. */
 const untilOnlyProblem = (code: HealthProblem['code'], decided = 'declared down') =>
   eventually(`${code} is the only problem`, async () => {
     const { problems } = await healthOf(gateway);
@@ -75,7 +75,7 @@ afterAll(async () => {
 
 test('a node that cannot reconcile a decision for long is named, with the lock in its way', async () => {
   const user = new pg.Client({ connectionString: servers.nodes[2]!.url, application_name: 'a long write' });
-  user.on('error', () => undefined); // the advice ends it
+  user.on('error', () => undefined); // the test follows the advice to terminate this session
   await user.connect();
   try {
     await user.query('begin; lock table pgquorum.member_lock in row share mode');
@@ -161,7 +161,7 @@ const generationOf = (epoch: number): number => Math.floor(epoch / 1_000_000);
 const neverByItself = { PGQUORUM_RESUME_AFTER_MS: '0' };
 const soon = { PGQUORUM_RESUME_AFTER_MS: '500' };
 
-/** Restarts the server of n2 together with its replicator, which so forgets what it has written. */
+/** Restarts the server of n2 and also its replicator, so that the replicator forgets what it has written. */
 async function restartN2(more: Record<string, string>, whileDown?: () => Promise<void>): Promise<void> {
   await stop('n2');
   await servers.nodes[1]!.stop();

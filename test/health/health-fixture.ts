@@ -38,8 +38,8 @@ export interface Advice extends HealthProblem {
   /** The part of `next` that matches, or its first group. Fails if `next` does not say this. */
   readonly says: (pattern: RegExp) => string;
   /**
-   * Sends the call of an action: of the one whose command matches, or of the first one in `next` that changes
-   * something. Fails if there is none, or if the call is refused.
+   * Sends the API call of one action of the advice: the action whose command matches, or else the first action in
+   * `next` that changes something. Fails if there is no such action, or if the call is refused.
    */
   readonly call: (command?: RegExp) => Promise<Answer>;
 }
@@ -87,7 +87,7 @@ export async function followAdvice(
   expect(problem.next).not.toContain('/v1/');
   expect(problem.actions[0]).toMatchObject({ destroys: false });
   await follow({ ...problem, says, call });
-  // The same problem with another cause has not ended.
+  // Ignore the cause and the texts: if the problem remains with another cause, it has not ended.
   const { cause: _cause, what: _what, why: _why, next: _next, since: _since, ...about } = fields;
   await eventually(`${problem.code} ends after: ${problem.next}`, async () => {
     expect((await healthOf(gateway)).problems).not.toContainEqual(expect.objectContaining(about));

@@ -38,7 +38,7 @@ if (kafka.kind === 'unavailable') process.stderr.write(`skipped: health without 
     let replicator = await start();
     try {
       await untilHealthy(gateway);
-      // No request fails for a long time, so only the lag shows it.
+      // Requests to a frozen broker do not fail for a long time, so only the lag shows the problem.
       broker.signal('SIGSTOP');
       expect((await untilProblem(gateway, { code: 'edge_lagging', cause: 'kafka' })).next).not.toContain(
         'disk',
@@ -51,13 +51,14 @@ if (kafka.kind === 'unavailable') process.stderr.write(`skipped: health without 
       });
       await untilHealthy(gateway);
 
-      // A replicator that starts without Kafka fails in other places.
+      // A replicator that starts while Kafka is down fails at other places in the code, but health must report the
+      // same.
       await replicator.close();
       await broker.kill9();
       replicator = await start();
       await untilOnlyKafka();
     } catch (cause) {
-      // A replicator does not close before Kafka has its last changes.
+      // Restart the broker, because a replicator does not close before Kafka has received its last changes.
       await broker.kill9();
       await broker.start();
       throw cause;

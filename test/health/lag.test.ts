@@ -146,7 +146,7 @@ test('batches are counted by their way', async () => {
   };
   await activeAgain();
   expect(await pathsAfter(`insert into docs (id) values ('path')`)).toEqual([1, 0, 0]);
-  // The session learns of the trigger only from the refusal.
+  // The apply session learns of the new trigger only when the fast path refuses a batch.
   await gateway.sql(
     1,
     `create trigger idle before update on docs for each row execute function suppress_redundant_updates_trigger();
@@ -179,7 +179,8 @@ test('what an edge applies is counted and timed, and a loop that breaks is count
     return ['running', 'restarts_total'].map((name) => metricIn(text, `pgquorum_loop_${name}`, loop));
   };
   expect(await ofLoop()).toEqual([1, null]);
-  // Several loops share this session, and only those that ask next get the error.
+  // Several loops share the terminated session, and only those that query next get the error. So repeat until the
+  // `jobs` loop gets it.
   const breaks = async (): Promise<boolean> => {
     if ((await ofLoop())[1] !== null) return true;
     await gateway.sql(

@@ -29,7 +29,7 @@ afterAll(async () => {
   await gateway[Symbol.asyncDispose]();
 });
 
-/** Waits until all nodes together have so many rows for this query. */
+/** Waits until the query returns `count` rows in total over all nodes. */
 const untilRows = (count: number, sql: string) =>
   eventually(`${count} rows: ${sql}`, async () => {
     const found = await Promise.all(nodes.map((node) => gateway.sql(node, sql)));
@@ -46,7 +46,7 @@ async function create(name: string, rows: number, more: object = {}): Promise<vo
   await gateway.send('POST', `/v1/collections/${name}/vectors?consistency=all`, { body: { vectors } });
 }
 
-/** The two statements do not see each other. The second one wins. */
+/** Runs two statements on different nodes, so that neither sees the other. The second one wins. */
 async function concurrently(first: string, second: string, [one, other] = [0, 1]): Promise<void> {
   const client = new pg.Client(gateway.nodes[one]!.url);
   await client.connect();
@@ -181,7 +181,7 @@ test('many lost writes are a problem although later writes have closed their rec
   await untilHealthy(gateway);
 });
 
-/** Adds records that are copies of one of `last`. They were found in the second before this age. */
+/** Adds `count` copies of a conflict record of the collection `last`. Each is up to one second older than `age`. */
 const addRecords = (count: number, age: string) =>
   gateway.sql(
     0,
@@ -215,7 +215,7 @@ test('old records are not read, and a flood is read only up to a limit', async (
   await addRecords(6000, '1 min');
   expect(await recordsRead()).toBeLessThan(5060);
   await untilLost('last', { count: 5000, tolerated: false });
-  // The rate is that of the time which the records cover.
+  // The rate is calculated over the time span of the records that were read, not over the whole five minutes.
   const { perMinute } = (await healthOf(gateway)).lostWrites!.find(
     ({ collection }) => collection === 'last',
   )!;

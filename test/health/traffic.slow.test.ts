@@ -102,7 +102,7 @@ test('and while its target is down, also across a restart of the replicator that
     expect(since(restartMs, found, lagsOf(found, 'n1')).filter((lag) => lag !== null && lag < 2000)).toEqual(
       [],
     );
-    // Nothing is known of the node that is down, but its past is.
+    // The node that is down has no current values, but its earlier values are still shown.
     expect(new Set(since(restartMs, found, [...writesOf(found, 'n2')]))).toEqual(new Set([null]));
     expect(writesOf(found, 'n2')).toContain(0);
   } finally {

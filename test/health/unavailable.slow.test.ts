@@ -84,7 +84,7 @@ async function tried(collection: string) {
   return { collection, reads, searches: search.status !== 200, writes };
 }
 
-/** Waits until health is true of these collections, and `holds` for it. */
+/** Waits until `holds` passes, and what health reports for these collections matches the results of real requests. */
 const untilTrue = (some: readonly string[], holds: (health: Health) => void): Promise<Health> =>
   eventually('health says what requests find', async () => {
     const health = await healthOf(gateway);

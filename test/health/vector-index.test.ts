@@ -32,7 +32,7 @@ afterAll(async () => {
   await gateway[Symbol.asyncDispose]();
 });
 
-/** Cheap to build. */
+/** Creates a collection whose index is cheap to build. */
 const create = (name: string) =>
   gateway.send('PUT', `/v1/collections/${name}`, {
     body: { dimension: 3, index: { m: 4, efConstruction: 8 } },
@@ -109,7 +109,7 @@ test('without a replicator the rows wait, and at their limit health says that wr
     async () => (await gauge('pgquorum_index_waiting_rows', 'docs')) === 100,
   );
   expect((await healthOf(gateway)).problems.map(({ code }) => code)).not.toContain('index_behind');
-  // A lower limit saves writing tens of thousands of rows.
+  // Lower the limit, so that the test need not write tens of thousands of rows.
   expect(waitingMax).toBeGreaterThan(1000);
   await gateway.sql(0, 'update pgquorum.index_progress set waiting_max = 100');
   await followAdvice(
@@ -125,7 +125,7 @@ test('without a replicator the rows wait, and at their limit health says that wr
 
 test('health names the error that keeps an index from being built', async () => {
   await create('blocked');
-  // Each attempt fails, until the sequence has numbers again.
+  // Exhausts the sequence. Each attempt to build the index fails until the sequence is reset.
   await gateway.sql(0, `select setval('pgquorum.index_number', 2147483647)`);
   await insert('blocked', 600);
   await followAdvice(
@@ -136,7 +136,7 @@ test('health names the error that keeps an index from being built', async () => 
       await untilIndex('blocked', { problem: expect.stringContaining('reached maximum value') });
       says(/remove the cause on node n1/);
       await gateway.sql(0, `select setval('pgquorum.index_number', 1000)`);
-      // Otherwise the next attempt comes only after half a minute.
+      // Restart the replicator, or its next attempt would come only after half a minute.
       await replicator.close();
       await replicate();
     },

@@ -1,4 +1,4 @@
-/** The procedure of docs/operating/own-backups.md for physical backups, while all nodes are written. */
+/** Follows the procedure of docs/operating/own-backups.md for physical backups, while users write on all nodes. */
 import { rmSync } from 'node:fs';
 import { join, dirname } from 'node:path';
 import { expect, test } from '@jest/globals';
@@ -17,7 +17,7 @@ test('a node that is restored from a base backup under load catches up by itself
   await allWrite();
   await shell.run(blockWith('own-backups', 'pg_basebackup'), variables);
   await allWrite();
-  // The test may run as root, and the server cannot.
+  // The test may run as root, but Postgres cannot. So the restored files must belong to the server's account.
   const owned = async () => expect((await run('chown', ['-R', '--reference', folder, dataDir])).code).toBe(0);
   await goBack(writing, 1, async () => {
     rmSync(dataDir, { recursive: true });

@@ -1,9 +1,12 @@
-/** Confirms the identity of a node like a replicator does, for tests without one. */
+/** Confirms the identity of a node as a replicator does, for tests that run no replicator. */
 import { createLogger } from '#core/platform/observability/logger.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { watchIdentity } from '#core/membership/identity/identity.pg.ts';
 
-/** Confirms each start of the node's server until it is disposed. `aliveMs` is the same as in identity.pg.ts. */
+/**
+ * Confirms the node's identity after each start of its server, until the result is disposed. For `aliveMs`, see
+ * identity.pg.ts.
+ */
 export function confirming(
   node: ClusterNode,
   peers: readonly ClusterNode[],

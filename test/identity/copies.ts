@@ -1,4 +1,4 @@
-/** Copies, standbys and identities of servers. */
+/** Helpers that copy a server, promote a standby, and read the identity of a node. */
 import { expect } from '@jest/globals';
 import { rmSync } from 'node:fs';
 import { chownTo, serverAccount } from '#embedded/account.ts';
@@ -57,7 +57,7 @@ export async function promote(server: TestServer): Promise<void> {
   await withClient(server.superUrl, (client) => client.query('select pg_promote()'));
 }
 
-/** Starts a copy of a node under the same name, as after a mistake in an address. */
+/** Starts a copy of a node under the same name. This simulates a node address that points to a copy by mistake. */
 export async function cloneOf(cluster: Cluster, server: TestServer): Promise<TestServer> {
   const [clone] = cluster.use(await startServers({ count: 1 })).nodes as [TestServer];
   await clone.stop('immediate');

@@ -1,8 +1,8 @@
 /**
  * A node goes back to an earlier state: it is restored from a copy of its stopped data folder or from a base backup, or
- * promoted from a physical standby. It would use counters again that other nodes know from other writes. So it
- * continues under another number, and gets the lost writes back from the others. No write made meanwhile may be lost:
- * not on the other nodes, and not on the node itself before the problem was noticed.
+ * promoted from a physical standby. The node would then reuse write counters that the other nodes already know from its
+ * lost writes. So it continues under another node number, and gets the lost writes back from the others. No write made
+ * meanwhile may be lost: not on the other nodes, and not on the node itself before the problem was noticed.
  */
 import { expect, test } from '@jest/globals';
 import { writeFileSync } from 'node:fs';
@@ -15,12 +15,13 @@ import { confirming } from './confirming.ts';
 import { baseBackup, cloneOf, copyFolder, identityOf, promote } from './copies.ts';
 import { audit, goBack, impatient, startWriting, written, type WrittenCluster } from './writers.ts';
 
-/** A clone of the first node must be left out. */
+/** Starts a clone beside the first node. The clone must stay unconfirmed, and the original must keep its number. */
 async function cloneBeside({ cluster, servers }: WrittenCluster): Promise<void> {
   const [first] = servers as [TestServer];
   const before = await identityOf(first);
   const clone = await cloneOf(cluster, first);
-  // Until the original has sent a token that the clone lacks, the other nodes cannot tell the two apart.
+  // Each node regularly sends its peers a random token, which it also stores. Until the original has sent a token that
+  // the clone lacks, the peers cannot distinguish the two.
   await eventually('the original has identified itself again', async () => {
     const sql = 'select token from pgquorum.remembered where name = $1';
     const [remembered] = await query<{ token: string }>(servers[1]!, sql, [first.name]);
@@ -51,15 +52,15 @@ test('a node that was put back, restored or promoted takes another number, and n
   const [first, second, third] = servers as [TestServer, TestServer, TestServer];
   const backup = (name: string): string => join(cluster.folder, `backup-${name}`);
 
-  // A copy of the stopped folder. Nothing in it shows that time has passed.
+  // Restores a copy of the stopped server's data folder. Nothing in the copy shows that it is out of date.
   await first.stop();
   await copyFolder(first.dataDir, backup('first'));
   await first.start();
   await written(writers[0]!, 10);
   await goBack(writing, 0, async () => copyFolder(backup('first'), first.dataDir));
 
-  // A base backup of the running node, started normally. It has no slots. Only in the long form, because the other
-  // cases use the same steps.
+  // Restores a base backup, which has no replication slots, and starts it normally. This runs only with
+  // PGQUORUM_TEST_LONG, because the other cases use the same steps.
   if (process.env['PGQUORUM_TEST_LONG'] === '1') {
     await baseBackup(second, backup('second'), []);
     await written(writers[1]!, 10);

@@ -1,6 +1,6 @@
 /**
- * A process starts while a node switches to its spare number. The process has read the spare number before, and must
- * not restore it as unused.
+ * A process starts while a node switches to its spare number. The process has read the spare number before the switch,
+ * and must not write it back as unused.
  */
 import { expect, test } from '@jest/globals';
 import { connect } from '#core/postgres/connect.pg.ts';
@@ -16,7 +16,7 @@ test('a spare number that was taken between two looks stays taken', async () => 
   const client = await connect(fresh.nodes[0]!, { application: 'test' });
   const watching = await connect(fresh.nodes[0]!, { application: 'test' });
   try {
-    // As if the node had not reconciled the last decision about nodes.
+    // Simulates a node that has not yet reconciled the last membership change.
     await client.query('update pgquorum.node set members_index = 0');
     await client.query('begin');
     const taken = await client.query<{ number: number }>(

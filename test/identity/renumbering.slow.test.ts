@@ -1,6 +1,6 @@
 /**
- * What a node does with its earlier writes when it takes another number. Writes that other nodes know keep their dots.
- * Only writes that they cannot know get new ones.
+ * What a node does with its earlier writes when it takes another number. Writes that other nodes know keep their dots
+ * (node number and counter). Only writes that other nodes cannot know get new dots.
  */
 import { randomUUID } from 'node:crypto';
 import { rmSync, writeFileSync } from 'node:fs';
@@ -153,7 +153,7 @@ test('health names the open transaction for which a new number waits', async () 
     const env = { PGQUORUM_FAILURE_TIMEOUT_MS: '600000' }; // no replicator runs
     await using gateway = await startGateway({ nodes: servers.nodes, cluster, env });
     const [user, worker] = [new pg.Client(second.address.url), new pg.Client(second.address.url)];
-    user.on('error', () => undefined); // the advice ends it
+    user.on('error', () => undefined); // the test terminates this session
     await Promise.all([user.connect(), worker.connect()]);
     try {
       await user.query('begin; select pg_current_xact_id()');

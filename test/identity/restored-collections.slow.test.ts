@@ -1,7 +1,7 @@
 /**
- * A node is restored from a copy that is older than the newest collections, and older than the deletion of others. It
- * must get the new collections. Dropped collections and rows that were deleted and purged must not return. The other
- * nodes keep their identity.
+ * A node is restored from an old copy. Since that copy was made, collections were created and dropped. The node must
+ * get the new collections. Dropped collections, and rows that were deleted and purged, must not return. The other nodes
+ * keep their identity.
  */
 import { expect, test } from '@jest/globals';
 import { join } from 'node:path';
@@ -78,7 +78,7 @@ async function putBack(log: LogName): Promise<void> {
   await eventually('the tombstones are purged everywhere', async () =>
     (await rows('pgquorum.version_thinned')).every((count) => count === 100),
   );
-  // The other nodes forget tokens after a minute. Deleting them makes the copy look older than that.
+  // Nodes forget their identity tokens after a minute. Deleting the tokens makes the copy seem older than that.
   const before = await Promise.all([first, third].map(identityOf));
   for (const server of [first, third])
     await query(
@@ -88,7 +88,8 @@ async function putBack(log: LogName): Promise<void> {
 
   await second.stop();
   await copyFolder(copy, second.dataDir);
-  // A running replicator would replace the dropped collection before the next rows are written into it.
+  // The restored node still has the dropped collection `reborn`. A running replicator would replace that collection
+  // before the test can write rows into it.
   await replicator.stop();
   await second.start();
   await write(second, 'reborn', 'late-');
@@ -101,20 +102,20 @@ async function putBack(log: LogName): Promise<void> {
   await settled('fresh', 50);
   await settled('other', 1);
   await settled('gone', null);
-  // After an update, only the remaining rows may be sent.
+  // The restored node updates all its rows. This must not bring back the rows that were deleted and purged.
   await query(second, `update thinned set embedding = '[4,5,6]'`);
   await eventually('the update is everywhere', async () =>
     (await rows(`thinned where embedding = '[4,5,6]'`)).every((count) => count === 100),
   );
   await settled('thinned', 100);
   expect(await rows('pgquorum.conflict')).toEqual([0, 0, 0]);
-  // A user's table stays on the node, but is no longer a collection.
+  // The table of the detached collection stays on the node, but is no longer a collection.
   await settled('mine', 1);
   expect(await query(second, `select name from pgquorum.collection where name = 'mine'`)).toEqual([]);
   expect((await Promise.all([first, third].map(identityOf))).map(({ number }) => number)).toEqual(
     before.map(({ number }) => number),
   );
-  // Waits until no old changes are on their way.
+  // When these last writes have arrived everywhere, no older change is still on its way.
   for (const server of servers) await write(server, 'fresh', `end-${server.name}-`);
   await settled('fresh', 200);
   await settled('reborn', 50);

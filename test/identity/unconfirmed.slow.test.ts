@@ -1,7 +1,7 @@
 /**
- * A server restarts just before someone reads from it. New writes may leave it only after it was confirmed to be the
- * same database, even if it was confirmed before the restart. Otherwise other nodes might have writes with dots that
- * this node has to give up.
+ * A server restarts just before a peer reads from it. Its new writes may be sent to other nodes only after it was
+ * confirmed to be the same database. A confirmation from before the restart does not count. Otherwise other nodes might
+ * get writes whose dots (node number and counter) this node has to give up later.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { expect, test } from '@jest/globals';

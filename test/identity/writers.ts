@@ -10,8 +10,8 @@ import { startCluster, type Cluster, type ClusterOptions } from '../harness/clus
 import { identityOf } from './copies.ts';
 
 /**
- * Writes to one node all the time. Some keys belong only to this writer and stay, some are deleted again, and some are
- * written on all nodes.
+ * Writes to one node continuously. It writes three kinds of keys: its own keys that stay, its own keys that it deletes
+ * again, and keys that the writers of all nodes write.
  */
 export class Writer {
   readonly kept: string[];
@@ -55,7 +55,7 @@ export class Writer {
 
   async #connect(): Promise<pg.Client> {
     const client = new pg.Client({ connectionString: this.#server.url, connectionTimeoutMillis: 2000 });
-    client.on('error', () => undefined); // the write that fails rejects
+    client.on('error', () => undefined); // the failed write reports the error
     await client.connect();
     return client;
   }
@@ -99,7 +99,7 @@ export interface WrittenCluster extends Writing, AsyncDisposable {
   readonly cluster: Cluster;
 }
 
-/** Notices within two seconds that a node is gone. */
+/** Settings with which a process notices within two seconds that a node is down. */
 export const impatient = { PGQUORUM_FAILURE_TIMEOUT_MS: '1500', PGQUORUM_HEARTBEAT_INTERVAL_MS: '300' };
 
 /** A cluster on its own servers, with the collection `docs`. Resolves when the writes of each node reach all nodes. */
@@ -138,7 +138,7 @@ export async function replicates(writing: Writing): Promise<void> {
 
 /**
  * Waits until all acknowledged writes of a node's writer are on the other nodes, so that losing the node loses nothing.
- * Checks every write, because lanes have different speeds.
+ * Checks every write, because changes are applied in parallel lanes and may overtake each other.
  */
 export async function drained({ servers, writers }: Writing, at: number): Promise<void> {
   await writers[at]!.pause();
@@ -164,7 +164,7 @@ export async function settled({ servers }: Writing): Promise<void> {
     );
 }
 
-/** Takes a node back to an earlier state. Users write to it as soon as it runs. */
+/** Kills a node, lets `replace` restore an earlier state, and starts the node. Its writer resumes at once. */
 export async function goBack(writing: Writing, at: number, replace: () => Promise<void>): Promise<void> {
   const server = writing.servers[at]!;
   const before = await identityOf(server);

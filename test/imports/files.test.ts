@@ -1,4 +1,4 @@
-/** The readers of files. samples/make.py has written the samples, with NumPy, pandas, PyArrow and Polars. */
+/** Tests the readers of import files. samples/make.py wrote the samples, with NumPy, pandas, PyArrow and Polars. */
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { gzipSync } from 'node:zlib';
@@ -9,7 +9,7 @@ import { definitionFor } from '../../libs/files/import.ts';
 import { openSource, type Choice } from '../../libs/files/source.ts';
 import { fileOfBlob, sampleRows, type DataFile } from '../../libs/files/table.ts';
 
-/** Its chunks have 7 bytes, so they end inside of characters, numbers and quotes. */
+/** Returns a file that is read in chunks of 7 bytes, so that chunks end inside characters, numbers and quotes. */
 function fileWith(name: string, content: string | Buffer): DataFile {
   const bytes = Buffer.from(content);
   const chunks = Array.from({ length: Math.ceil(bytes.length / 7) }, (_, at) =>
@@ -20,7 +20,7 @@ function fileWith(name: string, content: string | Buffer): DataFile {
 const sample = (name: string): DataFile =>
   fileWith(name, readFileSync(join(projectRoot, 'test/imports/samples', name)));
 
-/** The JSON of each item, or its problem. */
+/** Reads a file. Returns each item as JSON, or the problem that the reader reports for it. */
 async function linesOf(
   file: DataFile,
   choice?: Choice,

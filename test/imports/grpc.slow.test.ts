@@ -114,8 +114,8 @@ test('what an import was given an export gives, and another import takes as it i
       : { embedding: at % 2 === 0 ? { values: [at, 0.5] } : { f32le: f32le(at, 0.5) } }),
     metadataJson: `{"at": ${at},\n"text": "a\\nb"}`,
   }));
-  // Nothing replicates in this test, and on a busy machine a node may count as down for a moment. Rows that only the
-  // other node got would then be missing.
+  // No replicator runs in this test, and on a busy machine a node may count as down for a moment. Below ALL, a row
+  // could then reach only one node, and be missing in an export from the other.
   const onAll = { options: { consistency: 'all' } };
   const reports = await importAll(first, vectors, onAll);
   expect(reports.at(-1)).toMatchObject({ line: '5000', written: '5000', failed: '0', done: true });

@@ -53,8 +53,8 @@ test('20,000 rows are the same after an import, an export and another import, pa
   }));
   const body = rows.map((row) => JSON.stringify(row)).join('\n');
   const packed = { headers: { 'content-encoding': 'gzip' } };
-  // Nothing replicates in this test, and on a busy machine a node may count as down for a moment. Rows that only the
-  // other node got would then be missing.
+  // No replicator runs in this test, and on a busy machine a node may count as down for a moment. Below ALL, a row
+  // could then reach only one node, and be missing in an export from the other.
   const reports = await importLines(gateway, first, gzipSync(body), { ...packed, query: '?consistency=all' });
   expect(reports.at(-1)).toMatchObject({ line: 20_000, written: 20_000, failed: 0, done: true });
   expect(reports.slice(0, -1).every(({ done }) => !done)).toBe(true);
@@ -297,7 +297,7 @@ test('an import that ends before its body leaves the connection to later request
     );
     await eventually('the import is refused', () => /idempotency_key_reused.*\r\n0\r\n/s.test(answers));
     socket.write('\n');
-    // The gateway cuts a body that goes on for two seconds after its answer.
+    // The gateway closes the connection if a request body is still open two seconds after the response.
     await sleep(2500);
     expect(socket.readyState).toBe('open');
   } finally {
@@ -331,8 +331,8 @@ test('shards that are on some of the nodes come once, each from one that holds i
     [0, 1].map(async (node) => (await gateway.sql(node, `select from ${collection}`)).length),
   );
   expect(Math.min(...counts)).toBeGreaterThan(0);
-  // Rows on a node that does not hold their shard. They either wait to be moved to a replica, or are left over from a
-  // shard that was moved away.
+  // Inserts rows on nodes that do not hold their shard. The export must ignore such rows: they either wait to be moved
+  // to a replica, or are left over from a shard that was moved away.
   for (const node of [0, 1])
     await gateway.sql(
       node,

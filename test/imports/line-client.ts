@@ -26,7 +26,7 @@ export interface Sent {
   readonly signal?: AbortSignal;
 }
 
-/** Returns the response. Its reports arrive while the body is sent. */
+/** Starts an import and returns the response. Progress reports arrive in it while the body is still being sent. */
 export const openImport = (
   { gateway }: Pick<TestGateway, 'gateway'>,
   collection: string,
@@ -41,7 +41,7 @@ export const openImport = (
     ...(signal === undefined ? {} : { signal }),
   } as RequestInit);
 
-/** If the caller stops reading, the connection is closed. */
+/** Yields the JSON lines of a response. If the caller stops reading, the connection is closed. */
 export async function* linesOf<T>(answer: Response): AsyncGenerator<T, void> {
   const input = Readable.fromWeb(answer.body as never);
   try {

@@ -66,7 +66,8 @@ test('a body of 100 MB, and a small one that becomes as large, are never held', 
   const collectGarbage = runInNewContext('gc') as () => void;
   const held = (): number => {
     collectGarbage();
-    // Another thread frees the buffers. They count until that has ended, for which the next collection waits.
+    // Another thread frees the buffers, and they count as used until it is done. A second garbage collection waits for
+    // that thread.
     collectGarbage();
     const { heapUsed, external } = process.memoryUsage();
     return heapUsed + external;
@@ -76,14 +77,14 @@ test('a body of 100 MB, and a small one that becomes as large, are never held', 
     [packed, { 'content-encoding': 'gzip' }],
   ] as const) {
     const before = held();
-    // The gateway runs in this process. If the collection of garbage takes seconds, its probes time out.
+    // The gateway runs in this process. If garbage collection takes seconds, its probes of the nodes time out.
     await eventually('the gateway reaches its nodes', async () => {
       const { status } = await gateway.send('GET', '/v1/collections', { headers: as('root') });
       return status === 200;
     });
     let most = 0;
     let timer: NodeJS.Timeout;
-    // Measuring takes time itself, so it uses at most a tenth of the time.
+    // Measuring the memory is slow, so the pause after a measurement is ten times as long as the measurement.
     const look = (): void => {
       const beganAt = performance.now();
       most = Math.max(most, held());

@@ -1,4 +1,4 @@
-/** Jobs on a real Postgres: the result of a job, whoever runs it and however its runner ends. */
+/** Jobs on a real Postgres. A job must get its result, whichever runner runs it and however that runner ends. */
 import { spawn, type ChildProcess } from 'node:child_process';
 import { randomUUID } from 'node:crypto';
 import { once } from 'node:events';
@@ -377,8 +377,8 @@ test('jobs that have ended are forgotten after their time and beyond their numbe
 });
 
 /**
- * Checks that every step was done, by two processes one after the other. At most the step at which the first one was
- * interrupted was done twice.
+ * Checks that every step was done, by two processes one after the other. Only the step at which the first process was
+ * interrupted may have been done twice.
  */
 async function expectResumed(id: string, to: number, processes: number): Promise<void> {
   const rows = await cluster.query<{ number: number; pid: number; began_at: number }>(

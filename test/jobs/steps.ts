@@ -9,7 +9,7 @@ export const steps: JobWork = async (job, { home }) => {
   const { to, pauseMs } = job.arguments as { to: number; pauseMs: number };
   const beganAt = (job.checkpoint as { at: number } | null)?.at ?? 0;
   const client = new pg.Client(home.address.url);
-  client.on('error', () => undefined); // the query that fails rejects
+  client.on('error', () => undefined); // the failed query reports the error
   await client.connect();
   try {
     for (let at = beganAt; at < to; at++) {

@@ -22,7 +22,10 @@ function client(brokers: string[]): Kafka {
   });
 }
 
-/** A broker that has just started has no coordinator for groups yet. The consumer then gives up, and is made again. */
+/**
+ * Reads `count` messages. A broker that has just started has no group coordinator yet. The consumer then gives up, so
+ * this retries with a new consumer.
+ */
 const readAll = (kafka: Kafka, topic: string, count: number): Promise<string[]> =>
   eventually(`${topic} is read`, async () => {
     const consumer = kafka.consumer({

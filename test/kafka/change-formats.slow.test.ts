@@ -210,7 +210,10 @@ describeWithConnect('topics in the formats of others', () => {
     expect(new Set(found.map(({ headers }) => headers['id'])).size).toBe(4);
   });
 
-  /** Each node writes some rows last, so in whatever order a sink reads the topics, it gets older changes late. */
+  /**
+   * Makes each node the last writer of some rows. So in whatever order a sink reads the topics, it gets some older
+   * changes after newer ones.
+   */
   async function writeOnAllNodes(): Promise<void> {
     const put = (table: string, id: string, value: number): string =>
       `insert into ${table} (id, embedding, metadata) values ('${id}', '[${value},0,1]', '{"in": "${table}"}')
@@ -224,7 +227,7 @@ describeWithConnect('topics in the formats of others', () => {
       }
   }
 
-  /** Starts one worker with two sinks: that of the guide, and one that writes the topic of n1 into a file. */
+  /** Starts a Kafka Connect worker with the sink from the guide, and a sink that writes n1's topic to a file. */
   async function startConnect(target: URL, file: string) {
     const converter = 'org.apache.kafka.connect.json.JsonConverter';
     const properties = {
@@ -252,7 +255,7 @@ describeWithConnect('topics in the formats of others', () => {
     return startGuarded({ folder: join(folder, 'worker'), command: 'java', args });
   }
 
-  /** Whether the group has committed all that the topics have. */
+  /** Whether the consumer group has committed the end offset of every partition of these topics. */
   async function hasRead(admin: Admin, groupId: string, topics: string[]): Promise<boolean> {
     for (const { topic, partitions } of await admin.fetchOffsets({ groupId, topics }))
       for (const { partition, high } of await admin.fetchTopicOffsets(topic))
@@ -264,7 +267,7 @@ describeWithConnect('topics in the formats of others', () => {
   test('Kafka Connect: the recipe keeps the newest rows of three nodes, and columns have their types', async () => {
     await replicate('debezium-schema');
     await writeOnAllNodes();
-    // A topic has an order only within a partition, so the last rows go into all shards.
+    // Kafka orders messages only within a partition. So the rows that signal the end must go into all shards.
     const endRows = 64;
     for (const node of [0, 1, 2])
       await sql(

@@ -58,7 +58,7 @@ describeWithKafka('a topic that is compacted behind our back', () => {
     });
     await admin.disconnect();
     let rounds = 0;
-    // Kafka never compacts the active segment. The next message after its time starts a new segment.
+    // Kafka never compacts the active segment. The first message after `segment.ms` starts a new segment.
     await eventually(
       'messages are gone',
       async () => {

@@ -1,4 +1,4 @@
-/** `consumeChanges` of `pgquorum/kafka`, on a real broker. outage.slow.test.ts has a broker that loses its power. */
+/** `consumeChanges` of `pgquorum/kafka`, on a real broker. For a broker's power failure, see outage.slow.test.ts. */
 import { randomBytes } from 'node:crypto';
 import { afterAll, afterEach, beforeAll, beforeEach, describe, expect, test } from '@jest/globals';
 import { Kafka, logLevel, type Admin } from 'kafkajs';
@@ -36,7 +36,7 @@ describeWithKafka('consumeChanges', () => {
   const follow = (options?: Partial<ConsumeOptions>): Following =>
     keep(new Following({ brokers, cluster }, options));
   const put = (key: string, hlc = 100n, shard = 1): Write => ({ key, title: String(hlc), hlc, shard });
-  /** Removes all that the topic has now, as retention does. */
+  /** Deletes all messages that the topic has now, as retention does. */
   const expire = async ({ topic }: Origin): Promise<void> =>
     admin.deleteTopicRecords({ topic, partitions: await admin.fetchTopicOffsets(topic) });
   const membersOfGroup = async (): Promise<number> => {

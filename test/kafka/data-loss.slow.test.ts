@@ -1,6 +1,7 @@
 /**
- * A broker dies. If it returns with its data, or without the last messages, there is no gap. If it has lost all data,
- * there is a gap for all readers. All nodes are written to all the time, and must have the same data at the end.
+ * A broker dies. If it returns with its data, or without only the last messages, no reader has a gap (missed changes).
+ * If it has lost all data, all readers have a gap. Users write on all nodes all the time, and the nodes must have the
+ * same data at the end.
  */
 import { describe, expect, test } from '@jest/globals';
 import { kafkaAvailable } from '#testing/kafka-jars.ts';
@@ -31,7 +32,8 @@ describeKafka('with Kafka as the change log', () => {
     const sizes = broker.logSizes(topicName(cluster.name, 'n1'));
     const cut = await written(writers[0]!);
     await arrives(servers[1]!, cut);
-    // The feed records its position once a second. What comes after that position, it sends again without an event.
+    // The feed (which sends a node's WAL to Kafka) records its position once a second. It resends later changes without
+    // recording an event. The test expects that event, so the position must be past the write.
     const [end] = await cluster.query(0, `select (pg_current_wal_insert_lsn() - '0/0')::text as lsn`);
     await eventually('the feed has recorded that the topic has the write', async () => {
       const sent = await cluster.query(0, 'select from pgquorum.sent where position >= $1', [end!['lsn']]);
@@ -49,7 +51,7 @@ describeKafka('with Kafka as the change log', () => {
     expect(await happened(servers[0]!, 'sent again')).toBeGreaterThan(0);
     expect(await resyncs()).toEqual(before);
 
-    // Messages that were in the topics and not yet read by every node are lost.
+    // The broker loses all its data, including messages that the third node has not read yet.
     await replicators[2]!.kill();
     const missed = await written(writers[0]!);
     await arrives(servers[1]!, missed);
@@ -57,7 +59,7 @@ describeKafka('with Kafka as the change log', () => {
     await broker.loseData();
     const reason = /created again|has no partition|no longer has partition|ends before/;
     expect(await has(servers[2]!, missed)).toBe(false);
-    // Without the third replicator, the other replicas would show its edges as down, which hides a resync.
+    // The third replicator must run. Otherwise its edges show as down, and that status hides the resync.
     await showsAndRepairs(writing, { from: 'n1', to: 1, reason }, async () => {
       await broker.start();
       await replicators[2]!.start();

@@ -1,4 +1,4 @@
-/** Runs `consumeChanges` for a test, and notes what its handlers get. */
+/** Runs `consumeChanges` for a test, and records what its handlers get. */
 import { Kafka, logLevel } from 'kafkajs';
 import { eventually } from '#testing/wait.ts';
 import { consumeChanges, type ConsumeOptions, type Gap, type RowChange } from '../../libs/kafka/index.ts';
@@ -42,7 +42,7 @@ export class Following {
     return this.changes.map(({ key }) => key);
   }
 
-  /** Fails at once if the consumer does. */
+  /** Waits for the condition. Throws at once if the consumer fails. */
   async until(what: string, condition: () => boolean): Promise<void> {
     await eventually(what, () => this.#failure !== undefined || condition());
     if (this.#failure !== undefined) throw this.#failure;
@@ -52,7 +52,7 @@ export class Following {
     return this.until(`the consumer has ${key}`, () => this.keys.includes(key));
   }
 
-  /** Waits until the group has committed this offset of the first partition. That happens after the handlers. */
+  /** Waits until the group has committed this offset of the first partition. A commit follows the handlers. */
   async hasCommitted(topic: string, offset: number): Promise<void> {
     const admin = new Kafka({ brokers: this.#brokers, logLevel: logLevel.NOTHING }).admin();
     await admin.connect();

@@ -1,6 +1,6 @@
 /**
- * Checks gaps in a cluster with Kafka as the change log. A gap must be reported as an event, by the status of the edge
- * and the replica, and by the readiness of the gateway and the replicator. It must be repaired automatically.
+ * Checks gaps (missed changes) in a cluster with Kafka as the change log. A gap must show in an event, in the status of
+ * the edge and the replica, and in the readiness of the gateway and the replicator. It must be repaired automatically.
  */
 import { expect } from '@jest/globals';
 import { query } from '#testing/query.pg.ts';
@@ -66,7 +66,10 @@ const reasonsSql = `select e.body ->> 'reason' as reason from pgquorum.event e
   join pgquorum.member m on m.number = (e.body ->> 'from')::int
   where e.type = 'resync' and e.body ->> 'happened' = 'started' and m.name = $1 and e.arrival > $2 order by e.arrival`;
 
-/** Locks a key to stop the copy until the gap was reported everywhere. Then the gap must be repaired automatically. */
+/**
+ * Causes a gap with `lose`, and checks that it is reported everywhere. Meanwhile a locked row keeps the resync from
+ * finishing. After that, the gap must be repaired automatically.
+ */
 export async function showsAndRepairs(
   { cluster, servers }: WrittenCluster,
   { from, to, reason }: Gap,

@@ -56,8 +56,8 @@ describeWithKafka('with Kafka as the change log', () => {
       writers[0]!.resume();
       await first.start();
       await eventually('the spare number', async () => (await identityOf(first)).number === spare);
-      // The other nodes do not have the lost writes yet. The node must either wait for them, or complete this part
-      // without them.
+      // The other nodes have not yet read the writes that the restore lost. The resync of the restored node must either
+      // wait until they have, or finish without those writes.
       await eventually(
         'it waits for what the others have not read, or has copied without it',
         async () => /the copy waits until/.test(replicators[0]!.log) || (await allCopied(first)),
@@ -97,7 +97,7 @@ describeWithKafka('with Kafka as the change log', () => {
       const clone = await cloneOf(cluster, first);
       const nodes = cluster.addresses().with(0, { ...cluster.address(0), url: clone.url });
       const withClone = { PGQUORUM_NODES: JSON.stringify(nodes) };
-      // On a busy machine the node may not answer for a while. That must not count as its end.
+      // On a busy machine the original node may not answer for a while. It must not count as dead then.
       const env = { ...withClone, PGQUORUM_FAILURE_TIMEOUT_MS: '30000' };
       const served = cluster.program('replicator', { beside: 0, env });
       const front = cluster.program('gateway', { env: withClone });
@@ -113,8 +113,8 @@ describeWithKafka('with Kafka as the change log', () => {
       expect(await identityOf(first)).toMatchObject({ number, confirmed: true, problem: null });
       expect(await identityOf(clone)).toMatchObject({ number, confirmed: false });
 
-      // The original node is gone for good. Its clone lacks the last writes, and nothing that was written on the clone
-      // has left it.
+      // The original node is lost permanently. Its clone lacks the last writes, and no write on the clone has been
+      // replicated.
       await writers[0]!.stop();
       await fed(first);
       await Promise.all([replicators[0]!.kill(), first.kill9()]);
@@ -173,7 +173,7 @@ const allCopied = async (server: TestServer): Promise<boolean> =>
 const isStandby = async (server: TestServer): Promise<boolean> =>
   (await query<{ standby: boolean }>(server, 'select pg_is_in_recovery() as standby'))[0]!.standby;
 
-/** Checks that everyone who connects to the clone is told that it is not the node, and how this is known. */
+/** Checks that the processes that connect to the clone report that it is not the node, and give the reason. */
 async function showsAsOther(replicator: Program, gateway: TestGateway): Promise<void> {
   const reason = /another database identified itself/;
   await eventually('the gateway shows it', async () => {

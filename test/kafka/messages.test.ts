@@ -1,4 +1,4 @@
-/** What `pgquorum/kafka` makes of single messages, and what it remembers. This needs no broker. */
+/** How `pgquorum/kafka` decodes single messages, and what it remembers between them. This needs no broker. */
 import { expect, test } from '@jest/globals';
 import { KafkaParser } from '@nestjs/microservices';
 import { BackwardBytes } from '#core/changelog/encoding/backward-bytes.ts';
@@ -35,7 +35,7 @@ type Sent = ReturnType<typeof sent>;
 const received = (message: object, keepBinary = true) =>
   new ChangeDeserializer().deserialize(new KafkaParser({ keepBinary }).parse<Sent>(message)).data;
 
-/** The clock of 2026 is beyond what a double holds. */
+/** A hybrid logical clock value of 2026. It is too large for a double to hold exactly. */
 const hlc = 115_816_896_921_600_001n;
 const upsert = writeOf({ key: 'a', title: 'één', hlc });
 

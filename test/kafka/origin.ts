@@ -1,4 +1,4 @@
-/** A node without a Postgres: it writes rows with chosen versions to its topic, with the writer of the replicator. */
+/** Simulates a node without Postgres. Writes rows with chosen versions to its topic, with the replicator's writer. */
 import { CloudEventEncoder } from '#core/changelog/encoding/cloud-event.ts';
 import { changeCodec, type ChangeEncoder } from '#core/changelog/encoding/codec.ts';
 import { DebeziumEncoder } from '#core/changelog/encoding/debezium.ts';
@@ -13,7 +13,7 @@ import type { ChangeFormat } from '../../libs/kafka/index.ts';
 export interface Write {
   readonly collection?: string;
   readonly key: string;
-  /** A delete has none. */
+  /** A write without a title is a delete. */
   readonly title?: string;
   readonly hlc: bigint;
   readonly shard?: number;
@@ -25,7 +25,7 @@ export interface OriginOptions {
   readonly name: string;
   readonly number: number;
   readonly partitions?: number;
-  /** 2 appends everything twice, as after a crash. */
+  /** How often each batch is appended. 2 simulates the duplicates after a crash. */
   readonly copies?: number;
   readonly compression?: Codec;
   readonly format?: ChangeFormat;
@@ -37,7 +37,7 @@ const columns = [
   { name: 'metadata', type: 'jsonb', isKey: false },
 ];
 
-/** [1, 0.5, 0] */
+/** The vector [1, 0.5, 0] in pgvector's binary format. */
 const embedding = Buffer.from('000300003f8000003f00000000000000', 'hex');
 
 export function writeOf(write: Write, origin = 1, counter = 1): WriteChange {
@@ -105,7 +105,7 @@ export class Origin {
     this.#writer = writer;
   }
 
-  /** In the first topic, a heartbeat follows the writes. */
+  /** Appends the writes. In the protobuf format, a heartbeat follows them. */
   write(...writes: Write[]): Promise<void> {
     const { number, format = 'protobuf' } = this.#options;
     const changes = writes.map((write) => writeOf(write, number, (this.#counter += 1)));

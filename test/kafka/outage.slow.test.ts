@@ -1,4 +1,4 @@
-/** The Kafka change log while its broker dies, stops and returns, with all its messages and without the last ones. */
+/** The Kafka change log while its broker crashes or stops, and returns with all messages or without the last ones. */
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import { randomUUID } from 'node:crypto';
 import { setTimeout as delay } from 'node:timers/promises';
@@ -66,7 +66,7 @@ describeWithKafka('while the broker is killed and comes back', () => {
       }
     }
     await Promise.all(appends);
-    // The reader's time begins now, because it can do nothing while the broker starts.
+    // The reader's timeout starts only now, because the reader can do nothing while the broker starts.
     const timer = setTimeout(() => giveUp.abort(), 110_000);
     await reading.finally(() => clearTimeout(timer));
     for (const key of keys) {
@@ -126,7 +126,7 @@ describeWithKafka('while the broker is killed and comes back', () => {
       await using away = new Following(scene, { groupId });
       await away.has('lost');
     }
-    // One consumer runs into the outage. The other one is in its handler, and notices nothing of it.
+    // The consumer `running` notices the outage. The consumer `slow` stays in its handler, and notices nothing.
     const [busy, grown] = [Promise.withResolvers<void>(), Promise.withResolvers<void>()];
     const onChange = ({ key }: { key: string }) => key === 'lost' && (busy.resolve(), grown.promise);
     await using running = new Following(scene, { groupId: 'running' });

@@ -44,7 +44,7 @@ async function newTopic(
   );
   closing.push(async () => producer.disconnect());
   const ends = async () => {
-    // A broker that has just become the leader of a new topic may deny this for a moment.
+    // A broker that has just become the leader of a new topic may answer for a moment that it is not the leader.
     const held = await eventually('the topic can be asked', () => writer.positions());
     return Array.from({ length: partitions }, (_, partition) => held.get(partition)!.end + 1n);
   };

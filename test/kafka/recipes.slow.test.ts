@@ -37,7 +37,7 @@ function recipe(language: string, heading = '## Recipes'): { code: string; expec
   return { code: found[1]!, expected: found[2]!.trimEnd().split('\n') };
 }
 
-/** A user's project, in which this one is installed. */
+/** The folder of a user's project, in which pgquorum is installed. */
 let folder: string;
 
 interface Example {
@@ -68,7 +68,7 @@ async function writeOnTwoNodes(
   }
 }
 
-/** Nest drops nothing, so nothing is sent twice. kafkajs alone could not read these compressions. */
+/** Writes with compressions that kafkajs alone cannot read. Sends no duplicates, because Nest does not drop them. */
 const writeCompressed: typeof writeOnTwoNodes = async (brokers, cluster, until) => {
   await using tokyo = await Origin.open({ brokers, cluster, name: 'tokyo', number: 1, compression: 'zstd' });
   await using paris = await Origin.open({ brokers, cluster, name: 'paris', number: 2, compression: 'lz4' });
@@ -80,7 +80,10 @@ const writeCompressed: typeof writeOnTwoNodes = async (brokers, cluster, until) 
   await tokyo.write({ key: 'a', hlc: 400n });
 };
 
-/** One feed crashes in the second transaction, the next in the third, which the last one does not have. */
+/**
+ * Simulates three runs of the process that feeds the topic. The first run crashes in the second transaction. The next
+ * run starts over and crashes in the third transaction. The last run never resends that third transaction.
+ */
 async function writeWithCrashes(brokers: string[], cluster: string): Promise<void> {
   const source = new BatchSource();
   const [a, b, e, g] = ['a', 'bcd', 'ef', 'g'].map((keys) =>
@@ -162,7 +165,7 @@ function start(
 
 const typed = { consumer: recipe('ts', '## A consumer'), nest: recipe('ts', '### With Nest') };
 
-/** Checks the programs against the sources. The test of the package checks its declarations. */
+/** Type-checks the examples against the sources. The test of the npm package checks the published declarations. */
 async function checkTypes(): Promise<void> {
   for (const [name, { code }] of Object.entries(typed)) writeFileSync(join(folder, `${name}.mts`), code);
   const { compilerOptions } = JSON.parse(readFileSync(join(projectRoot, 'tsconfig.json'), 'utf8')) as {

@@ -15,7 +15,7 @@ const describeWithKafka = availability.kind === 'available' ? describe : describ
 
 const settings = { partitions: 1 };
 const puts = (...keys: string[]) => keys.map((key) => ({ key, kind: 'put' as const }));
-/** All that the topic gets of a transaction whose feed crashes. */
+/** The batch without its end: what the topic gets if the writer crashes in the middle of the transaction. */
 const begun = (batch: LogBatch): LogBatch => ({ ...batch, position: null });
 
 async function messagesIn({
@@ -100,7 +100,7 @@ describeWithKafka('a topic with one partition', () => {
     };
     const [before] = await read(reader, 1);
     const held = new Map([[0, before!.position!]]);
-    // A node that has the first transaction has all that it can get, although the topic goes on.
+    // More messages follow the first transaction, but no transaction ends in them. So there is nothing more to read.
     expect([await ask(beginning), await ask(held)]).toEqual([true, false]);
     await (await openWriter(log, { settings })).append([first, second]);
     expect(await ask(held)).toBe(true);

@@ -64,7 +64,7 @@ test('a lease outlives a wait, its TTL and a failed renewal, until a gateway say
   expect(await first.transfer('b')).toMatchObject({ kind: 'held', by: { holder: 'b' } });
   expect(first.signal.aborted).toBe(true);
   await using lease = await acquiring;
-  // The time of the wait does not count as a part of the TTL.
+  // After the wait, the client renews the lease (PUT), so that the time of the wait does not use up the TTL.
   expect(proxy.seen.slice(0, 2).map(({ method }) => method)).toEqual(['POST', 'PUT']);
   proxy.faults = [{ kind: 'answer', status: 503 }];
   expect(await direct.leases.wait('renewed', { waitMs: 9500 })).toMatchObject({ epoch: lease.epoch });

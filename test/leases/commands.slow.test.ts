@@ -31,7 +31,7 @@ const main = [process.execPath, join(projectRoot, 'dist/apps/cli/src/main.js')];
 const npx = ['npx', '--offline', '--cache', npmCache, 'pgquorum'];
 const cli = (...args: string[]) => start([...main, ...args]);
 
-/** `ended` resolves when no process has the output open any more, so the processes of the command have ended too. */
+/** Starts a program. `ended` resolves when no process has its output open, so its child processes have ended too. */
 function start([program, ...args]: readonly string[], cwd = tmpdir()) {
   const listed = JSON.stringify(cluster.nodes.map(({ name, url }) => ({ name, url })));
   const child = spawn(program!, args, {
@@ -105,7 +105,10 @@ test('a signal reaches the command', async () => {
   expect(await store.get('signalled')).toBeNull();
 });
 
-/** Prints the ids of its processes. On Linux, one of them has left the process group, and one also the session. */
+/**
+ * Parts of a shell command that starts several processes, which print their ids. On Linux, one process leaves the
+ * process group, and another one also leaves the session.
+ */
 const family = [
   ...(process.platform === 'linux' ? ['env -i timeout 900', 'setsid'] : []).map(
     (way) => `${way} sh -c 'echo $$; exec sleep 900' & `,

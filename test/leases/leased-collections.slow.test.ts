@@ -55,7 +55,7 @@ const conflictsOf = async (name: string) =>
     )
   ).flat();
 
-/** Each client counts one key up, and expects every request to succeed. Returns how far each has counted. */
+/** Runs `work` while each client increments its own key. Every request must succeed. Returns the final counts. */
 async function underLoad(name: string, work: () => Promise<void>): Promise<number[]> {
   let isOver = false;
   const clients = ['quorum', 'one', 'all', 'quorum'].map(async (level, at) => {
@@ -78,7 +78,7 @@ const hasCounts = (name: string, counts: readonly number[]) =>
 
 test('each shard has one writer, and SQL on another node is told which', async () => {
   await create('named');
-  // The gateway waits for the first writer.
+  // The gateway waits until the new collection has its first writer.
   expect(await write('named', 'first')).toMatchObject({ status: 200 });
   await handTo('named', 'n2');
   await insert(1, 'named', 'a');

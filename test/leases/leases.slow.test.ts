@@ -1,7 +1,8 @@
 /**
- * Three processes wait in line for one lease, and its holder counts through the gateway and by SQL (leases/holder.ts).
- * In each round the holder, a node or both fail. PGQUORUM_TEST_ROUNDS sets the number of rounds. The long form has 200,
- * and also checks the goals for the time of a takeover, which needs a quiet machine.
+ * Three processes wait in the queue for one lease. Its holder increments counters through the gateway and by SQL
+ * (holders/holder.ts). In each round the holder, a node or both fail. PGQUORUM_TEST_ROUNDS sets the number of rounds.
+ * With PGQUORUM_TEST_LONG there are 200, and the test also checks how long a takeover takes, which needs an idle
+ * machine.
  */
 import { spawn, type ChildProcess } from 'node:child_process';
 import { once } from 'node:events';
@@ -22,7 +23,7 @@ import { nowMs, Times } from './holders/times.ts';
 
 const long = process.env['PGQUORUM_TEST_LONG'] === '1';
 const rounds = Number(process.env['PGQUORUM_TEST_ROUNDS'] ?? (long ? 200 : 14));
-/** On a busy machine, only a long TTL can be told from a takeover at once. */
+/** On a busy machine, the TTL must be long to distinguish an immediate takeover from a takeover after the TTL. */
 const ttlMs = long ? 2000 : 6000;
 const resource = 'counting';
 
@@ -30,7 +31,7 @@ let cluster: Cluster;
 const holders = new Map<string, Holder>();
 const grants: Grant[] = [];
 const writes: Write[] = [];
-/** Rejects when a holder ends by itself. */
+/** Rejects when a holder process exits unexpectedly. */
 const broken = Promise.withResolvers<never>();
 const takeovers = new Times();
 const began: { readonly fault: string; readonly atMs: number }[] = [];
@@ -57,7 +58,7 @@ class Holder {
     this.#child.on('message', (event: Grant | Write) => {
       if (event.kind === 'write') return void writes.push(event);
       grants.push(event);
-      // A holder that was just killed needs no news.
+      // Sends the new epoch to all holders. Sending fails for a holder that was just killed, which does not matter.
       for (const other of holders.values()) other.#child.send(event.epoch, () => undefined);
     });
   }
@@ -96,9 +97,9 @@ afterAll(async () => {
 
 interface Fault {
   readonly name: string;
-  /** What becomes of the holder. One that `stays` may still lose its lease on a busy machine. */
+  /** What happens to the holder. A holder that `stays` may still lose its lease on a busy machine. */
   readonly holder: 'dies' | 'goes on' | 'stays';
-  /** Returns a function that ends the fault. */
+  /** Starts the fault, and returns a function that ends it. */
   readonly begin: (holder: Holder, node: TestServer) => Promise<() => unknown> | (() => unknown);
 }
 
@@ -153,7 +154,7 @@ const faults: readonly Fault[] = [
     },
   },
   {
-    // The node of this replicator does not learn of the next holder.
+    // The node whose replicator is frozen does not learn of the next holder.
     name: 'a replicator is frozen, and the connections are reset',
     holder: 'goes on',
     begin: async (holder, node) => {
@@ -166,7 +167,7 @@ const faults: readonly Fault[] = [
 ];
 
 const newest = (): Grant => grants.reduce((a, b) => (b.epoch > a.epoch ? b : a));
-/** When the first later holder learned of its lease. */
+/** The earliest time at which a holder with a higher epoch learned that it has the lease. */
 const supersededAtMs = (epoch: number): number =>
   Math.min(...grants.flatMap((grant) => (grant.epoch > epoch ? grant.atMs : [])));
 const acknowledged = (through: string): Write[] =>
@@ -219,7 +220,7 @@ async function round(fault: Fault, node: TestServer): Promise<void> {
 
 const isLate = ({ epoch, beganMs }: Write): boolean => beganMs > supersededAtMs(epoch);
 
-/** Each acknowledged write has counted further than the one before it, and none has an older epoch. */
+/** Returns the pairs of acknowledged writes in which the later write, by epoch and time, has no higher count. */
 function outOfOrder(through: string): Write[][] {
   const all = acknowledged(through).toSorted((a, b) => a.epoch - b.epoch || a.beganMs - b.beganMs);
   return all.slice(1).flatMap((write, at) => (write.count! > all[at]!.count! ? [] : [[all[at]!, write]]));
@@ -252,7 +253,8 @@ test(`in ${rounds} rounds of faults, no write of an old holder is acknowledged`,
   );
 
   expect(acknowledged('gateway').filter(isLate)).toEqual([]);
-  // SQL asks only its own node. So it may commit late, but not when that node has the end of the lease.
+  // A write by SQL checks the lease only on its own node. So an old holder may still commit, but not after that node
+  // has learned of a newer epoch.
   for (const { name } of cluster.servers)
     expect(acknowledged(name).filter(({ epoch, known }) => known! > epoch)).toEqual([]);
   await convergedServers(cluster.servers, 'counters');
@@ -273,7 +275,7 @@ test('the next holder follows at once after a crash, and after the TTL when the 
     if (long) expect(takeovers.percentile(name, 99)).toBeLessThan(1000);
   }
   for (const { name } of [frozen, cutOff]) {
-    // The holder has used its connections at most a quarter of the TTL before the fault.
+    // The holder was last heard at most a quarter of the TTL before the fault, so most of the TTL was still left.
     expect(takeovers.percentile(name, 100)).toBeGreaterThan(ttlMs / 2);
     expect(takeovers.percentile(name, 0)).toBeLessThan(2 * ttlMs);
     if (long) expect(takeovers.percentile(name, 100)).toBeLessThanOrEqual(ttlMs + 1000);

@@ -1,4 +1,4 @@
-/** Clusters in which leases cannot work, and what they answer. */
+/** Clusters in which leases cannot work, and the errors that they return. */
 import { expect, test } from '@jest/globals';
 import { addWitness } from '#core/membership/witness/witness.pg.ts';
 import { PostgresLeaseNetwork } from '#core/cluster/leases/network.pg.ts';
@@ -28,7 +28,7 @@ test.each(Object.keys(poolers))('%s in transaction mode is refused', async (kind
   const [node] = cluster.nodes;
   await using pooler = await poolers[kind]!(node!.url);
   const store = storeOf(cluster, 'a', { nodes: [{ ...node!, url: pooler.url }] });
-  // On a busy machine, the search for a pooler takes longer than one request waits for a node.
+  // On a busy machine, detecting the pooler may take longer than a request waits for a node. So this retries.
   const outcome = await eventually('the node has answered', async () => {
     const answer: unknown = await store.tryAcquire('job').catch((cause: unknown) => cause);
     return !(isPgquorumError(answer) && answer.code === 'replicas_unavailable') && answer;

@@ -56,7 +56,7 @@ const waitInLine = (resource: string, holders: readonly string[]) =>
 const named = ({ resource, epoch }: LeaseInfo) => ({ lease: `${resource};${epoch}` });
 const refused = (status: number, code: string, more: object = {}) => ({ status, body: { code, ...more } });
 
-/** Returns a lease that is over, when every node knows its successor. */
+/** Returns a released lease and the next lease of the same resource, after every node has learned of the next one. */
 async function oldAndNew(resource: string): Promise<[LeaseInfo, LeaseInfo]> {
   const old = await acquire(resource);
   await release(old);

@@ -11,7 +11,7 @@ test('a call with a limit ends if the replicator stops after it has taken the re
     const call = client
       .query(`call pgquorum.acquire_lease('job', 'a', wait_ms => 100)`)
       .catch((cause: unknown) => cause);
-    // This is all that a replicator leaves behind.
+    // Simulates a replicator that takes the request and then stops.
     const take = `update pgquorum.lease_request set state = 'taken' returning id`;
     await eventually('the request is taken', async () => (await gateway.sql(0, take)).length === 1);
     expect(await call).toMatchObject({

@@ -18,7 +18,7 @@ export async function withLeases(cluster: Cluster): Promise<Cluster> {
   return cluster;
 }
 
-/** The cluster closes it. With `nodes`, it connects to these addresses. */
+/** Creates a lease store, which is closed with the cluster. `nodes` overrides the addresses that it connects to. */
 export function storeOf(
   cluster: Cluster,
   holder: string,

@@ -1,7 +1,7 @@
 /**
  * Leased collections on real servers while clients write (holders/load.ts): planned hand-overs, and faults of the node
- * that writes. PGQUORUM_TEST_ROUNDS sets the number of hand-overs. The long form has 100 of them, all faults on each
- * node, and the removal of a node.
+ * that writes. PGQUORUM_TEST_ROUNDS sets the number of hand-overs. With PGQUORUM_TEST_LONG there are 100 hand-overs,
+ * every fault happens on every node, and a node is removed.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
@@ -33,7 +33,7 @@ const writerTtlMs = 5000;
 const times = new Times();
 let cluster: Cluster;
 let writers: Writers;
-/** The links from each gateway to each node. A gateway is in no region, so it reaches both sides. */
+/** The links from each gateway to each node. A gateway is in no region, so it reaches both sides of a partition. */
 const gatewayLinks: FaultProxy[][] = [];
 
 function withCluster(options: ClusterOptions): void {
@@ -80,9 +80,9 @@ const countsOn = async (node: TestNode, name: string): Promise<Record<string, nu
     ).map(({ id, count }) => [id, count]),
   );
 
-/** Calls `look` for each node until they have opened all shards. `look` returns the shards that are open there. */
+/** Polls the nodes until together they write all shards. `look` returns the shards that a node may write. */
 async function takenOver(nodes: readonly TestNode[], look: (node: TestNode) => Promise<number[]>) {
-  // This is no `eventually`, because the first error of `look` must count.
+  // This does not use `eventually`, because the first error of `look` must fail the test.
   for (const untilMs = nowMs() + 300_000; nowMs() < untilMs; await sleep(30))
     if (new Set((await Promise.all(nodes.map(look))).flat()).size === shards) return;
   throw new Error('the other nodes have not opened all shards');
@@ -110,7 +110,10 @@ async function secondGateway(): Promise<TestGateway> {
   return startGateway({ nodes, cluster: cluster.name });
 }
 
-/** The connections between a node with the first gateway, and the other nodes with the second gateway. */
+/**
+ * The links to cut for a partition. One side is `node` with the first gateway, and the other side is the other nodes
+ * with the second gateway.
+ */
 const around = (node: TestNode): FaultProxy[] => [
   ...cluster.regions.linksOf(node.name),
   ...gatewayLinks[0]!.toSpliced(placeOf(node), 1),
@@ -140,7 +143,7 @@ describe('on three nodes', () => {
     await drop('handed');
   });
 
-  // A node that fails again and again returns later each time. So the short form fails each node once.
+  // A node that fails repeatedly needs longer to return each time. So the short form fails each node only once.
   const cases = (long ? [0, 1, 2] : [0]).flatMap((turn) =>
     (long ? faults : faults.slice(0, 3)).map(([how, fail], at) => ({
       how,
@@ -224,20 +227,21 @@ describe('on three nodes', () => {
   test('late writes of an old writer lose to the new writer, although their clock is later', async () => {
     const [old, ...others] = cluster.servers as [TestServer, TestServer, TestServer];
     await create('late', old);
-    // The node does not learn that its leases have ended.
+    // Without its replicator, the old writer does not learn that its leases have ended.
     await replicatorOf(old).kill();
     try {
       await takenOver(others, (node) => openOn(node, 'late'));
-      // For a moment the gateway may still write on the old node. At QUORUM that is not acknowledged.
+      // For a moment the gateway may still write on the old writer. At QUORUM such a write is not acknowledged.
       await eventually(
         'the gateway knows the new writers',
         async () => (await upsert('late', ['probe'], 1)).status === 200,
       );
-      // At ONE, only the change log would bring this to the old writer. At ALL, the gateway does.
+      // The old writer does not get the row `unseen`, because at ONE only the change log would deliver it. It gets the
+      // row `seen`, because at ALL the gateway delivers it.
       expect(await upsert('late', ['unseen'], 1, 'one&timeoutMs=60000')).toMatchObject({ status: 200 });
       expect(await upsert('late', ['seen'], 1, 'all&timeoutMs=60000')).toMatchObject({ status: 200 });
       await upsertBySql(old, 'late', 'unseen', 2);
-      // A write that has seen the row of the new writer could not lose to it.
+      // A write that has seen the new writer's row could not lose a conflict to that row. So it must be refused.
       await expect(upsertBySql(old, 'late', 'seen', 2)).rejects.toMatchObject({ code: 'PQ022' });
     } finally {
       await replicatorOf(old).start();
@@ -282,7 +286,7 @@ describe('on three nodes', () => {
     const versionOf = (answer: { body: unknown }) =>
       (answer.body as { version: { text: string } }).version.text;
 
-    // The old writer does not learn that its leases have ended.
+    // Without its replicator, the old writer does not learn that its leases have ended.
     await replicatorOf(old).kill();
     const heal = partition(around(old));
     try {
@@ -293,7 +297,8 @@ describe('on three nodes', () => {
           'the new writer writes',
           async () => (await patch(second, id, versions.get(id)!)).status === 200,
         );
-      // This try takes effect when the old writer is back. So its repeat must not be refused.
+      // The patches of `ahead` on the old writer take effect when the partition ends. So a retry of the second patch
+      // through the other gateway must report an unknown outcome, and not a refusal.
       const ahead = versionOf(await patch(cluster.gateway, 'ahead', versions.get('ahead')!, 'one'));
       expect(await patch(cluster.gateway, 'ahead', ahead, 'one')).toMatchObject({ status: 200 });
       expect(await patch(second, 'ahead', ahead)).toMatchObject({ body: { code: 'write_outcome_unknown' } });
@@ -304,7 +309,8 @@ describe('on three nodes', () => {
     await writers.areOn('repeated', old.name);
     await isWhole(cluster);
     await convergedServers(cluster.servers, 'repeated');
-    // These writes have seen winner and loser alike, and the records of their conflicts expire.
+    // These upserts supersede both the winner and the loser of a conflict. Deleting the conflict records of `buried`
+    // then simulates their expiry.
     expect(await upsert('repeated', ['buried', 'replaced'], 4, 'all&timeoutMs=60000')).toMatchObject({
       status: 200,
     });
@@ -323,7 +329,7 @@ describe('on three nodes', () => {
     expect(await query(old, `select pgquorum.crdt_get('repeated', 'counted') as crdt`)).toEqual([
       { crdt: { views: 1 } },
     ]);
-    // What was done again is not done a third time.
+    // The retries above executed some requests a second time. Further retries must not execute them a third time.
     expect(await upsert('repeated', ['patched', 'upserted', 'deleted'], 5)).toMatchObject({ status: 200 });
     await repeatAll();
     expect(await countsOn(old, 'repeated')).toEqual({ ...counts, patched: 5, upserted: 5, deleted: 5 });
@@ -365,7 +371,8 @@ describe('on three nodes', () => {
       }
       const histories = await registers.stop();
       expect(registers.repeated).toBeGreaterThan(0);
-      // The checker must find two successes for one version, and a refusal of the current version.
+      // The last two histories test the checker. It must reject two successful writes that expect the same version, and
+      // a refused write that expects the current version.
       const won = { client: 0, write: 1, found: 0, call: 1, return: 4 };
       const refused = { client: 1, write: null, found: null, missed: 1, call: 5, return: 6 };
       expect(await check([...histories, [won, { ...won, client: 1, write: 2 }], [won, refused]])).toEqual([

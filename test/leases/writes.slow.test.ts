@@ -1,4 +1,4 @@
-/** Rare writes to leased collections, and writes that name odd leases. */
+/** Unusual writes to leased collections, and writes that name unusual leases. */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { eventually } from '#testing/wait.ts';
 import type { Cluster } from '../harness/cluster.ts';
@@ -31,7 +31,7 @@ test('a request that is repeated after a hand-over gets its first answer', async
   const versions = new Set<string>();
   for (const to of ['n1', 'n2', 'n3']) {
     await handTo('repeated', to);
-    // The first replica that answers makes the quorum. It is not always the writer.
+    // The first replica that answers completes the quorum, and that is not always the writer. So try several times.
     for (let times = 0; times < 8; times += 1) {
       const path = '/collections/repeated/vectors';
       const upsert = await send('POST', `${path}?${query}`, { vectors }, { 'idempotency-key': 'upsert' });
@@ -69,7 +69,7 @@ test('a write whose foreign key reaches a shard of another writer says so', asyn
   }
   await cluster.gateway.sql(0, `insert into parent values ('a'); insert into child values ('b', 'a')`);
   await handTo('child', 'n2');
-  // The time may also be over in the middle of a try. Then the answer is a plain timeout.
+  // The timeout may also expire in the middle of an attempt. The answer is then a plain timeout, so this retries.
   const { body } = await eventually('the delete is refused', async () => {
     const answer = await send('DELETE', '/collections/parent/vectors/a?timeoutMs=2000');
     return answer.status === 503 && answer;

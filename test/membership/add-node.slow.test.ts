@@ -1,6 +1,6 @@
 /**
- * Adds a node while everything runs and users write. Processes that were started with a node list without it must start
- * to use it. The process that runs the job and copies the data is killed on the way.
+ * Adds a node while everything runs and users write. Running processes must start to use the new node, although it is
+ * not in their node list. The process that runs the job and copies the data is killed during the job.
  */
 import { expect, test } from '@jest/globals';
 import { changeLogs, type LogName } from '#testing/change-logs.ts';
@@ -19,7 +19,7 @@ async function prepared(log: LogName): Promise<Cluster> {
     children: 'replicators',
   });
   await cluster.call('PUT', '/v1/collections/docs', { dimension: 3, shards: 4, rangeFields: ['n'] });
-  // Columns, constraints and indexes that users add to the table of a collection belong to it.
+  // Columns, constraints and indexes that users add to a collection's table must reach the new node too.
   for (const statement of [
     `alter table docs add column note text default 'none'`,
     'alter table docs add constraint short check (length(note) < 20)',
@@ -98,7 +98,7 @@ async function add(log: LogName): Promise<void> {
   expect(await shapeOf(cluster, 2)).toEqual(await shapeOf(cluster, 0));
   expect(await cluster.query(2, 'select id, doc from chunks')).toEqual([{ id: 'c', doc: 'k9' }]);
   expect(await cluster.query(2, 'select from pgquorum.dead_letter')).toEqual([]);
-  // Only processes that must connect to the node know its address.
+  // The password of the new node must not appear in jobs or logs, and the topology stores it only encrypted.
   expect(JSON.stringify([job, cluster.gateway.log, cluster.log])).not.toContain(new URL(url).password);
   expect(await cluster.query(0, 'select secret from pgquorum.job where secret is not null')).toEqual([]);
   const [kept] = await cluster.query<{ url: string }>(
@@ -107,7 +107,7 @@ async function add(log: LogName): Promise<void> {
   );
   expect(kept!.url).toContain('sealed-');
   expect(kept!.url).not.toContain(new URL(url).password);
-  // It is a node like the others: the gateway reads from it, and it accepts writes.
+  // The new node works like the others: the gateway reads from it, and it accepts writes.
   await eventually('the gateway takes it in', async () => {
     const nodes = await cluster.call<{ items: { id: string; status: string }[] }>('GET', '/v1/cluster/nodes');
     return nodes.items.find((one) => one.id === name)?.status === 'alive';

@@ -50,7 +50,7 @@ const environment = (more: Record<string, string> = {}): Record<string, string> 
   ...more,
 });
 
-/** As the programs do at their start. */
+/** Discovers the nodes and opens the cluster, as the programs do at their start. */
 async function open(more: Record<string, string> = {}) {
   const said: string[] = [];
   const settings = loadSettings(environment(more));
@@ -104,7 +104,7 @@ test('programs that start together initialize one cluster from SRV records, and 
     await sql(0, `insert into docs (id) values ('a')`);
     await eventually('tokyo has the row', async () => (await sql(1, 'select from docs')).length === 1);
     await using store = await LeaseStore.discover(config);
-    // Only a store that has reached the cluster knows that it has two nodes.
+    // This refusal shows that the store has reached the cluster: it knows that there are two nodes.
     await expect(store.tryAcquire('a')).rejects.toMatchObject(refusal('lease_unsupported', 'two nodes'));
   } finally {
     await Promise.all(programs.map((program) => program.stop()));

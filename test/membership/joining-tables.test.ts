@@ -1,6 +1,6 @@
 /**
- * A node that joins through the node list is not checked before. So it may lack something that a table of the other
- * nodes needs. This must not affect the other nodes.
+ * A node that joins through the node list is not checked first. So it may lack something that a collection's table
+ * needs, such as a type. This must not affect the other nodes.
  */
 import { expect, test } from '@jest/globals';
 import { connect } from '#core/postgres/connect.pg.ts';

@@ -184,7 +184,7 @@ async function run(log: LogName, servers: Servers): Promise<void> {
       const rows = await query(servers.nodes[1]!, `select from ${calm}`);
       return rows.length === 150;
     });
-    // Simulates the state after purging: a horizon above every living row of the collection.
+    // Simulates the state after tombstones were purged: the purge horizon is above every live row of the collection.
     for (const server of servers.nodes.slice(0, 2))
       await query(
         server,

@@ -77,7 +77,7 @@ async function lose(log: LogName): Promise<void> {
     expect(traces).toMatchObject({ origins: [1, 2], names: ['n1', 'n2'] });
     expect(traces.slots.filter((slot) => slot.endsWith('_3') || slot.includes('_3_'))).toEqual([]);
   }
-  // Its topic is kept, because consumers may not have read all of it.
+  // The topic of the lost node is kept, because consumers may not have read all of it.
   if (log === 'kafka') expect(await topicsOf(cluster)).toContain(`pgquorum.${cluster.name}.n3`);
   // Creating a collection no longer needs the node.
   expect((await cluster.gateway.send('PUT', '/v1/collections/more', { body: { dimension: 3 } })).status).toBe(
@@ -106,14 +106,14 @@ async function lose(log: LogName): Promise<void> {
   expect(
     await cluster.gateway.send('POST', '/v1/replication/replicas', { body: { name, url, zone } }),
   ).toMatchObject({ status: 409, body: { code: 'node_exists' } });
-  // No slots were created for it again.
+  // No slots were created again for the removed node.
   for (const node of [0, 1])
     expect(
       (await tracesOn(cluster, node)).slots.filter((slot) => slot.endsWith('_3') || slot.includes('_3_')),
     ).toEqual([]);
 }
 
-/** Two nodes are lost, each with a write that only one other node has applied. It is a different one for each. */
+/** Two nodes are lost. Each has a write that only one surviving node has applied, and not the same node for both. */
 async function loseTwo(): Promise<void> {
   await using cluster = await startCluster({
     count: 5,
@@ -182,7 +182,7 @@ async function declareLost(cluster: Cluster, name: string): Promise<string> {
   return asked.job.id;
 }
 
-/** A long transaction delays the removal of a node. */
+/** A node is lost while a long transaction delays the removal of another node. */
 async function loseWhileLeaving(): Promise<void> {
   await using cluster = await startCluster({ servers: true });
   await cluster.call('PUT', '/v1/collections/docs', { dimension: 3, shards: 4 });
@@ -191,7 +191,7 @@ async function loseWhileLeaving(): Promise<void> {
   const leaving = (await cluster.call<Asked>('DELETE', '/v1/replication/replicas/n2')).job.id;
   const waits = async (): Promise<boolean> => (await cluster.job(leaving)).error?.code === 'table_busy';
   await eventually('the removal waits for the transaction', waits);
-  // The node that does not store the job.
+  // Of n1 and n3, the test loses the node that does not store the removal job.
   const lost = (await cluster.job(leaving)).home === 'n1' ? 2 : 0;
   await cluster.servers[lost]!.kill9();
   expect(await cluster.finished(await declareLost(cluster, `n${lost + 1}`))).toMatchObject({ state: 'done' });
@@ -203,7 +203,7 @@ async function loseWhileLeaving(): Promise<void> {
   expect(await tracesOn(cluster, left)).toMatchObject({ origins: [left + 1], names: [`n${left + 1}`] });
 }
 
-/** A joining node copies from the lost node, and then continues with another one. */
+/** A joining node copies from a node that is then lost. It must continue with another source. */
 async function loseWhileJoining(): Promise<void> {
   const env = { PGQUORUM_RESYNC_KEYS_PER_S: '100' };
   await using cluster = await startCluster({ count: 2, spare: 1, servers: true, env });

@@ -1,6 +1,7 @@
 /**
- * A node is lost for good while its deltas are under way. One of the others has applied them, which made a quorum. The
- * other one has parked them, and no longer has the vectors that they left out.
+ * A node is lost permanently while its deltas (changes that leave out an unchanged vector) are being replicated. The
+ * first node has applied them, which made a quorum. The second node has parked them, and no longer has the vectors that
+ * the deltas leave out.
  */
 import { expect, test } from '@jest/globals';
 import { eventually } from '#testing/wait.ts';
@@ -29,7 +30,7 @@ async function rowsOfThird(cluster: Cluster): Promise<string[]> {
 }
 
 test('nothing that was acknowledged at QUORUM is lost with the origin of its deltas', async () => {
-  const env = { PGQUORUM_VERIFY_ROWS_PER_S: '0' }; // a repair must not do the work of the fetch
+  const env = { PGQUORUM_VERIFY_ROWS_PER_S: '0' }; // anti-entropy must not repair the rows first
   await using cluster = await startCluster({
     servers: true,
     replicators: 'each',
@@ -40,7 +41,7 @@ test('nothing that was acknowledged at QUORUM is lost with the origin of its del
   await cluster.call('PUT', '/v1/collections/docs', { dimension, index: { type: 'none' } });
   const ids = await rowsOfThird(cluster);
   const [kept, winning, losing, unsafe] = ids as [string, string, string, string];
-  // Only the change log brings this row, so the earlier changes are no longer on their way then.
+  // Only the change log delivers this row. So when it has arrived, all earlier changes have arrived too.
   await cluster.query(2, `insert into docs (id) values ('last')`);
   await cluster.converged('docs', [0, 1, 2]);
   const parked = async (): Promise<string[]> =>
@@ -65,7 +66,7 @@ test('nothing that was acknowledged at QUORUM is lost with the origin of its del
       ]);
       return status === 200 && own.length === 1;
     });
-  // This write is acknowledged by nobody else, and only the second node gets its delta.
+  // No other node acknowledges this write, and only the second node gets its delta.
   await first!.kill();
   await cluster.query(2, `update docs set metadata = '{"alone": true}' where id = $1`, [unsafe]);
   await eventually('all are parked', async () => new Set(await parked()).size === ids.length);
@@ -92,7 +93,7 @@ test('nothing that was acknowledged at QUORUM is lost with the origin of its del
   });
   const removal = await cluster.call<{ items: { id: string }[] }>('GET', '/v1/jobs?kind=remove-replica');
   expect(await cluster.finished(removal.items[0]!.id)).toMatchObject({ state: 'done' });
-  // `converged` does not allow the dead letter of the second node.
+  // `converged` cannot be used here, because it fails on the dead letter that the second node has.
   await eventually('both have the same rows and versions', async () => {
     const [one, two] = await Promise.all([0, 1].map((node) => readState(cluster.nodes[node]!, 'docs')));
     expect([one!.rows, one!.versions]).toEqual([two!.rows, two!.versions]);

@@ -1,6 +1,6 @@
 /**
- * Follows docs/operating/managed.md on servers with the rights of each provider, and compares the page's tables with
- * what happens. No provider takes part.
+ * Follows docs/operating/managed.md on local servers that imitate the rights of each provider, and compares the page's
+ * tables with what happens. No real provider is used.
  */
 import { readFileSync } from 'node:fs';
 import { expect, test } from '@jest/globals';
@@ -55,7 +55,7 @@ async function prepare(managed: ManagedServer): Promise<void> {
   const errors = findings.filter(({ severity }) => severity === 'error');
   if (managed.rights.group !== null) {
     expect(JSON.stringify(findings)).not.toMatch(/alter system|"as":"superuser"/);
-    // It asks again for the rights that the provider refuses, and must not fail on them.
+    // The second script tries again to grant the rights that the provider refuses, and must not fail on them.
     await managed.asAdministrator(script!);
   }
   const { switchOn } = claimsOf(managed.provider);
@@ -70,7 +70,10 @@ async function prepare(managed: ManagedServer): Promise<void> {
   expect(await check(managed)).toMatchObject({ ok: true });
 }
 
-/** The administrator has created pgquorum's role, so a grant in the other direction would be a circle. */
+/**
+ * The setup script must let pgquorum use a table of the administrator. The administrator has created pgquorum's role,
+ * so granting the administrator's role to pgquorum would make the membership circular.
+ */
 async function handsOverTable(managed: ManagedServer): Promise<void> {
   await managed.asAdministrator(
     '\\connect shop\ncreate table papers (id int primary key, embedding vector(3))',
@@ -80,7 +83,7 @@ async function handsOverTable(managed: ManagedServer): Promise<void> {
   await query(managed.node, 'drop table papers');
 }
 
-/** `granted` has the cells of the page that mean yes at this point. */
+/** Compares the role's rights with the page. `granted` lists the cell texts that mean "has the right" at this step. */
 async function expectRights(managed: ManagedServer, granted: readonly string[]): Promise<void> {
   const { provider } = managed;
   const lacking = (await check(managed)).findings.map((one) => one.check);
@@ -150,7 +153,7 @@ async function replicatesSchema(cluster: Cluster, all: readonly ManagedServer[])
   expect(await switchOn(cluster)).toMatchObject(lacksRight);
   await cluster.replicator.stop();
   for (const managed of all) await becomeMember(managed);
-  await installTriggers(all[0]!); // it can be repeated
+  await installTriggers(all[0]!); // a second installation must work too
   await cluster.replicator.start();
   expect(await switchOn(cluster)).toMatchObject({ status: 200 });
   const asApp = (managed: ManagedServer, sql: string) => query({ url: managed.urlOf('app') }, sql);

@@ -1,4 +1,4 @@
-/** Single differences of managed servers. managed.slow.test.ts has whole clusters with the rights of each provider. */
+/** Single ways in which managed servers differ. For whole clusters on each provider, see managed.slow.test.ts. */
 import { expect, test } from '@jest/globals';
 import { initCluster } from '#core/membership/startup/initialize.pg.ts';
 import { freshNodes } from '#testing/fresh-nodes.pg.ts';

@@ -105,8 +105,7 @@ test('an initialization that was killed between slot and position is finished by
   const nodes = addresses(fresh);
   await initCluster({ nodes, cluster: fresh.cluster, log: 'wal' });
   const [origin, target] = fresh.nodes;
-  // The state after a process has created the slot and died before it recorded this. Nobody can know to whom the slot
-  // belongs.
+  // Simulates a process that created the slot and died before it recorded this. Nobody can then know who owns the slot.
   await one(target!.url, (client) => client.query(`update pgquorum.source set state = 'creating'`));
   const slotOf = (client: pg.Client) =>
     rows(
@@ -214,7 +213,7 @@ test('a process does not start with a node on which a migration has failed', asy
   const nodes = fresh.nodes.map((node) => ({ ...node, weight: 1 }));
   const options = { nodes, cluster: fresh.cluster, log: 'wal' } as const;
   await openCluster(options);
-  // The last migration runs again, and finds its objects.
+  // Makes the last migration run again. It fails, because its objects already exist.
   await one(nodes[1]!.url, (client) =>
     client.query(
       'delete from pgquorum.migration where number = (select max(number) from pgquorum.migration)',
@@ -233,7 +232,7 @@ test('a migration that fails leaves nothing, and can be run once it is repaired'
         where n.nspname = 'pgquorum' order by 1`,
     );
   await one(fresh.nodes[0]!.url, async (client) => {
-    // The failed migration runs on an empty database together with all earlier ones.
+    // On an empty database, the failing migration runs together with all earlier ones, and all are rolled back.
     await expect(
       migrate(client, next(known, 'create table pgquorum.half (a integer); select 1 / 0;')),
     ).rejects.toMatchObject({

@@ -50,7 +50,7 @@ test('a node that is lost again and again while a process starts keeps it from n
     ['n2', 2],
   ]);
 
-  // The last attempt fails too.
+  // Now every attempt loses its connection, including the last one.
   proxy.toServer.cutWithin = (piece) => piece.includes('pgquorum initialize');
   expect(await openCluster(options)).toMatchObject({ nodes: [{ number: 1 }, { number: 2 }], waiting: [] });
 
@@ -83,7 +83,7 @@ test('a node whose database is gone, new or closed delays no other; only an oper
   await using cluster = await initTestCluster({ count: 3, collections: ['docs'] });
   await using others = await freshNodes({ count: 1, bare: true });
   await using foreign = await initTestCluster({ count: 3, collections: ['docs'] });
-  // The members that it knows are not those of this cluster.
+  // The foreign cluster lists its own n2 as lost. That must not affect the n2 of this cluster.
   await foreign.query(2, `update pgquorum.member set retired = true, change = 'lost' where name = 'n2'`);
   const third = cluster.servers[2]!;
   const changed = (change: (url: URL) => void): string => {
@@ -239,7 +239,8 @@ test('a node that was declared lost is told when it is back, also where no setti
     end.abort();
     await watching;
   }
-  // Its own topology does not show the removal. A process that reaches no other node must not use it all the same.
+  // The removed node's own topology does not show the removal. Even so, a process that reaches only this node must not
+  // use it.
   const alone = new Nodes(cluster.nodes.slice(1), { poolMax: 1 });
   try {
     await eventually('it counts as down', () => alone.all[0]?.problem?.includes('a removed node') === true);
@@ -271,7 +272,7 @@ test('the old database of a node that has left does not take the place of a new 
 describe('a new node with the name and the address of a node that has left', () => {
   const insert = `insert into docs (id, embedding) values ('k', '[1,2,3]')`;
 
-  /** `before` is what n1 knew of the members between the removal and the addition. */
+  /** Removes n2, and adds a new n2 at `url`. The result `before` is n1's topology between these two steps. */
   async function replaceSecond(cluster: TestCluster, url: string) {
     const [first, second] = cluster.nodes.map(({ address }) => address);
     await using store = new TopologyStore([first!]);
@@ -303,7 +304,7 @@ describe('a new node with the name and the address of a node that has left', () 
     };
     await lookAt(address);
     await query(fresh.nodes[0]!, insert);
-    // The old database is still closed.
+    // The database of the removed node still refuses writes.
     await lookAt(cluster.nodes[1]!.address);
     await expect(cluster.query(1, insert)).rejects.toMatchObject({ code: 'PQ013' });
   });

@@ -1,4 +1,4 @@
-/** The server decides what the role may do. Its catalog does not, because providers give rights in other ways. */
+/** Preflight must find the role's rights by trying them. The catalog may not show the rights that a provider gives. */
 import { expect, test } from '@jest/globals';
 import type { Finding } from '#core/membership/preflight/facts.ts';
 import { preflight } from '#core/membership/preflight/preflight.pg.ts';
@@ -22,8 +22,9 @@ const look = (url: string, cluster: string) =>
   });
 
 /**
- * Stock Postgres has no right that its catalog does not show. So these objects hide those of the catalog, and deny
- * everything. The server itself does not use them. As on RDS, `rolreplication` is false, and replication works.
+ * On stock Postgres, the catalog shows every right. To imitate a provider, these views and functions shadow those of
+ * the catalog, and report no rights. The server itself does not use them. So, as on RDS, `rolreplication` is false
+ * although replication works.
  */
 const denyingCatalog = (database: string): string => `
   create view public.pg_roles as
@@ -120,7 +121,7 @@ test('in the database of an application, the grants that doctor names are enough
     code: 'preflight_failed',
     detail: expect.stringContaining('alter role <role> replication'),
   });
-  // Where the provider has this role, nobody may set the attribute.
+  // If a provider has the role rds_replication, nobody may set the REPLICATION attribute. The fix is a grant then.
   await run(superuser, 'create role rds_replication');
   expect((await findings()).find(({ check }) => check === 'replication_role')?.fix?.statements).toEqual([
     'grant rds_replication to "pgquorum"',

@@ -1,7 +1,8 @@
 /**
- * Removes a node while users write on it and on the others. Everything that it has acknowledged must be on all other
- * nodes, nothing may be left of it anywhere, and its tables must be plain tables. The process that runs the job is
- * killed at every step. Processes whose node list still has the node must ignore it. Then its name joins again.
+ * Removes a node while users write on it and on the others. Every write that the node has acknowledged must be on all
+ * other nodes, no trace of the node may be left, and its tables must become plain tables. The process that runs the job
+ * is killed at every step. Processes whose node list still has the node must ignore it. Then a new node joins under the
+ * same name.
  */
 import { expect, test } from '@jest/globals';
 import { changeLogs, type LogName } from '#testing/change-logs.ts';
@@ -16,7 +17,7 @@ const logs = await changeLogs(['wal']);
 const beforeItWaits = ['removal-marked'] as const;
 const afterwards = [
   'removal-closed',
-  'job-checkpointed', // the others have all its writes
+  'job-checkpointed', // the other nodes have all writes of the leaving node
   'removal-retired',
   'removal-forgotten',
   'removal-left',
@@ -62,7 +63,8 @@ async function remove(log: LogName): Promise<void> {
   expect(users.refusedSql.filter((code) => code !== 'PQ013' && code !== '40P01')).toEqual([]);
   await cluster.converged('docs', [0, 1]);
   const here = new Set((await cluster.query<{ id: string }>(0, 'select id from docs')).map((row) => row.id));
-  // On the third node, the last writes may have been made after it had left, on a plain table.
+  // The last writes on the third node may have gone into a plain table after the node had left. Those are not
+  // replicated.
   const left = await cluster.query<{ id: string }>(2, `select id from docs where id like 'n2-%'`);
   expect(here).toContain('n2-late');
   const plain = left.map((row) => row.id).filter((one) => !here.has(one));

@@ -9,7 +9,7 @@ export async function startUsers(cluster: Cluster, places: readonly number[]) {
   /** Answers of the gateway that are no success, and SQLSTATEs of refused statements. */
   const [refused, refusedSql]: [string[], string[]] = [[], []];
   const sessions = await Promise.all(places.map((place) => cluster.session(place)));
-  // A new row, and one that all nodes write.
+  // Each statement writes a new row, and a row that all nodes write.
   const sql = `insert into docs (id, embedding) values ($1, '[1,1,1]'), ($2, '[1,2,1]')
     on conflict (id) do update set embedding = excluded.embedding`;
   let isStopped = false;

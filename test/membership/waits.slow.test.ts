@@ -1,6 +1,6 @@
 /**
- * A node is added while a long statement on a large table holds the lock of the collections. Only the job may wait for
- * it. And joins that are cancelled.
+ * A node is added while a long statement on a large table holds the advisory lock for collections. Only the job may
+ * wait for that lock. This file also tests joins that are cancelled.
  */
 import { expect, test } from '@jest/globals';
 import { decideOn } from '#core/cluster/control/store.pg.ts';
@@ -13,7 +13,7 @@ import { startCluster, type Cluster, type JobBody } from '../harness/cluster.ts'
 import { startGateway } from '../support/gateway-fixture.ts';
 import { followAdvice, healthOf, untilHealthy, untilProblem } from '../health/health-fixture.ts';
 
-/** Starts the job while the lock of the collections on n1 is held, and starts a gateway meanwhile. */
+/** Starts a job while another session holds the advisory lock for collections on n1. Starts a gateway meanwhile. */
 async function changeWhileHeld(cluster: Cluster, method: string, path: string, body?: object): Promise<void> {
   const holder = await cluster.session(0);
   try {
@@ -61,7 +61,7 @@ test('a join that is cancelled while it waits for a lock registers no node', asy
     await holder.end();
   }
   expect(await cluster.finished(id)).toMatchObject({ state: 'cancelled' });
-  // A runner that was frozen proposes the node only now.
+  // Simulates a frozen job runner that wakes up after the cancellation, and still proposes to add the node.
   const late = { kind: 'add-node', name, url, zone, weight: 1, role: 'voter', attempt: id } as const;
   const nodes = cluster.nodes.slice(0, 2).map((node) => ({ ...node, weight: 1 }));
   expect(await cluster.query(0, `select from pgquorum.topology_node where name = 'n3'`)).toEqual([]);

@@ -22,7 +22,7 @@ const account = {
   conflicts: { counters: ['balance'], merge: 'columns' as const },
 };
 
-/** Adds 1 on each node until it is stopped. Returns how many of these have committed. */
+/** Keeps adding 1 on each node. Returns a function that stops this and returns the number of committed additions. */
 function keepAdding(cluster: Cluster, urls = cluster.members.map(({ url }) => url)): () => Promise<number> {
   let [count, isOver] = [0, false];
   const writers = urls.map(async (url) => {
@@ -182,7 +182,7 @@ describe('on servers of their own', () => {
         'it is archived',
         async () => Date.parse((await api.cluster.health()).archive!.reachedAt) > ms,
       );
-    // With this collection, a restore uses the dumps of all nodes.
+    // No node holds all shards of this collection, so a restore must use the dumps of all nodes.
     await api.collections.put('spread', { dimension: 1, replicationFactor: 2, shards: 4 });
     await api.backups.setSchedule({ everyMs: 3_600_000, keep: { count: 2 }, verify: 'off' });
     await archivedPast(0);
@@ -215,7 +215,7 @@ describe('on servers of their own', () => {
     await cluster.query(2, add(5, 'true'));
     await baseBackup(server, backup, []);
     await cluster.query(2, `${add(40, 'true')}; update account set name = 'lost here'`);
-    // The counters of the lost writes are above those that the node draws after the restore.
+    // Gives the lost writes higher write counters than the node will assign after the restore.
     await cluster.query(
       2,
       `select pgquorum.advance_dot(last_value + 1000) from pgquorum.dot; ${add(-1, 'true')}; ${add(1, 'true')}`,

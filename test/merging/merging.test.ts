@@ -17,7 +17,9 @@ const rowOf = async (name: string, id: number, columns: string): Promise<string 
 const conflictsOf = async (name: string, id: number): Promise<string[]> =>
   (await openConflicts(cluster, name)).filter((line) => line.startsWith(`${id} `));
 
-/** The trigger names the columns of its table. Until it does, it compares whole rows. */
+/**
+ * Waits until the update trigger was regenerated for the table's current columns. Until then it compares whole rows.
+ */
 const isRenewed = (name: string) =>
   eventually(`the triggers of ${name} are renewed`, async () => {
     const sql = `select from pg_proc where proname = 'bump_update_${name}'
@@ -25,7 +27,7 @@ const isRenewed = (name: string) =>
     return (await cluster.everywhere(sql)).every(({ length }) => length === 1);
   });
 
-/** Postgres stores it out of line, so the WAL leaves it out of an update that keeps it. */
+/** SQL for a text so long that Postgres TOASTs it. The WAL of an update omits such a value if it is unchanged. */
 const long = (seed: string): string =>
   `(select string_agg(md5('${seed}' || n), '') from generate_series(1, 300) n)`;
 
@@ -308,7 +310,7 @@ describe('merged columns', () => {
   });
 
   test('a transaction that has locked the row wins, and a concurrent increment still counts', async () => {
-    // A locking transaction gives its rows the epoch of its locks.
+    // Simulates a locking transaction, which gives its rows the epoch of its locks.
     await concurrently(
       `${set(13, `title = 'locked'`)}; update pgquorum.version_page set epoch = epoch + 1 where id = 13`,
       set(13, `title = 'later', views = views + 1`),
@@ -368,7 +370,7 @@ describe('merged columns', () => {
   test('writes go on and merge while columns are added, renamed and dropped by hand', async () => {
     const alter = `alter table page add "$body$ 'odd" int; alter table page rename title to heading;
       alter table page drop extra`;
-    // A lock of this kind keeps the triggers from being renewed.
+    // While this advisory lock is held, pgquorum cannot regenerate the triggers.
     for (const place of cluster.places)
       await (
         await cluster.session(place)

@@ -6,7 +6,7 @@ import type { Cluster } from '../harness/cluster.ts';
 export interface MergingTable {
   readonly columns: string;
   readonly conflicts: ConflictRulesRequest;
-  /** A list of values, or a query. They are inserted before the attach. */
+  /** A `values` list or a query. These rows are inserted before the table is attached. */
   readonly rows?: string;
   /** SQL that is appended to `create table`, such as `partition by`. */
   readonly after?: string;
@@ -24,7 +24,7 @@ export async function attachTable(cluster: Cluster, name: string, table: Merging
   expect(await cluster.finished(answer.job.id)).toMatchObject({ state: 'done' });
 }
 
-/** Runs one statement on each node, and commits when all have run. A later one has the later time. */
+/** Runs one statement on each node, and commits when all have run. A later statement gets a later timestamp. */
 export async function concurrently(cluster: Cluster, ...statements: (string | null)[]): Promise<void> {
   await using stack = new AsyncDisposableStack();
   const sessions = [];

@@ -1,6 +1,6 @@
 /**
- * Runs ordinary work on servers of its own, from the first start to the last stop. Then looks at them as their
- * administrator would: at the log, the catalog, the slots and the connections.
+ * Runs ordinary work on dedicated servers, from the first start to the last stop. Then checks what their administrator
+ * would see: the log, the catalog, the slots and the connections. "The page" is docs/operating/footprint.md.
  */
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
@@ -71,7 +71,7 @@ beforeAll(async () => {
   servers = await startServers({
     count: 4,
     major: [18, 16, 18, 18],
-    // Notices show the commits that were refused without an error.
+    // The log includes notices, because pgquorum reports some refused commits with a notice and not an error.
     settings: {
       log_connections: 'on',
       log_disconnections: 'on',
@@ -165,7 +165,7 @@ async function expectSlotsAndOrigins(nodes: readonly TestServer[]): Promise<void
     const slots = await namesOf(node, 'select slot_name as name from pg_replication_slots');
     const origins = await namesOf(node, 'select roname as name from pg_replication_origin');
     for (const name of [...slots, ...origins]) expect(name).toMatch(new RegExp(`^(${patterns.join('|')})$`));
-    // The other two are for archives.
+    // The page's formula includes two slots for archives, which are not counted here.
     expect(slots.filter((name) => !name.includes('_a_'))).toHaveLength(
       needOnPage('replication slots', nodes.length) - 2,
     );
@@ -174,7 +174,10 @@ async function expectSlotsAndOrigins(nodes: readonly TestServer[]): Promise<void
   }
 }
 
-/** Each connection of pgquorum that the log shows, and the most that were open at once. `embedded` is the fixture. */
+/**
+ * The names of pgquorum's connections in the log, and the most that were open at once. Ignores `pgquorum embedded`,
+ * which is the test fixture.
+ */
 function connectionsOf(node: TestServer): { names: string[]; most: number } {
   const names: string[] = [];
   const open = new Set<string>();
@@ -191,8 +194,8 @@ function connectionsOf(node: TestServer): { names: string[]; most: number } {
 }
 
 /**
- * A starved machine misses the time limits of probes and of locked rows, as the page says. A standby's wait for a lock
- * runs out on every machine, so it is not excused.
+ * Whether a log line is a timeout that an overloaded machine explains, as the page says. A timeout of a process that
+ * waits as a standby for an advisory lock would happen on every machine, so it is not excused.
  */
 const isOfSlowMachine = (line: string): boolean =>
   /canceling statement due to (statement|lock) timeout/.test(line) && !line.includes('] pgquorum lock ');
@@ -236,7 +239,8 @@ test('all that, a standby that takes over, and the stop leave no error and no wa
   expect(await replicators[1]!.kill('SIGTERM')).toBe(0);
   await running.disposeAsync();
   const lines = servers.nodes.flatMap((node) => logOf(node).map((line) => `${node.name} ${line}`));
-  // The page names this race between a gateway and the log. The statements behind the copy then fail too.
+  // A gateway and the change log may race to insert the same row. The page mentions the resulting duplicate key in a
+  // COPY. The later statements of that transaction then fail too.
   const sessionOf = (line: string): string => /^\w+ .*?\[\d+\]/.exec(line)![0].replace(/ .* /, ' ');
   const raced = lines.filter(
     (line, at) => / apply .*duplicate key/.test(line) && /COPY docs/.test(lines[at + 2]!),

@@ -1,4 +1,7 @@
-/** Compares the page on the footprint with the formulas and names in the code. The slow file runs a cluster. */
+/**
+ * Compares docs/operating/footprint.md with the formulas and names in the code. footprint.slow.test.ts compares it with
+ * a running cluster.
+ */
 import { globSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { expect, test } from '@jest/globals';

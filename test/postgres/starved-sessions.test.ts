@@ -67,7 +67,7 @@ test('after a statement without an answer, later ones are not sent', async () =>
 test('a lock that could not be released goes with its session', async () => {
   const [kept, other] = [await LockSession.on(node), await LockSession.on(node)];
   expect(await kept.tryLock('7')).toBe(true);
-  // The server refuses the statement, as it does when somebody cancels it.
+  // An aborted transaction makes the server refuse the unlock. This simulates an unlock that somebody cancels.
   await kept.query('begin');
   await expect(kept.query('select 1 / 0')).rejects.toThrow();
   await kept.leave('7');

@@ -32,7 +32,10 @@ describeWithPython('the Python package', () => {
   let cluster: ReadmeCluster;
   let second: TestGateway;
 
-  /** Returns what it has printed. Without `isBare`, it has the tools, the extras and the source package. */
+  /**
+   * Runs Python and returns its output. With `isBare`, only the wheel and its dependencies are installed. Otherwise the
+   * tools, the extras and the source package are.
+   */
   async function python(args: readonly string[], { isBare = false } = {}): Promise<string> {
     const env = {
       ...process.env,
@@ -75,7 +78,7 @@ describeWithPython('the Python package', () => {
     rmSync(folder, { recursive: true, force: true });
   });
 
-  /** A comment at the beginning of a line is what the example prints. */
+  /** Runs an example. Its comments that start at the beginning of a line are the expected output. */
   async function expectItsOutput(code: string, options?: { isBare: boolean }): Promise<void> {
     const expected = [...code.matchAll(/^# (.*)$/gm)].map(([, line]) => line);
     expect((await python(['-c', code], options)).split('\n')).toEqual(expected);
@@ -111,7 +114,7 @@ describeWithPython('the Python package', () => {
 
   test('passes mypy --strict, and so do the examples, but a wrong call does not', async () => {
     writeFileSync(join(folder, 'guide.py'), wholeGuide());
-    // With --strict, an ignore that is not needed is an error.
+    // With --strict, an unneeded `type: ignore` is an error. So mypy passes only if it finds both mistakes.
     const wrong = [
       'import pgquorum',
       'pgquorum.Client().vectors.search("docs", k="3")  # type: ignore[arg-type]',
@@ -119,7 +122,7 @@ describeWithPython('the Python package', () => {
     ];
     writeFileSync(join(folder, 'wrong.py'), wrong.join('\n'));
     const mypy = ['-m', 'mypy', '--strict', '--cache-dir', join(cache, 'mypy')];
-    // The first run finds the installed package, which needs its py.typed for that.
+    // The first run uses the installed package, so it also checks that the package has its py.typed file.
     await python([...mypy, 'guide.py', 'wrong.py']);
     await python([...mypy, join(source, 'src/pgquorum'), join(source, 'examples')]);
   });

@@ -1,4 +1,7 @@
-/** Needs few packages, so CI runs it. package.slow.test.ts runs all tests of the stores. */
+/**
+ * Tests the score threshold of the LangChain store. This needs few packages, so CI runs it. package.slow.test.ts runs
+ * all tests of the stores.
+ */
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { expect, test } from '@jest/globals';

@@ -12,9 +12,9 @@ import { eventually } from '#testing/wait.ts';
 import { startReplicator } from '../../apps/replicator/src/embedded.ts';
 import { settingsFor, startGateway } from '../support/gateway-fixture.ts';
 
-/** For a row of 3,072 bytes. Native replication needs 3,460. */
+/** The most bytes that a row of 3,072 bytes may cost on one link. Native logical replication needs 3,460. */
 const bytesMax = 3700;
-/** The connections that carry rows. The others carry as much in an idle cluster. */
+/** Matches the connections that carry rows. The traffic of the other connections is the same in an idle cluster. */
 const ofRows = /^pgquorum (pgquorum_\w+$|copy )/;
 const ofStreams = /^pgquorum pgquorum_\w+$/;
 const streamBytesPerSecond = 1000;
@@ -61,7 +61,7 @@ class Scene implements AsyncDisposable {
     return (await this.cluster.query<{ n: number }>(place, sql, [prefix]))[0]!.n;
   }
 
-  /** Returns when each log is read beyond all that its node has applied. */
+  /** Waits until each node's change log has been read past all changes that the node has applied so far. */
   async drain(): Promise<void> {
     const prefix = `mark ${performance.now()} `;
     for (const place of this.places)
@@ -74,7 +74,7 @@ class Scene implements AsyncDisposable {
       await eventually(`n${place + 1} has ${prefix}`, async () => (await this.count(place, prefix)) === rows);
   }
 
-  /** The bytes on all links for one row, divided by the links that it has to cross. */
+  /** Writes rows, and returns the average bytes for one row on one of the links that it has to cross. */
   async bytesPerLink(prefix: string, rows: number, write: (id: string) => Promise<unknown>): Promise<number> {
     await this.drain();
     this.regions.clearTraffic();
@@ -112,7 +112,10 @@ async function expectGatewayWritesOncePerLink(scene: Scene): Promise<void> {
   expect(bytes).toBeLessThanOrEqual(bytesMax);
 }
 
-/** While no log is read, a write at ALL reaches the other nodes only through the gateway. */
+/**
+ * No replicator runs at first, so a write at ALL reaches the other nodes only through the gateway. When replication
+ * starts, those nodes must not send the rows on to their peers.
+ */
 async function expectDeliveriesNotSentOn(scene: Scene): Promise<void> {
   const rows = 50;
   {
@@ -133,11 +136,11 @@ async function expectDeliveriesNotSentOn(scene: Scene): Promise<void> {
   await scene.replicate();
   await scene.drain();
   const { bytesToClient } = scene.regions.traffic({ application: ofStreams });
-  // The start of six streams is included.
+  // The limit is higher here, because the bytes include the start of six replication streams.
   expect(bytesToClient / rows / 2).toBeLessThan(1.3 * bytesMax);
 }
 
-/** No peer has all rows, because no log between them is read. */
+/** A new node must receive each row once. Replication between its peers is stopped, so no peer has all rows. */
 async function expectJoinSendsEachRowOnce(scene: Scene): Promise<void> {
   const { cluster, regions } = scene;
   await cluster.query(0, insertSql('everywhere', 800));
@@ -196,15 +199,15 @@ test('a copy asks for the next batches before the first one has arrived', async 
   let asked = 0;
   toServer.swallowFrom = (piece) => {
     asked += piece.toString('latin1').split('to stdout').length - 1;
-    // From the first request for states on, no answer passes.
+    // After the first request for states, the link drops all responses.
     toClient.swallow = asked > 0;
     return false;
   };
   regions.clearTraffic();
   const first = copy.from('docs', { shard: 0, after: null }).next();
-  first.catch(() => undefined); // it fails when the connection is reset
+  first.catch(() => undefined); // rejects when the connection is reset
   await eventually('all 19 batches are asked for', () => asked === 19, { withinMs: 60_000 });
-  // One reads the catalog, and one lists the keys.
+  // One round trip reads the catalog, and one lists the keys.
   expect(regions.traffic().roundTrips).toBe(2);
   regions.link('n2', 'n1').reset();
   await expect(first).rejects.toThrow();

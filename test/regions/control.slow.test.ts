@@ -11,7 +11,10 @@ const farthestMs = 150;
 let cluster: RegionalCluster;
 let client: PgquorumClient;
 
-/** Notes for each proposal whether a session locks out the readers of a table. A row in `held` delays it. */
+/**
+ * A trigger that records for each Raft proposal whether a session blocks the readers of a table. While the table `held`
+ * has a row, the trigger delays proposals of `alter-table`.
+ */
 const watchProposalsSql = `create table proposed (kind text, blocks_readers boolean);
   create table held (is_held boolean);
   create function note_proposal() returns trigger language plpgsql as $$ begin
@@ -27,7 +30,7 @@ const watchProposalsSql = `create table proposed (kind text, blocks_readers bool
   create trigger note before insert on pgquorum.proposal for each row execute function note_proposal()`;
 
 beforeAll(async () => {
-  // No distance of these tests may cause an election.
+  // The election timeout is so long that no latency in these tests causes an election.
   const env = { PGQUORUM_ELECTION_TIMEOUT_MS: '5000' };
   cluster = await startRegions({ env, collections: { altered: {}, dropped: {}, busy: {} } }, 0.5);
   ({ client } = cluster.sites[0]);
@@ -47,7 +50,7 @@ const onAll = async (sql: string): Promise<object[]> =>
 
 interface Pipeline {
   readonly text: string;
-  /** The round trips that the application had made to the node before. */
+  /** The number of round trips that the application had made to the node before this pipeline. */
   readonly after: number;
 }
 
@@ -69,7 +72,7 @@ async function watch(application: RegExp, work: () => Promise<unknown>) {
   return { trips, proposed, sent: (pattern: RegExp) => pipelines.filter(({ text }) => pattern.test(text)) };
 }
 
-/** Repeats the request until the node leads. */
+/** Transfers the Raft leadership to a node. Retries until that succeeds. */
 const lead = (to: string): Promise<unknown> =>
   eventually(`${to} leads`, () =>
     client.cluster.transferLeader({ to }).then(
@@ -81,7 +84,8 @@ const lead = (to: string): Promise<unknown> =>
 const alter = async (name: string, rest: string): Promise<unknown> =>
   client.jobs.wait((await client.collections.ddl(name, `alter table ${name} ${rest}`)).job.id);
 
-// This test is the first, because a gateway lends no connection to a node that has once been near.
+// This test must run first. A gateway reuses its pooled connections for this work only for distant nodes, and a node
+// that it has once measured as near stays near.
 test('creating a collection takes three round trips to the farthest node, and the decision', async () => {
   let made = 0;
   const create = () => client.collections.put(`made_${++made}`, { dimension: 3 });
@@ -90,7 +94,7 @@ test('creating a collection takes three round trips to the farthest node, and th
     if (/application_name\0pgquorum (change|control)/.test(piece.toString('latin1'))) opened += 1;
     return false;
   };
-  // The gateway must have found that the node is far, and other work adds to the counts now and then.
+  // This retries, because the gateway must first measure that the node is far, and other work may add to the counts.
   await eventually('a creation opens no connection', async () => {
     opened = 0;
     cluster.regions.clearTraffic();
@@ -108,7 +112,7 @@ test('creating a collection takes three round trips to the farthest node, and th
   for (const place of cluster.sites)
     await place.client.vectors.upsert(`made_${made}`, [row], { consistency: 'all' });
 
-  // The links alone take 7.4. One more round trip to the farthest node is above the limit.
+  // Network latency alone accounts for 7.4 units. One more round trip to the farthest node would exceed the limit.
   await lead('n1');
   expect(await roundTrips(cluster, create, { atMost: 9.5, scale: 2 })).toBeLessThanOrEqual(9.5);
 });
@@ -149,7 +153,7 @@ test('a reader that begins after the trial delays the statement on all nodes', a
   const reader = new pg.Client(cluster.nodes[2]!.url);
   await reader.connect();
   try {
-    // The proposal waits for this row, so the trial is over when it does.
+    // This row delays the proposal. When the proposal waits, the trial run of the statement is over.
     await cluster.everywhere('insert into held values (true)');
     const altering = alter('busy', 'add n integer');
     const sessions = (where: string) =>
@@ -190,7 +194,7 @@ test('attach needs few round trips, and the wait for other changes grows with th
   const waits = attach
     .sent(/advisory_xact_lock/)
     .map(({ text }) => Number(/lock_timeout = '(\d+)'/.exec(text)?.[1]));
-  // The links have a tenth of their length.
+  // `watch` scales the latencies to a tenth.
   expect(Math.max(...waits.filter(Number.isFinite))).toBeGreaterThanOrEqual(10_000 + (200 * farthestMs) / 10);
 });
 
@@ -238,7 +242,7 @@ test('a forced detach does not wait for a reader, and the triggers are dropped a
   expect(await onAll(`select from items where id = 'own'`)).toHaveLength(1);
 });
 
-// The links alone take 3.1 and 3.5.
+// Network latency alone accounts for 3.1 round trips if n1 leads, and for 3.5 if n3 leads.
 test.each(['n1', 'n3'])('acquiring a lease takes at most four round trips if %s leads', async (to) => {
   const atMost = 4;
   await lead(to);
@@ -265,6 +269,6 @@ test('the first lease of a process takes four round trips more, of which two ope
     const options = { holder: 'one', ttlMs: 60_000, waitMs: 0, request: `request ${turn}` };
     expect(await leases.acquire(`first-${turn}`, options)).toMatchObject({ kind: 'granted' });
   };
-  // The links alone take 6, because the farthest node does not take part yet.
+  // Network latency alone accounts for 6 round trips, because the farthest node does not take part yet.
   expect(await roundTrips(cluster, acquire, { atMost: 6.9 })).toBeLessThanOrEqual(6.9);
 });

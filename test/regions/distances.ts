@@ -13,7 +13,7 @@ import { startCluster, type Cluster, type ClusterOptions } from '../harness/clus
 import { untilHealthy } from '../health/health-fixture.ts';
 import type { TestGateway } from '../support/gateway-fixture.ts';
 
-/** The round trips between the regions at scale 1. */
+/** The round-trip times between the regions at scale 1. */
 export const distances = [
   { between: ['n1', 'n2'], ms: 70 },
   { between: ['n2', 'n3'], ms: 90 },
@@ -27,7 +27,7 @@ const toFourth = [
   { between: ['n3', 'n4'], ms: 80 },
 ] as const;
 
-/** The unit of `roundTrips`: from the first region to its nearest neighbour. */
+/** The unit of `roundTrips`: the round-trip time from the first region to its nearest neighbour. */
 export const nearestMs = 70;
 
 /** A region runs a node, its replicator, a gateway and a client. It is named after its node. */
@@ -38,7 +38,7 @@ export interface Site {
 }
 
 export interface RoundTripOptions {
-  /** Sampling ends with the first sample that is not above this. */
+  /** Sampling stops as soon as a sample takes at most this many round trips. */
   readonly atMost: number;
   /** The scale of the first samples. Default: 3. */
   readonly scale?: number;
@@ -48,7 +48,7 @@ export type RegionalCluster = Cluster & { readonly sites: readonly [Site, Site, 
 
 const scales = new WeakMap<Cluster, number>();
 
-/** Multiplies `distances`. */
+/** Sets the latency of each link to its value in `distances` times `factor`. */
 export function scale(cluster: Cluster, factor: number): void {
   scales.set(cluster, factor);
   for (const { between, ms } of [...distances, ...(cluster.regions.has('n4') ? toFourth : [])])
@@ -56,8 +56,8 @@ export function scale(cluster: Cluster, factor: number): void {
 }
 
 /**
- * Returns when the cluster is healthy. A process that has once measured a node as near keeps treating it as near. So
- * set `firstScale` for far nodes.
+ * Starts the cluster, and waits until it is healthy. A process that has once measured a node as near keeps treating it
+ * as near. So a test that needs far nodes must set `firstScale`.
  */
 export async function startRegions(options: ClusterOptions = {}, firstScale = 0): Promise<RegionalCluster> {
   await using stack = new AsyncDisposableStack();
@@ -76,9 +76,9 @@ export async function startRegions(options: ClusterOptions = {}, firstScale = 0)
 }
 
 /**
- * Returns the least time that `call` took, in units of `nearestMs` at the scale of that sample. A busy machine and new
- * connections only make a sample longer, so the result is never too low. If samples stay above `atMost`, the links
- * grow, until processor time does not matter. Afterwards they are as before.
+ * Returns the shortest time that `call` took, in units of `nearestMs` at the scale of that sample. A busy machine and
+ * new connections only make a sample longer, so the result is never too low. If samples stay above `atMost`, the
+ * latencies are raised, so that processor time matters less. Afterwards the latencies are restored.
  */
 export async function roundTrips(
   cluster: Cluster,
@@ -119,7 +119,7 @@ async function leastRoundTrips(
         await call(turn++);
         least = Math.min(least, (performance.now() - began) / (nearestMs * first * growth));
       } catch (cause) {
-        // When a link grows, its node may count as down until the timeouts have followed.
+        // When the latency of a link rises, its node may count as down until the timeouts have adapted.
         if (!(cause instanceof PgquorumError && cause.status > 500)) throw cause;
         failure = cause;
       }

@@ -11,14 +11,14 @@ import type { Cluster } from '../harness/cluster.ts';
 import { needOnPage } from '../postgres/footprint-page.ts';
 import { startRegions, type RegionalCluster } from './distances.ts';
 
-/** For each second, on all links and of all processes. The bytes are 0.3 GB a day. */
+/** Limits per second, summed over all links and processes. The limit for bytes equals 0.3 GB a day. */
 const idleMax = { bytes: 0.3e9 / 86_400, statements: 64, tableChecks: 5 };
-/** All regular work happens at least once in this time. */
+/** The length of a measurement. All periodic work happens at least once in this time. */
 const windowMs = 10_000;
 
 let cluster: RegionalCluster;
 
-// Verification compares each collection once an hour, and would begin during a measurement.
+// Anti-entropy is off. It compares each collection once an hour, and would begin during a measurement.
 const startIdle = (count: number): Promise<RegionalCluster> =>
   startRegions(
     { count, servers: true, collections: { docs: {} }, env: { PGQUORUM_VERIFY_ROWS_PER_S: '0' } },
@@ -37,7 +37,7 @@ const sessionsOn = (place: number, pattern: string, of: Cluster = cluster) =>
     [pattern],
   );
 
-/** The cluster needs some seconds to come to rest, so this measures until the figures are within their limits. */
+/** The cluster needs some seconds to become idle, so this measures until the figures are within their limits. */
 async function expectIdle(): Promise<void> {
   await eventually('the cluster is idle', async () => {
     using query = jest.spyOn(pg.Client.prototype, 'query');
@@ -59,10 +59,10 @@ async function expectIdle(): Promise<void> {
 
 test('an idle cluster sends few bytes and statements', expectIdle);
 
-/** Waits until no node has had more than its connections for a while. */
+/** Waits until every node has stayed within the documented number of idle connections for a while. */
 async function expectFewConnections(cluster: Cluster): Promise<void> {
   const connectionsMax = needOnPage('connections while idle', cluster.nodes.length);
-  // A gateway closes these after 30 s without use.
+  // A gateway closes unused connections after 30 s. The test closes them earlier, to save time.
   const unused = `select pg_terminate_backend(pid) from pg_stat_activity where state = 'idle'
     and application_name ~ '^pgquorum gateway' and state_change < clock_timestamp() - interval '5 seconds'`;
   const check = (place: number) => {
@@ -103,7 +103,8 @@ test('a statement for status that waits for a lock does not hold up the messages
         'select sum(max)::integer from (select max(number) from pgquorum.raft_message group by sender) m';
       return (await cluster.query<{ sum: number }>(1, sql))[0]!.sum;
     };
-    // Without a limit, such a wait would end only after the peer has given up its connection.
+    // A Raft connection may wait for the lock only briefly. Without a timeout, it would wait until the peer gives up
+    // the connection.
     const isFree = async () =>
       (await cluster.query(1, waiting.replace('watch status', 'control'))).length === 0;
     await eventually('no connection of Raft waits', isFree);

@@ -1,4 +1,7 @@
-/** Requests at ONE stay in the region of their gateway, and only a marked retry asks the others for its key. */
+/**
+ * Requests at ONE stay in the region of their gateway. Only a request that is marked as a retry asks other regions for
+ * its idempotency key.
+ */
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import { eventually } from '#testing/wait.ts';
 import type { WriteOptions } from '../../libs/client/vectors.ts';
@@ -13,7 +16,7 @@ const embedding = [1, 2, 3];
 const idsOf = (prefix: string, count: number) => Array.from({ length: count }, (_, at) => `${prefix}-${at}`);
 const missing = { code: 'vector_not_found' };
 const counted = { conflicts: { strategy: 'crdt', crdt: { n: 'g-counter' } } } as const;
-/** Without this, a patch goes to the primary. */
+/** Makes the nearest node coordinate a write. By default, a patch goes to the primary. */
 const here = { coordinator: 'nearest' } as const;
 const increment = { crdt: { n: { increment: 1 } } };
 
@@ -87,7 +90,7 @@ describe('with replication', () => {
   });
 
   let rounds = 0;
-  /** Returns how long a request of each kind and a write by SQL took. */
+  /** Sends one request of each kind and one write by SQL at the same time. Returns how long they took together. */
   async function round(at: 0 | 1): Promise<number> {
     const name = `cut-${rounds++}`;
     const beganMs = performance.now();
@@ -103,7 +106,10 @@ describe('with replication', () => {
     return performance.now() - beganMs;
   }
 
-  /** TCP would send again what was lost. The links cannot, so they end the connections that have lost something. */
+  /**
+   * Restores the links. Real TCP would retransmit lost data. The simulated links cannot, so the connections that may
+   * have lost data are reset.
+   */
   function reconnect(): void {
     cluster.regions.reconnect();
     for (const other of ['n2', 'n3']) {

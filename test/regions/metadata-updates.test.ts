@@ -30,7 +30,8 @@ test('an update of metadata at 768 dimensions costs no round trip, and at most 1
       return (await cluster.query(1, 'select from docs where metadata = $1', [{ turn }])).length === 1;
     });
   let turn = 0;
-  // Updates that are sent alone cannot share a round trip. The others overtake the answers of the target.
+  // First each update waits until the one before it has arrived, so updates cannot share a round trip. Then the updates
+  // are made without waiting for the target.
   for (const [count, isAlone] of [
     [20, true],
     [3 * rows, false],

@@ -26,7 +26,7 @@ function childEnvironments(pid: number): Record<string, string>[] {
 
 test('each replicator is beside its node, the gateway is beside the first, and the others are far', async () => {
   const folder = mkdtempSync(join(tmpdir(), 'pgquorum-regions-'));
-  chmodSync(folder, 0o755); // the account that runs Postgres for root must be able to enter it
+  chmodSync(folder, 0o755); // under root, Postgres runs as another user, who must enter this folder
   const up = await startGuarded({
     folder: join(folder, 'up'),
     command: process.execPath,

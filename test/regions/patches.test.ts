@@ -1,4 +1,4 @@
-/** Counts what a patch costs that the gateway brings to the replicas itself. No replicator runs. */
+/** Counts the bytes of a patch that the gateway itself delivers to the replicas. No replicator runs. */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { Regions } from '#embedded/regions.ts';
 import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
@@ -28,7 +28,7 @@ afterAll(async () => {
   await cluster?.[Symbol.asyncDispose]();
 });
 
-/** Returns the places of the node that writes the key, and of the other node. */
+/** Upserts a row. Returns the index of the node that coordinated the write, and the index of the other node. */
 async function put(id: string, seed: number, level = 'all'): Promise<[home: number, other: number]> {
   const { status, body } = await gateway.send(
     'POST',
@@ -46,7 +46,10 @@ async function patch(id: string, body: object, coordinator = 'primary'): Promise
   expect(await gateway.send('PATCH', path, { body })).toMatchObject({ status: 200 });
 }
 
-/** Some patches also pay for new connections, their statements, and the checks of the nodes. */
+/**
+ * Expects that the cheapest of up to 100 patches costs less than half a vector. Some patches cost more, because the
+ * count includes new connections, their first statements, and probes of the nodes.
+ */
 async function expectCheap(send: (turn: number) => Promise<void>): Promise<void> {
   let leastBytes = Infinity;
   for (let turn = 0; turn < 100 && leastBytes >= vectorBytes / 2; turn++) {
@@ -58,7 +61,7 @@ async function expectCheap(send: (turn: number) => Promise<void>): Promise<void>
   expect(leastBytes).toBeLessThan(vectorBytes / 2);
 }
 
-/** Compares rows too, because a wrong delta leaves the versions equal. */
+/** Expects both nodes to be equal. Compares the rows too, because a wrong delta leaves the versions equal. */
 async function expectAlike(): Promise<void> {
   const sql = `select id, md5(t::text) as row, v.origin, v.counter, v.seen, v.crdt,
       array(select md5(c.loser_row::text) from pgquorum.conflict c where c.key = t.id and c.state = 'open') as losers
@@ -130,7 +133,8 @@ test('a vector that a trigger has changed along with the metadata is sent', asyn
 test('a replica with a concurrent vector keeps both rows whole', async () => {
   const id = 'both-sides';
   const [home, other] = await put(id, 1);
-  // The patch builds on what the replicas have when it asks them. So the other node writes while it waits for a lock.
+  // A patch first reads the replicas, and builds on what they have. To be concurrent, the other node must write after
+  // that read. So a row lock holds the patch back meanwhile.
   const user = await cluster.client(home);
   await user.query(`begin; select from docs where id = '${id}' for update`);
   const patched = patch(id, ofMetadata(1));

@@ -81,7 +81,7 @@ describe('the cost, from the gateway beside the coordinator', () => {
 describe('the order, if the coordinator has a slow clock and lacks the earlier write', () => {
   const stack = new AsyncDisposableStack();
   let cluster: TestCluster;
-  /** The gateway beside n1, and one beside n2 that cannot reach n1. No change log leads to n1. */
+  /** `late` is the gateway beside n1. `early` is beside n2, and cannot reach n1. Nothing replicates to n1. */
   let late: TestGateway;
   let early: TestGateway;
 
@@ -119,7 +119,7 @@ describe('the order, if the coordinator has a slow clock and lacks the earlier w
   const pathOf = (rest: string, { collection = 'docs', level = 'quorum' }: Call): string =>
     `/v1/collections/${collection}/vectors${rest}?consistency=${level}&coordinator=nearest`;
 
-  /** Returns the version in the answer. */
+  /** Upserts a row, and returns the version in the response. */
   async function put(gateway: TestGateway, id: string, by: string, call: Call = {}): Promise<string> {
     const answer = await gateway.send('POST', pathOf('', call), {
       body: { vectors: [{ id, embedding: [1, 2, 3], metadata: { by } }] },
@@ -135,7 +135,7 @@ describe('the order, if the coordinator has a slow clock and lacks the earlier w
   const remove = async (gateway: TestGateway, id: string, call: Call = {}): Promise<number> =>
     (await gateway.send('DELETE', pathOf(`/${id}`, call))).status;
 
-  /** While `work` runs, the writes of a node get the times of a clock that is an hour ahead. */
+  /** While `work` runs, the node's writes get timestamps that are an hour ahead. */
   async function ahead<T>(place: number, work: () => Promise<T>): Promise<T> {
     const hlc = BigInt(Date.now() + 3_600_000) << 16n;
     const set = (floors: string, floor: bigint) =>

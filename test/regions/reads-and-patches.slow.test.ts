@@ -1,4 +1,4 @@
-/** Counts the round trips of reads and patches beyond ONE, from the gateway beside n1. The unit is 70 ms. */
+/** Counts the round trips of reads and patches at levels above ONE, from the gateway beside n1. The unit is 70 ms. */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import type { PgquorumClient } from '../../libs/client/client.ts';
 import { nearestMs, startRegions, roundTrips, type RegionalCluster } from './distances.ts';
@@ -30,7 +30,7 @@ async function put(id: string, name = 'docs'): Promise<string> {
   return (await vectors.get(name, id, quorum)).version!.text;
 }
 
-/** One more round trip would add at least 1. */
+/** Expects `trips` round trips, with a tolerance of `more`. One more round trip would add at least 1. */
 async function expectTrips(
   trips: number,
   call: (turn: number) => Promise<unknown>,
@@ -57,7 +57,8 @@ test('a read takes the vector from the near replica alone', async () => {
   expect(bytesToClient / reads).toBeLessThan(2 * dimension);
 });
 
-// The gateway's own replica is the second of the majority. If it is the primary, a neighbour is asked before and after.
+// The majority is the primary and the gateway's own replica on n1. If n1 is the primary, the gateway asks a neighbour
+// before and after the write.
 test.each([
   ['n1', 2],
   ['n2', 1],

@@ -55,7 +55,7 @@ const nodePostgres = `import pg from 'pg';
 const [pool, id] = [new pg.Pool({ connectionString: process.argv[1], allowExitOnIdle: true }), process.argv[2]];
 `;
 
-/** The program, its options, and its code with the example. */
+/** For each example of the guide: the interpreter, its options, and the code to run. */
 const examples: (readonly [string, string[], string])[] = [
   [process.execPath, ['--input-type=module', '-e'], nodePostgres + blocksIn(guide, 'js')[0]!],
   ...(python.kind === 'available'

@@ -22,13 +22,13 @@ import {
 } from '#core/replica/writes.ts';
 import { eventually } from '#testing/wait.ts';
 
-/** Two nodes, between which the change log stands still. */
+/** Two nodes. Replication between them is stopped. */
 export interface Subject {
   readonly replicas: Replicas;
   readonly docs: CollectionRow;
-  /** Has the counter `views`. */
+  /** A collection with the counter `views`. */
   readonly counted: CollectionRow;
-  /** Lets the change log bring all that is committed, and stops it again. */
+  /** Replicates everything that is committed, and then stops replication again. */
   readonly replicate: () => Promise<void>;
 }
 
@@ -75,7 +75,7 @@ export function replicaContract(subject: () => Subject): void {
     metadata: object = {},
     request = plain(),
   ): Promise<WrittenKey> => (await on(place).upsert(groupOf(rowOf(id, metadata), request))).written.get(id)!;
-  /** A refusal may be an outcome or a rejection. */
+  /** Patches a row. A replica may return a refusal or throw it. This returns both as the outcome `refused`. */
   const patch = (
     place: number,
     id: string,

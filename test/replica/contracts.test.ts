@@ -1,4 +1,4 @@
-/** Runs the contracts of the port to a replica with Postgres, and with the nodes in memory of the simulation. */
+/** Runs the contracts of the replica port against Postgres, and against the in-memory nodes of the simulation. */
 import { afterAll, beforeAll, describe } from '@jest/globals';
 import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
 import { readCollection } from '#core/collections/catalog.pg.ts';

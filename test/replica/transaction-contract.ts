@@ -16,7 +16,7 @@ import { deadlineIn } from '#core/postgres/deadline.ts';
 import type { Replicas } from '#core/replica/port.ts';
 import { eventually } from '#testing/wait.ts';
 
-/** Two nodes. */
+/** What the contract tests: the ports of a cluster with two nodes. */
 export interface TransactionSubject {
   readonly replicas: Replicas;
   readonly transactions: TransactionReplicas;
@@ -87,7 +87,7 @@ const reasonOf = (call: Promise<unknown>): Promise<unknown> =>
     (cause: unknown) => abortReasonOf(failureOf(cause, {})),
   );
 
-/** The change log stands still, and no Raft member runs. */
+/** Tests that need replication to be stopped, and no Raft member to run. */
 export function transactionContract(subject: () => TransactionSubject): void {
   const { node, itemOf, begin, upsert, on, decisions, writing, hasRow } = stepsOn(subject);
   const block = (uuid: string) => on(0).block({ uuid, ageMs: 0, asked: ['n1', 'n2'] }, soon());
@@ -182,7 +182,7 @@ export function transactionContract(subject: () => TransactionSubject): void {
   });
 }
 
-/** The control plane runs. */
+/** Tests that need a running control plane. */
 export function decisionContract(subject: () => TransactionSubject): void {
   const { itemOf, begin, on, decisions, writing } = stepsOn(subject);
 
@@ -197,7 +197,7 @@ export function decisionContract(subject: () => TransactionSubject): void {
     await transaction.prepare(id);
     const decide = (place: number, given: Parameters<ReturnType<typeof decisions>['decide']>[0]) =>
       eventually('the log has decided', () => decisions(place).decide(given, 1000, soon()));
-    // On a busy machine, recovery may have aborted it first.
+    // On a busy machine, recovery may have aborted the transaction before this decision.
     const { isCommitted } = await decide(0, command);
     expect(await decide(1, { kind: 'abort-transaction', id, reason: 'late' })).toMatchObject({ isCommitted });
     await transaction.endPrepared(id, isCommitted ? 'commit' : 'rollback');

@@ -107,7 +107,7 @@ test('steps are bounded in rows and bytes, and a copy that was cut off goes on b
     `insert into docs select 'k' || i, '[1,2,3]', jsonb_build_object('t', repeat('x', case
       when i % 10 = 0 then 30000 else 10 end)) from generate_series(1, 200) i`,
   );
-  // A purge horizon makes the target merge all states. load.test.ts has the other way.
+  // A purge horizon makes the target merge all states. load.test.ts tests the alternative, a bulk load.
   await cluster.query(
     1,
     `insert into pgquorum.horizon (collection, shard, hlc, clock)
@@ -290,7 +290,7 @@ test('siblings that stay open under a later write are copied to who has that wri
   await cluster.stopEdges();
   const whole = await cluster.state(0, 'docs');
   expect(whole.filter((line) => line.startsWith('conflict'))).toHaveLength(1);
-  // Simulates a node that started to read the log after the record.
+  // Simulates a node that began to read the change log only after the conflict record was written.
   await cluster.query(1, 'delete from pgquorum.conflict');
   for await (const step of copyKeys(between(cluster, 0, 1), [['k']])) expect(step.refused).toEqual([]);
   expect(await cluster.state(1, 'docs')).toEqual(whole);
@@ -317,7 +317,7 @@ test('a copy of what the target lacks leaves out equal states and shards that it
     [0, 41],
   ]);
   expect(await cluster.state(2, 'docs')).toEqual(await cluster.state(0, 'docs'));
-  // The version of this key is equal, but its state is not.
+  // Without its conflict record, the key has the same version on both nodes, but not the same state.
   await cluster.query(2, 'delete from pgquorum.conflict');
   expect(await copied()).toEqual([1, 40]);
   await cluster.query(0, `update docs set metadata = '{"new": true}'`);
@@ -327,7 +327,7 @@ test('a copy of what the target lacks leaves out equal states and shards that it
 
 test('a row that is too long to be sent becomes a dead letter, and the others are copied', async () => {
   await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
-  // The real limit is hundreds of megabytes.
+  // Lowers the size limit of a value to 10,000 bytes. The real limit is hundreds of megabytes.
   await cluster.query(
     0,
     `create or replace function pgquorum.sendable(value bytea) returns bytea language plpgsql strict as $$ begin

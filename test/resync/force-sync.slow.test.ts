@@ -15,7 +15,7 @@ import { startGateway, type TestGateway } from '../support/gateway-fixture.ts';
 import { GrpcClient } from '../support/grpc-client.ts';
 import { metricIn, metricsAt, metricsPortIn } from '../support/metric-lines.ts';
 
-/** More than two batches. */
+/** Enough keys for more than two batches of the copy. */
 const lostKeys = 1000;
 const keysPerSecond = 120;
 /** The number of keys that whileWriting writes on two nodes. */
@@ -54,7 +54,7 @@ async function syncWithDeath(
     const { body } = await gateway.send('GET', `/v1/jobs/${job.id}`);
     return (body as { state: string }).state === 'done' ? (body as { result: object }) : null;
   });
-  // The copy keeps its speed limit.
+  // The copy must not have been faster than its rate limit.
   expect(performance.now() - startedMs).toBeGreaterThan((left / keysPerSecond) * 1000);
   await eventually('the metric says that it does not', async () => (await resyncing()) === 0);
   return done.result;

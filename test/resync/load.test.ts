@@ -1,4 +1,4 @@
-/** A node that lacks most keys gets them by a binary `copy`. It must end up as if they had been merged. */
+/** A node that lacks most keys bulk-loads them with a binary COPY. The result must be the same as with a merge. */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import type { StatePlace } from '#core/model/changes/change.ts';
 import type { CopyStep } from '#core/replication/copy/copy.pg.ts';
@@ -7,7 +7,7 @@ import { eventually } from '#testing/wait.ts';
 import { copying } from '#testing/copier.pg.ts';
 
 const keys = 1500;
-/** A step with more keys than this was loaded. */
+/** The size of a batch that is merged. A step with more keys than this was a bulk load. */
 const batchRows = 10;
 const start = { shard: 0, after: null };
 
@@ -28,7 +28,7 @@ interface Copy {
   readonly source?: number;
   readonly target?: number;
   readonly from?: StatePlace;
-  /** Large batches leave nothing to load. */
+  /** The batch size. If one batch holds all keys, they are merged and nothing is bulk-loaded. */
   readonly rows?: number;
   /** The copy ends if this returns true. */
   readonly onStep?: (step: CopyStep) => Promise<unknown> | boolean;
@@ -67,7 +67,7 @@ const stateOf = (place: number, name: string) =>
     ].map((text) => cluster.query(place, text)),
   );
 
-/** The third node gets the states by merges alone. */
+/** Copies the collection to the third node by merges alone. The second node must have the same state. */
 async function expectAsMerged(name: string): Promise<void> {
   expect(await copy(name, { target: 2, rows: 2 * keys })).toMatchObject({ loaded: 0 });
   expect(await stateOf(1, name)).toEqual(await stateOf(2, name));

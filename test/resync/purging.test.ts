@@ -188,7 +188,7 @@ test('an insert does not undo a purged deletion, even if another node had brough
   await cluster.applied();
   const deleted = await written(cluster);
   await cluster.stopEdges();
-  // Restores the rows like the call of the API.
+  // Restores the deleted rows in the same way as the API does.
   await (await cluster.client(1)).query(`begin; set local pgquorum.revive = 'on'; ${both}; commit`);
   for (const key of ['k', 'l']) expect(await purge(cluster, key, deleted)).toEqual([1, 0]);
 

@@ -30,7 +30,7 @@ test('a change that was put aside as a dead letter is published again', async ()
 
 test('rows that lack an exchange of unique values are repaired by a replay, and by verify', async () => {
   await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
-  // Rows cannot be deleted for a moment, because the rows that refer to them would be deleted too.
+  // The foreign key rules out swapping the unique values by a delete and an insert: the delete would cascade.
   await cluster.everywhere(
     `alter table docs add place int not null unique;
      create table marks (doc text references docs on delete cascade)`,
@@ -80,7 +80,7 @@ test('rows that lack an exchange of unique values are repaired by a replay, and 
   await runVerify(cluster, { deep: true, repair: 'prefer:n1' });
   await alike();
 
-  // The changes themselves are gone, so whole states are copied key by key.
+  // This time the dead letters are deleted, so the repair must copy whole states, key by key.
   await cluster.query(0, `update docs set metadata = '{}'; update docs set place = 3 - place + 10`);
   await cluster.query(0, 'update docs set place = place - 10');
   await refuse();

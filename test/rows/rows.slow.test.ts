@@ -131,7 +131,7 @@ test('jobs that change rows do not keep the other jobs of their node from runnin
     );
     const { id } = await startJob(home!, preflightJob.request({}));
     await client.jobs.wait(id, patient);
-    // A job that had made room after its timeout would have an error.
+    // If the preflight job could run only after one of these jobs had timed out, that job would have an error.
     for (const one of ids) expect(await client.jobs.get(one)).not.toHaveProperty('error');
   } finally {
     await holder!.query('rollback');
@@ -168,7 +168,7 @@ test('a write by filter that names a lease needs it, also as a job', async () =>
     return (await Promise.all(cluster.clients.map(fenced))).every(Boolean);
   });
   await expect(patch(3, 'quorum')).rejects.toMatchObject({ code: 'fenced' });
-  // At ONE only the transactions check the lease.
+  // At ONE the job starts, because only its transactions check the lease.
   const started = (await patch(2 * batchRows, 'one')) as StartedJob;
   await expect(client.jobs.wait(started, patient)).rejects.toMatchObject({ code: 'fenced' });
   expect(await client.vectors.count('docs', { filter: { below: { $gt: 2 } } })).toEqual({ count: 0 });
@@ -250,7 +250,7 @@ test('without one node the answers are whole, and without both replicas of a sha
 test('a large table: a list ends in time, a count stops at its deadline, and an index saves the job', async () => {
   await createSharded(cluster, 'large', { shards: 1, replicationFactor: 1 });
   const sql = (text: string) => query({ url: cluster.nodes[0]!.superUrl }, text);
-  // The triggers would only take time.
+  // Skips the triggers to save time.
   await sql(`set local session_replication_role = replica;
     insert into large select 'k' || n, null, jsonb_build_object('n', n)
     from generate_series(1, ${5 * windowKeys + 1}) n; analyze large`);
@@ -287,7 +287,7 @@ test('a large table: a list ends in time, a count stops at its deadline, and an 
   const some = await client.vectors.list('large', { filter: { n: { $in: [99_999, 7] } } });
   expect(some.items.map(({ id }) => id)).toEqual(['k7', 'k99999']);
 
-  // Through an index, each page would read all rows that pass.
+  // A filter that many rows match must not use the index, because each page would then read all matching rows.
   const isIndexed = async (filter: Filter) =>
     (await indexesFor(cluster.clients[0]!, collection, filter, 'page')) !== null;
   await sql(

@@ -1,4 +1,4 @@
-/** Rows by filter, within one request. No replicator runs, so the nodes differ as a test makes them. */
+/** Rows by filter, within one request. No replicator runs, so differences that a test makes between nodes remain. */
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import { windowKeys } from '#core/data/rows/page.pg.ts';
 import { metadataBytesMax } from '#core/replica/writes.ts';
@@ -193,13 +193,13 @@ describe('in a collection that is held in parts,', () => {
 test('a sparse filter finds its rows across many windows of keys', async () => {
   await create('wide', { shards: 1 });
   const last = 2 * windowKeys;
-  // The triggers would only take time: lists also show rows without a version.
+  // Skips the triggers to save time. The rows then have no version, but a list still shows them.
   await cluster.asSuper(
     await primaryOf('any', 'wide'),
     `set session_replication_role = replica; insert into wide
       select lpad(n::text, 5, '0'), null, jsonb_build_object('n', n) from generate_series(1, ${last + 1}) n`,
   );
-  // The first window ends with a row that passes, and the second one has none.
+  // The first window of keys ends with a matching row, and the second window has no match.
   const wanted = [1, windowKeys, last + 1];
   const request = { filter: { n: { $in: wanted } }, limit: 3, include: [] };
   expect(await client.vectors.list('wide', request, { timeoutMs: 300_000, deadlineMs: 300_000 })).toEqual({
@@ -362,7 +362,7 @@ test('a row that stops matching while the write waits for it is left alone', asy
 });
 
 describe('if the primary lacks a write that the other two nodes have,', () => {
-  /** Makes sure that the lagging node is also the first one that is asked for keys. */
+  /** Writes a row on all nodes except n1. Checks that n1 is the primary, which is asked for keys first. */
   async function lagging(
     id: string,
     before: Record<string, unknown> | null,

@@ -23,7 +23,7 @@ export async function prepareForMigrations({ url, superUrl }: TestNode): Promise
   await query({ url: superUrl }, schemaChangeScript({ ownRole: new URL(url).username, migrationRole }));
 }
 
-/** Returns a query for the number of rows of each table, and their hash. */
+/** SQL that builds a query for the row count and the hash of each table. */
 const rowsSql = `select string_agg(format(
     'select %L as name, count(*), md5(string_agg(t::text, %L order by t::text)) from %s t',
     r.relname, '', r.oid::regclass), ' union all ') || ' order by 1' as sql
@@ -39,21 +39,24 @@ const troubleSql = `select concat_ws(', ',
     (select 'parked ' || string_agg(distinct collection, ' ') from pgquorum.parked)) as line
   from pgquorum.node n`;
 
-/** Each node draws other numbers from a sequence. */
+/** Removes the sequence options from a dump. They differ between nodes, because each node draws other numbers. */
 const withoutSteps = (dump: string): string =>
   dump.replaceAll(/^\s+((START WITH|INCREMENT BY|M..VALUE) \d+|NO M..VALUE)\n/gm, '');
 
-/** Postgres casts the array of `x in (…)`. On a node that got its tables from pg_dump, it casts each element. */
+/**
+ * Normalizes the casts in a dump. For `x in (…)`, Postgres casts the whole array. On a node that got its tables from
+ * pg_dump, it casts each element.
+ */
 const withoutCasts = (dump: string): string =>
   dump.replaceAll(/(?:ANY|ALL) \(+ARRAY\[.*/g, (list) => list.replaceAll(/[()]|::text(\[\])?/g, ''));
 
-/** Node 0 is the schema node. */
+/** Starts a cluster that replicates schema changes. Node 0 is the schema node, on which migrations run. */
 export async function startApplication(options: ClusterOptions = {}): Promise<Cluster> {
   await using stack = new AsyncDisposableStack();
   const env = { PGQUORUM_PG_BIN: (await testInstallation(18)).folder!, ...options.env };
   const cluster = stack.use(await startCluster({ originPrivileges: true, ...options, env }));
   for (const node of cluster.nodes) await prepareForMigrations(node);
-  // Without this, the tables of a test would stay on one node. The new cluster may have no leader yet.
+  // Turns on the replication of schema changes. This retries, because the new cluster may have no leader yet.
   await cluster.insist('POST', '/v1/schema-changes', { schemas: ['public'], node: cluster.nodes[0]!.name });
   stack.move();
   return cluster;
@@ -67,7 +70,7 @@ export const appUrl = (cluster: Cluster, place: number): string =>
 export const asApp = <R extends object>(cluster: Cluster, place: number, sql: string): Promise<R[]> =>
   query<R>({ url: appUrl(cluster, place) }, sql);
 
-/** Runs one statement on each node, and commits when all have run. So none has seen another. */
+/** Runs one statement on each node, and commits when all have run. So no statement sees the writes of another. */
 export async function atOnce(cluster: Cluster, ...statements: string[]): Promise<void> {
   await using stack = new AsyncDisposableStack();
   const sessions = [];
@@ -79,7 +82,7 @@ export async function atOnce(cluster: Cluster, ...statements: string[]): Promise
   for (const session of sessions) await session.query('commit');
 }
 
-/** Runs `work` while `pgquorum migrate` keeps the other nodes closed. */
+/** Runs `work` while the other nodes are quiesced, as under `pgquorum migrate`. */
 export async function quietly(
   cluster: Cluster,
   work: () => Promise<unknown>,

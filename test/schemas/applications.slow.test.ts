@@ -66,7 +66,7 @@ async function migrate(
   if (code !== 0) throw new Error(`${stdout.slice(-500)}\n${stderr.slice(-3000)}`);
 }
 
-/** Runs `work` while each node inserts rows. Afterwards the nodes must be equal, and have all of these. */
+/** Runs `work` while each node inserts rows. Afterwards the nodes must be equal, and have all inserted rows. */
 async function whileWriting(work: () => Promise<unknown>): Promise<void> {
   const written: string[] = [];
   let isOver = false;

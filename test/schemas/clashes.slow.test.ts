@@ -1,4 +1,7 @@
-/** Two nodes accept one unique value, or a child and the deletion of its parent. The programs run as in production. */
+/**
+ * Clashes: two nodes accept the same unique value, or one inserts a child row while another deletes its parent. The
+ * programs run as in production.
+ */
 import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
@@ -85,7 +88,7 @@ test('one call deletes the other person everywhere, and keeps it with its rows a
         conflicts: 4,
         moved: 0,
       });
-      // The other nodes still report the clash.
+      // The other nodes may still report the clash, but it must not be resolved a second time.
       expect((await send('POST', `/v1/clashes/${id}/resolve`, { keep: '2' })).body).toMatchObject({
         code: 'clash_not_found',
       });
@@ -95,7 +98,8 @@ test('one call deletes the other person everywhere, and keeps it with its rows a
   expect(await lines('table person')).toEqual(['(1,ann@example.com)']);
   expect(await lines('table line')).toEqual(['(10,1)']);
   expect(await lines('table review')).toEqual(['(100,1)', '(200,)']);
-  // The records outlast later writes of their keys, also a write that supersedes another conflict.
+  // The conflict records that keep the removed rows must survive later writes of their keys, even a write that
+  // supersedes another conflict.
   await atOnce(
     cluster,
     'update review set author = null where id = 100',

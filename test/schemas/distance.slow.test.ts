@@ -32,10 +32,11 @@ test(`a migration of ${many} tables arrives at 150 ms, in as many round trips as
         .join(';'),
     );
     await arrives(tables.at(-1)!);
-    // The reader of the WAL asks on this session. The others ask at intervals, however long the migration takes.
+    // Counts only the session `re-read`, on which the WAL reader sends its queries. The other sessions poll at fixed
+    // intervals, so their round trips depend on the elapsed time.
     const reader = [...link.traffic].filter(([application]) => application.endsWith(' re-read'));
     expect(reader).toHaveLength(1);
-    // This one checks the publication at intervals too.
+    // That session also polls the publication. These round trips are subtracted.
     const checks = Math.floor((performance.now() - beganMs) / publicationCheckMs);
     return totalTraffic(reader.map(([, traffic]) => traffic)).roundTrips - checks;
   };

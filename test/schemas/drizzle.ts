@@ -67,7 +67,7 @@ export class DrizzleProject implements Disposable {
     await this.#generate();
   }
 
-  /** A data migration that multiplies the prices, and a migration to the later schema. */
+  /** Adds a data migration that multiplies the prices, and a migration to the second version of the schema. */
   async writeLater(): Promise<void> {
     await this.#generate('--custom', '--name', 'cents');
     const file = readdirSync(join(this.folder, 'migrations')).find((name) => name.endsWith('cents.sql'))!;

@@ -1,4 +1,4 @@
-/** Statements of other people's migrations that once failed, or changed data in silence. The tests run in order. */
+/** Statements from third-party migrations that once failed, or silently changed data. The tests run in order. */
 import { chmodSync, mkdirSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
@@ -185,7 +185,7 @@ test('"disable trigger user" stops the triggers of the application, and the rows
 
 test('setval reaches all nodes: under migrate before they open, and for a new sequence without it', async () => {
   await quietly(cluster, () => run(`create sequence invoice; select setval('invoice', 5002)`));
-  // If the replicator of n1 has corrected its sequence first, n2 goes on above that number.
+  // There are two valid results. If n1's replicator adjusts its sequence first, n2 continues above n1's new value.
   expect([
     [5021, 5022],
     [5021, 5042],
@@ -210,7 +210,7 @@ test('a sequence keeps an increment above one, and each node draws from ranges o
   await eventually('n2 takes its next range', async () => (await draw(1, 'note_seq')) > 2_100_000_000);
   const end = `select from pg_sequence where seqrelid = 'note_seq'::regclass and seqmax < 100000000`;
   await eventually('the range of n1 has an end', async () => (await cluster.query(0, end)).length > 0);
-  // As when Hibernate 6 gives an entity a sequence of its own, above the keys that both nodes have drawn.
+  // Imitates Hibernate 6, which gives an entity its own sequence that starts above the keys of both nodes.
   await quietly(cluster, () =>
     run(`create sequence page_seq increment by 50; select setval('page_seq', 100000351)`),
   );
@@ -437,7 +437,7 @@ test('a node that joins gets all of it, with numbers of its own', async () => {
   await job('/v1/replication/replicas', { name, url, zone });
   cluster.places = [0, 1, 2];
   await run('create table bare.thing (id int primary key); alter table old.run add more text');
-  // The dumps differ in the text of the checks. Health compares their meaning.
+  // Dumps cannot be compared here, because the text of check constraints differs. Health compares their meaning.
   await eventually('n3 has the column', () => asApp(cluster, 2, `update old.run set more = 'x'`));
   await asApp(cluster, 2, 'insert into bare.thing values (1)');
   expect(await equal('bare_thing', 'bare.thing')).toEqual(['(1)']);

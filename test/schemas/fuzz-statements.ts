@@ -54,13 +54,13 @@ const addColumn = ({ choice, table, at }: Step): string =>
 const doubled = ({ name, key }: FuzzTable): string =>
   `update ${name} set doubled = doubled + 1 where ${key} = '0'`;
 
-/** Falls back to a new column if the table has no added one. */
+/** Applies `statement` to a random added column. If the table has no added column, adds one instead. */
 const ofAdded =
   (statement: (column: string, step: Step) => string) =>
   (step: Step): string =>
     step.table.added.length === 0 ? addColumn(step) : statement(step.choice.of(step.table.added), step);
 
-/** These need no `pgquorum migrate`. */
+/** Schema changes that only add something. They need no `pgquorum migrate`. */
 export const adding: readonly ((step: Step) => string)[] = [
   createTable,
   addColumn,
@@ -92,12 +92,13 @@ export const takingAway: readonly ((step: Step) => string)[] = [
   ({ choice, table }) =>
     `alter table ${table.name} alter price type ${choice.of(['bigint', 'numeric'])} using price * 2;
     ${doubled(table)}`,
-  // The constraint fails if the permit is lost. The update alone would run, and conflict with the writers.
+  // The constraint makes the statement fail if `pgquorum migrate` has lost its permit, so that the nodes are no longer
+  // quiesced. The update alone would still run, and conflict with the writers.
   ({ table, at }) =>
     `alter table ${table.name} add constraint k${at} check (n >= 0);
     update ${table.name} set price = price * 2; ${doubled(table)}`,
   ({ table, at }) => `create unique index u${at} on ${table.name} (${table.key}, n)`,
-  // Without the lock, this would lose the writes of its own node, also on a single server.
+  // Replaces the table by a copy. Without the lock, concurrent writes would be lost, even on a single server.
   ({ table: { name, key }, at }) =>
     `lock table ${name};
     create table x (like ${name} including defaults including generated); alter table x add primary key (${key});

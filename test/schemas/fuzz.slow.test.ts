@@ -54,7 +54,7 @@ class Round {
     await replicator.start();
   }
 
-  /** There is a kill after every few schema changes, so that a slow machine gets on too. */
+  /** Kills something after every few schema changes, and not by time, so that a slow machine makes progress too. */
   async #kill(): Promise<void> {
     const choice = this.#choice.fork('kills');
     for (;;) {
@@ -73,7 +73,7 @@ class Round {
     }
   }
 
-  /** Returns null if it has failed in a way that a kill or a migration explains. */
+  /** Runs a statement. Returns null if it fails in a way that a kill or a migration explains. */
   async #try<R extends object>(node: number, sql: string, ...also: string[]): Promise<R[] | null> {
     try {
       return await asApp<R>(this.#cluster, node, sql);
@@ -129,7 +129,10 @@ class Round {
     return (await this.#try(0, sql, ...also)) !== null;
   }
 
-  /** The command refuses while a node is down. Without its permit, a statement is refused with PQ064. */
+  /**
+   * Runs schema changes under `pgquorum migrate`. The command refuses to start while a node is down. If the command has
+   * lost its permit (see quiesce.pg.ts), a statement is refused with PQ064.
+   */
   async #migrate(choice: Choice): Promise<void> {
     const done = join(this.#cluster.folder, 'done');
     rmSync(done, { force: true });

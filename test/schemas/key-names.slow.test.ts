@@ -30,7 +30,7 @@ afterAll(async () => {
 
 const { job, textsOf, equal, whileStopped, known } = checksOf(() => cluster);
 
-/** Returns the body of an answer that is a success. */
+/** Sends a request, expects status 200, and returns the body. */
 async function ok<T = unknown>(method: string, path: string, body?: object): Promise<T> {
   const answer = await cluster.gateway.send(method, path, { body });
   expect(answer).toMatchObject({ status: 200 });
@@ -68,7 +68,7 @@ test('a migration creates such tables, and every kind of statement is replicated
     `update route set rank = 3 where rank = 2; delete from route where origin = 'ber';
      insert into route values ('ber', 1); truncate tally; insert into tally values (200), (300)`,
   );
-  // The WAL of the second statement lacks the long value.
+  // The long value is TOASTed, so the WAL of the second update omits it.
   await asApp(
     cluster,
     1,
@@ -96,7 +96,10 @@ test('a migration creates such tables, and every kind of statement is replicated
   );
 });
 
-/** Besides those of the version table, the names of columns that statements have selected next to the key. */
+/**
+ * Names that may collide with a key column: the columns of the version table, and other columns that pgquorum's
+ * statements select next to the key.
+ */
 const wideKey = async (): Promise<string[]> => [
   ...(
     await cluster.query<{ name: string }>(
@@ -135,7 +138,7 @@ test('such tables are attached with the rows of several nodes', async () => {
   expect(await equal('wide', 'own.wide')).toHaveLength(3);
   await openConflicts('wide', 1);
 
-  // A table that is replaced on one node takes the versions of the other.
+  // The table is replaced on one node and attached again. It must get the row versions from the other node.
   await cluster.query(
     0,
     `create table own.next (like own.wide including all); insert into own.next table own.wide;
@@ -301,7 +304,8 @@ test('tombstones are purged', async () => {
 });
 
 test('detach and uninstall keep losers and models under the names of the user', async () => {
-  // A statement that takes a column of the version for the key may fail unnoticed, because a slower one takes over.
+  // A statement that confuses a version column with a key column may fail unnoticed, because the slow path then takes
+  // over. So this checks the log.
   expect(cluster.log).not.toMatch(/operator does not exist|is ambiguous|specified more than once/);
   const mark = (n: number): string => `update tally set metadata = '{"n": ${n}}' where counter = 400`;
   await atOnce(cluster, mark(1), mark(2));

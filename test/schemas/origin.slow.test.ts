@@ -29,7 +29,7 @@ const collections = async (at: number): Promise<string[]> =>
   (await cluster.query<{ name: string }>(at, 'select name from pgquorum.collection order by 1')).map(
     ({ name }) => name,
   );
-/** The SQLSTATE and the message. */
+/** Returns `done`, or the SQLSTATE and the message of the error. */
 const outcome = (running: Promise<unknown>): Promise<string> =>
   running.then(
     () => 'done',
@@ -77,7 +77,7 @@ test('each node draws its own numbers from a new sequence', async () => {
   expect(await asApp(cluster, 0, 'select id, number from bill order by id')).toEqual(
     [1, 2, 3, 21].map((id) => ({ id, number: id })),
   );
-  // The places are those that attach and joining count with, wherever the sequence starts.
+  // Each node must get the remainder that attach and joining compute (`stepsFor`), wherever the sequence starts.
   await asApp(cluster, 0, 'create sequence blocks start 120 increment 50 maxvalue 1000000');
   await schemasConverged(cluster);
   const starts = await cluster.everywhere(
@@ -108,7 +108,8 @@ test('two sessions may place the triggers for waiting at once', async () => {
   await asApp(cluster, 0, 'create table twice (id int primary key)');
   await using first = await cluster.session(node(0).url, 'pgquorum first');
   await using second = await cluster.session(node(0).url, 'pgquorum second');
-  // Both sessions find that the trigger is missing, and then wait for their turn.
+  // The second session finds that the trigger is missing, and waits for the table lock. Meanwhile the first session
+  // creates the trigger.
   await first.query('begin; drop trigger pgquorum_wait on twice; commit; begin; lock table twice');
   const placed = outcome(second.query(place));
   await eventually('the second session waits', async () => {
@@ -405,7 +406,7 @@ test('no other role reaches the machinery, whatever it sets', async () => {
   const script = schemaChangeScript({ ownRole: own, migrationRole: 'postgres' });
   await using administrator = await cluster.session(node(0).superUrl);
   expect(await outcome(administrator.query(script))).toContain('must not be a superuser');
-  // The roles of a server are shared, so this one is never committed.
+  // All tests on a server share its roles, so this role is never committed.
   const deputy = `deputy_${cluster.name}`;
   await administrator.query(`rollback; begin; create role ${deputy} in role postgres`);
   const uncommitted = schemaChangeScript({ ownRole: own, migrationRole: deputy }).replace(/commit;\n$/, '');

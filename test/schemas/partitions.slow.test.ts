@@ -157,7 +157,7 @@ test('a node that is behind follows a table that is built, attached, renamed and
       asApp(
         cluster,
         0,
-        // The order of pg_dump, and then that of pg_partman.
+        // The statements come first in the order that pg_dump uses, and then in the order that pg_partman uses.
         `create table visit (id int not null, at timestamptz not null) partition by range (at);
         create table visit_1 (id int not null, at timestamptz not null);
         alter table only visit attach partition visit_1 ${year(2021)};
@@ -253,7 +253,8 @@ test('a row waits for its partition, unless that is dropped everywhere', async (
       `there are ${wanted} pauses`,
       async () => (await textsOf(0, 'select from pgquorum.pause')).length === wanted,
     );
-  // One after the other. Otherwise both nodes may delete the rows, and the conflicts would refuse the detach below.
+  // Drops the partition on one node after the other. Otherwise both nodes may delete its rows, and the resulting
+  // conflicts would make the detach below fail.
   for (const node of cluster.places) {
     await cluster.query(node, 'drop table one.pay_rest');
     expect(await count('one_pay', 'one.pay')).toBe(21);
@@ -355,7 +356,7 @@ test('a node that joins gets all rows, and verification finds no difference', as
   const { name, url, zone } = cluster.nodes[2]!;
   const path = '/v1/replication/replicas';
   const refused = await cluster.call<{ job: { id: string } }>('POST', path, { name, url, zone });
-  // The error has the statements that make the tables which were attached one by one.
+  // The error contains the statements that create the tables which were attached individually.
   const { error } = await cluster.finished(refused.job.id);
   for (const [statements] of error!.detail.matchAll(/create table "one".*?(?=; and n3 |$)/gs))
     await cluster.query(2, statements);

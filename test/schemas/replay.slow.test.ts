@@ -27,7 +27,7 @@ describe.each(await changeLogs())('schema changes through %s', (log) => {
   });
   afterAll(() => cluster[Symbol.asyncDispose]());
 
-  /** Capture then reads the WAL of `work` when all of it is over. */
+  /** Runs `work` while no replicator runs. So the WAL of `work` is read only after all of it has finished. */
   async function whileStopped(work: () => Promise<unknown>): Promise<void> {
     await cluster.replicator.kill();
     try {
@@ -139,7 +139,7 @@ describe.each(await changeLogs())('schema changes through %s', (log) => {
     await schemasConverged(cluster);
   });
 
-  /** Writes to the topic of the schema node, as anybody can who may write there. */
+  /** Writes a schema change directly to the schema node's topic, as anybody with write access to Kafka could. */
   async function publish(row: string): Promise<void> {
     const { name, number: origin } = (await cluster.query<FoundNode>(0, 'select * from pgquorum.node'))[0]!;
     const writer = await KafkaLogWriter.open({

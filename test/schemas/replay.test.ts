@@ -1,4 +1,4 @@
-/** Replicated schema changes in their common case. The slow files beside this one have the others. */
+/** The common case of replicated schema changes. The slow tests in this folder cover the other cases. */
 import { expect, test } from '@jest/globals';
 import { whileQuiesced } from '#core/schema/changes/quiesce.pg.ts';
 import { query } from '#testing/query.pg.ts';

@@ -73,7 +73,7 @@ test('a backup and pgquorum migrate take turns', async () => {
     await eventually('the backup waits', async () =>
       JSON.stringify(await cluster.call('GET', `/v1/jobs/${id}`)).includes('pgquorum migrate is running'),
     );
-    // The backup reads this table after it has locked those of the collections.
+    // Locking pgquorum.horizon stops the backup after it has locked the tables of the collections.
     for (const node of cluster.nodes) {
       const client = holding.adopt(await connect(node, { application: 'a test' }), closeClient);
       await client.query('begin; lock table pgquorum.horizon');

@@ -3,7 +3,7 @@ import { expect } from '@jest/globals';
 import { eventually } from '#testing/wait.ts';
 import type { Cluster } from '../harness/cluster.ts';
 
-/** The cluster starts later than this is called. */
+/** `cluster` is a function, because this is called before the cluster has started. */
 export function checksOf(cluster: () => Cluster) {
   /** Starts a job, and returns its result. */
   async function job(path: string, body: object = {}): Promise<Record<string, unknown>> {

@@ -139,7 +139,7 @@ test('0 and -0 are one key, and a session that rounds floats writes the same key
   expect(await equal('metric')).toContain('(-0,1.2345678,b)');
   const key = '["0","1.2345678"]';
   for (const node of cluster.places) {
-    // The node of the winner has the right row before it learns of the conflict.
+    // The node with the winning write has the right row before it learns of the conflict. So this waits.
     const conflicts = await eventually('the node has the conflict', async () => {
       const found = await cluster.query(
         node,
@@ -224,7 +224,7 @@ test('a node that joins gets all rows, and verification finds no difference', as
   const { name, url, zone } = cluster.nodes[2]!;
   const path = '/v1/replication/replicas';
   const refused = await cluster.call<{ job: { id: string } }>('POST', path, { name, url, zone });
-  // The error has the statements that make the tables which were attached by themselves.
+  // The error contains the statements that create the tables which were attached individually.
   const { error } = await cluster.finished(refused.job.id);
   for (const [statement] of error!.detail.matchAll(/create table "one"[^;]*/g))
     await cluster.query(2, statement);

@@ -22,13 +22,13 @@ interface Row {
 const seed = Number(process.env['PGQUORUM_TEST_SEED'] ?? Math.floor(Math.random() * 2 ** 31));
 const rounds = histories(15);
 const searchesPerRound = 40;
-/** A write by filter to more rows would become a job. */
+/** Few enough that a write by filter does not become a background job. */
 const keys = 500;
 
-/** Few names and values, so that filters often match. Sorted by UTF-16 units, the last two texts change places. */
+/** Few names and values, so that filters often match. The last two texts sort differently in UTF-16 and UTF-8. */
 const names = ['a', 'b', '0'];
 const texts = ['', '1', 'B', 'a', '"\\\n', 'é', '\uff5e', '😀'];
-/** An index for ranges cannot tell these from their neighbors. */
+/** A range index cannot distinguish these values from similar ones. */
 const extremes = [1e-40, 2e-40, 1e40, 2e40, -1e40, `${'a'.repeat(100)}x`, `${'a'.repeat(100)}y`];
 const ordered: readonly Json[] = [-1, 0, 1, 1.5, 10, ...texts, ...extremes];
 const scalars: readonly Json[] = [null, true, false, ...ordered];
@@ -87,7 +87,7 @@ class Choices extends Prng {
     if (operator === '$exists') return { $exists: this.chance(50) };
     if (!operator.endsWith('in'))
       return { [operator]: /^\$[gl]t/.test(operator) ? this.of(ordered) : this.value(1) };
-    // A long list is compared and looked up in another way.
+    // Pads some lists, because a long list is compared and looked up with different SQL.
     const unused = Array.from({ length: this.chance(40) ? 20 : 0 }, (_, at) => 100 + at);
     return { [operator]: [...this.some(6, () => this.value(this.chance(10) ? 1 : 0)), ...unused] };
   }
@@ -117,7 +117,7 @@ function passes(id: string, metadata: Fields, filter: Fields): boolean {
       );
     const path = name.split('.');
     let values = valuesAt(metadata, path);
-    // With a position in its path, a field is missing only if it has no value at all.
+    // If the path has an array index, the field is missing only if it has no value at all.
     if (path.some(isPosition))
       values = values.some((one) => one !== undefined)
         ? values.filter((one) => one !== undefined)
@@ -127,7 +127,7 @@ function passes(id: string, metadata: Fields, filter: Fields): boolean {
   });
 }
 
-// Objects of the test's realm and of Node's have different prototypes.
+// Clones both values, because Jest's sandbox and Node give objects different prototypes.
 const same = (one: Json, other: Json): boolean =>
   typeof one === 'object' && typeof other === 'object'
     ? isDeepStrictEqual(structuredClone(one), structuredClone(other))
@@ -157,7 +157,7 @@ interface Match {
   readonly distance: number;
 }
 
-/** All rows that pass, the nearest first. */
+/** All rows that pass the filter, the nearest first. */
 const evaluate = (rows: ReadonlyMap<string, Row>, near: readonly number[], filter: Fields): Match[] =>
   [...rows]
     .filter(([id, { embedding, metadata }]) => embedding !== null && passes(id, metadata, filter))
@@ -196,7 +196,7 @@ async function change(name: string, rows: Map<string, Row>, choices: Choices): P
   for (const id of deleted) rows.delete(id);
 }
 
-/** Every other call that takes a filter. A patch or a delete then changes the rows, in the collection and in `rows`. */
+/** Checks all calls that take a filter, except search. Patches and deletes are applied to `rows` too. */
 async function chooseRows(name: string, rows: Map<string, Row>, choices: Choices): Promise<void> {
   const filter = choices.filter(1);
   const ids = [...rows.keys()].filter((id) => passes(id, rows.get(id)!.metadata, filter)).toSorted();
@@ -256,7 +256,7 @@ test.each([
       const found = matches.map(({ id, distance }) => ({ id, distance }));
       const passing = evaluate(rows, search.embedding, search.filter);
       const nearest = passing.slice(0, search.k);
-      // An index may miss a near row. But it gives as many rows as there are, and only rows that pass.
+      // An index search may miss a near row. But it must return the full count, and only rows that pass the filter.
       const ids = new Set(found.map(({ id }) => id));
       const expected = search.exact ? nearest : passing.filter(({ id }) => ids.has(id));
       expect({ search, found, count: found.length }).toEqual({

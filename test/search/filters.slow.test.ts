@@ -156,7 +156,7 @@ function exact(
 }
 
 const fewSearches = isLarge ? 40 : 10;
-/** One search that misses its group is a tenth of a few searches. So a low recall is measured again, with many. */
+/** With few searches, one that misses its group costs a tenth of the recall. So a low recall is measured again. */
 const manySearches = 200;
 const promises = [
   { k: 10, least: 0.95 },
@@ -180,7 +180,7 @@ async function searchEachNode(body: object): Promise<Map<string, string[]>> {
   return found;
 }
 
-/** For each node and `k`, the part of the nearest rows that was found. No search may return fewer rows than exist. */
+/** The recall for each node and `k`. Also checks that no search returns too few rows. */
 async function recalls({ name, filter, passes }: Case, searches: number) {
   const sums = promises.flatMap((promise) =>
     gateway.nodes.map((node) => ({ name, node: node.name, ...promise, found: 0, wanted: 0 })),
@@ -233,7 +233,7 @@ test(
       gateway.nodes.map((node) =>
         withConnection(node, { application: 'a test' }, async (client) => {
           await client.query('vacuum analyze docs');
-          // Replicators do this check. An index that it rebuilds is not used until the rebuild is complete.
+          // Replicators normally run this check. If it rebuilds an index, searches do not use that index meanwhile.
           for (const index of await vectorIndexes(client)) await checkIndex(client, index);
         }),
       ),
@@ -294,16 +294,16 @@ test('an index that misses rows is rebuilt, gives way to other work meanwhile, a
   ).toBe(201);
   await breakIndex(few);
   const all = { embedding: Array.from({ length: 16 }, () => 1), k: 2000, include: [] };
-  // No replicator runs yet, so n2 has no rows. The lock keeps it from answering if n1 is slow.
+  // No replicator runs yet, so n2 has no rows. The lock keeps n2 from answering if n1 is slow.
   const { body } = await withConnection(few.nodes[1]!, { application: 'a test' }, async (client) => {
     await client.query('begin; lock table groups');
     return few.send('POST', '/v1/collections/groups/search', { body: all });
   });
   expect((body as { matches: unknown[] }).matches).toHaveLength(2000);
 
-  // A rebuild has to wait for older transactions.
+  // This open transaction blocks the rebuild of the index, which waits for older snapshots.
   const old = new pg.Client({ connectionString: few.nodes[0]!.url });
-  old.on('error', () => undefined); // the advice ends it
+  old.on('error', () => undefined); // the test terminates this session
   await old.connect();
   await old.query('begin isolation level repeatable read; select 1');
   const [{ cluster }] = (await few.sql<{ cluster: string }>(0, 'select cluster from pgquorum.node')) as [

@@ -9,7 +9,7 @@ import { eventually } from '#testing/wait.ts';
 import { FaultProxy } from '#embedded/fault-proxy.ts';
 import { startGateway, type TestGateway } from '../support/gateway-fixture.ts';
 
-/** A node counts as down after two seconds without an answer, so a request that waits for it takes longer than this. */
+/** A node counts as down after two seconds of silence. A request that waits for that exceeds this limit. */
 const soonMs = 1500;
 
 let gateway: TestGateway;
@@ -59,7 +59,7 @@ test('a search that one node lets wait is answered by another, and ends where it
   await using stack = new AsyncDisposableStack();
   const user = stack.adopt(new pg.Client(direct), (client) => client.end());
   await user.connect();
-  // On a busy machine n1 may be late without any lock, and is then avoided for a second. Such a round shows nothing.
+  // On a busy machine n1 may be late without any lock, and is then avoided for a second. Then the round is repeated.
   let isShown = false;
   for (let round = 0; round < 10 && !isShown; round += 1) {
     await eventually('both nodes answer', async () => new Set((await searchOften(2)).nodes).size === 2);
@@ -84,12 +84,12 @@ test('a search that one node lets wait is answered by another, and ends where it
 
 test('a node that stands still costs a search little', async () => {
   const before = await won();
-  // The gateway may avoid the node before any search has gone to it. Such a round shows nothing.
+  // The gateway may avoid the node before any search has gone to it. Then the round is repeated.
   for (let round = 0; round < 10 && (await won()) === before; round += 1) {
     proxy.blackHole();
     const { nodes, slowestMs } = await searchOften(40).finally(() => {
       proxy.heal();
-      // Closes the connections on which data was lost. Otherwise requests would wait for answers to it.
+      // Closes the connections on which data was lost. Otherwise requests on them would go on waiting for answers.
       proxy.reset();
     });
     expect(new Set(nodes)).toEqual(new Set(['n2']));

@@ -1,4 +1,7 @@
-/** Searches for questions, with weights, offsets and groups. The shards are spread, so that two nodes must answer. */
+/**
+ * Searches with questions as text, and with weights, offsets and groups. The shards are spread, so that two nodes must
+ * answer.
+ */
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import { PgquorumClient, type Match, type SearchRequest } from '../../libs/client/index.ts';
 import { freshGateway, type TestGateway } from '../support/gateway-fixture.ts';
@@ -18,7 +21,7 @@ const notes = [
   })),
 ];
 
-/** The nearer a document is, the more chunks it has, so the best rows all belong to the first one. */
+/** Chunks per document. The nearest document has the most chunks, so the best rows all belong to it. */
 const sizes = [300, 150, 2, 70, 1, 5];
 const chunks = sizes.flatMap((size, document) =>
   Array.from({ length: size }, (_, at) => ({

@@ -1,6 +1,6 @@
 /**
- * Quantized indexes, on real embeddings: what searches find through them, and how they are changed while nodes search,
- * are down, or lose the job.
+ * Quantized indexes, on real embeddings: the recall of searches, and changes of the quantization while searches run, a
+ * node is down, or the job is killed.
  */
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import type { JobView } from '#core/jobs/job.ts';
@@ -49,7 +49,7 @@ const base64Of = (vector: readonly number[]): object => ({
 async function create(name: string, definition: object, embeddings: readonly number[][]): Promise<object> {
   const made = await send<{ definition: object }>('PUT', `collections/${name}`, { dimension, ...definition });
   const vectors = embeddings.map((one, n) => ({ id: `k${n}`, embedding: base64Of(one), metadata: { n } }));
-  // Each row enters the index twice before the answer: on the primary, and then on its replicas.
+  // Small batches, because a request waits until its rows are indexed on the primary and then on the other replicas.
   for (let from = 0; from < vectors.length; from += 100)
     await send('POST', `collections/${name}/vectors?consistency=all`, {
       vectors: vectors.slice(from, from + 100),
@@ -87,7 +87,10 @@ async function search(name: string, asked: readonly number[][], options: object)
   return results;
 }
 
-/** A match counts only if it has the distance of the whole vectors. `ways` says how the nodes have searched. */
+/**
+ * Returns the recall. A match counts only if it has the distance of the unquantized vectors. `ways` lists the search
+ * methods that the nodes used.
+ */
 async function measure(name: string, options: object = {}, asked = questions) {
   const truth = await search(name, asked, { ...options, exact: true });
   const found = await search(name, asked, options);
@@ -149,7 +152,7 @@ const indexOf = async (place: number, name: string): Promise<string> =>
   test('each node searches the index that it has, while one is down and the job is killed', async () => {
     await create('docs', { index: hnsw, quantization: 'halfvec' }, rows);
     await servers.nodes[2]!.stop();
-    // The build on the second node waits for this transaction.
+    // The index build on the second node waits for this transaction.
     const user = await connect(servers.nodes[1]!, { application: 'a user' });
     await user.query('begin; lock table docs in row exclusive mode');
     const job = await eventually('the change is decided', () =>

@@ -328,7 +328,7 @@ test('new values of a selective filter need no sample, and a value that many row
     const [{ way, rowsMatching }] = body['explain'] as [{ way: string; rowsMatching: number | null }];
     return { ids: body.matches.map(({ id }) => id), way, rowsMatching };
   };
-  // Each node takes a sample first, and again after some seconds.
+  // Each node samples the table at its first search, and again after some seconds. So only some searches skip that.
   const selective = [];
   for (let doc = 1; doc <= 20; doc += 1) selective.push(await find(doc));
   expect(selective).toMatchObject(selective.map((_, at) => ({ ids: [String(at + 1)], way: 'all' })));
@@ -370,7 +370,7 @@ test('a search with a text finds what is near, what has the words, and first wha
   const { body: found } = await search('shoes', body);
   expect(found.matches.map(({ id }) => id)).toEqual(['both', 'words', 'near', 'far']);
   expect(found.matches[0]).toMatchObject({ distance: 1, score: 0.75 });
-  // With so few rows, all are compared.
+  // With so few rows, the search compares all of them and uses no vector index.
   expect(found['explain']).toMatchObject([{ way: 'all' }, { way: 'text' }]);
   const { matches: byText } = (await search('shoes', { text: 'run shoe' })).body;
   expect(byText).toMatchObject([

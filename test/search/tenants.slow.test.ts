@@ -12,7 +12,7 @@ const largeRows = 3 * smallTenantRows;
 const k = 10;
 let fresh: FreshNodes;
 
-/** On a connection of its own, which is closed before the next counts are read. */
+/** Runs a statement on a new connection. Closing that connection flushes its statistics. */
 const sql = <Row extends object>(text: string): Promise<Row[]> =>
   withConnection(
     fresh.nodes[0]!,
@@ -28,7 +28,7 @@ async function withClient<T>(
   return await work(new PgquorumClient({ url: `http://127.0.0.1:${gateway.gateway.httpPort}`, tenant }));
 }
 
-/** A session reports its counts at the latest when it ends. */
+/** Reads the scan statistics. First waits until all other sessions have ended, because they flush their counts then. */
 async function counts(): Promise<{ rows: number; ownScans: number }> {
   const others = `select from pg_stat_activity where datname = current_database() and pid <> pg_backend_pid()
     and backend_type = 'client backend'`;
@@ -42,7 +42,7 @@ async function counts(): Promise<{ rows: number; ownScans: number }> {
   return found!;
 }
 
-/** Searches near ten vectors, through a gateway that knows nothing yet. */
+/** Runs ten searches through a new gateway, which has nothing cached. */
 async function searched(tenant: string, more: Pick<SearchRequest, 'filter' | 'exact'> = {}) {
   const vectors = Array.from({ length: 10 }, (_, at) => [at / 10, 0.5, 0.5]);
   const before = await counts();

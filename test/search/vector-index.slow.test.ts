@@ -39,7 +39,7 @@ const shareOf = (found: readonly string[], best: readonly string[]): number =>
     const questions = halves
       .slice(rows + 1)
       .map(({ embedding }, at) => [...embedding, ...halves[rows + at]!.embedding]);
-    // In so few rows the nodes might choose half precision, which is the easy case.
+    // Forces binary quantization. With so few rows the nodes might choose half precision, which is the easy case.
     await cluster.client().collections.put('real', { dimension: 768, quantization: 'binary' });
     await cluster.query(0, 'create table half (n int primary key, embedding vector)');
     await cluster.query(
@@ -77,7 +77,7 @@ const shareOf = (found: readonly string[], best: readonly string[]): number =>
     await linked('real');
     await expectRecall();
     {
-      // No build can end while these snapshots last. So the graphs keep their outdated entries.
+      // No index build can finish while these snapshots are open. So the graphs keep their outdated entries.
       await using stack = new AsyncDisposableStack();
       for (const place of cluster.places)
         await stack
@@ -215,7 +215,7 @@ test('an attached table with partitions and two key columns asks for it, and its
     explain: [{ way: 'nearest', quantization: 'halfvec' }],
   });
 
-  // The triggers cannot make an entry for this row. So the index is built again.
+  // While the column has another name, the triggers cannot index the new row. So the index must be rebuilt.
   await cluster.query(
     0,
     `alter table paper rename "vec$" to other;
@@ -326,7 +326,7 @@ test('many equal vectors hide no other row, and each of them is found', async ()
       `insert into equal select n, case when n % 5 < 3 then array_fill(1, '{128}')::vector
          else ${randomVectorSql(128, 'n')} end, jsonb_build_object('n', n) from generate_series(${from}, ${to}) n`,
     );
-  // The first rows are built into the graph, and the others are linked.
+  // The first rows enter the graph when it is built. The later ones are added to the existing graph.
   await insert(1, 3000);
   await linked('equal');
   await insert(3001, 3400);
@@ -334,7 +334,7 @@ test('many equal vectors hide no other row, and each of them is found', async ()
   const others = notFoundSql('equal', `select * from equal where id::int % 10 = 3`);
   expect((await cluster.everywhere(others)).flat()).toEqual([]);
 
-  // The entries of these stay in the graph, and stand for the later copies.
+  // The entries of these deleted rows stay in the graph, and represent the later rows with the same vector.
   await cluster.query(0, `delete from equal where id::int % 5 < 3 and id::int < 100`);
   for (const [place, { generation }] of (await linked('equal')).entries()) {
     const copies = `select distinct key0 from pgquorum.index_nearest_${generation}(array_fill(1, '{128}')::vector, 2100)

@@ -90,7 +90,8 @@ test('without a replicator each write is found, and the tail stops growing at it
     expect(await notFound(0, 'alone', `id in ('k1', 'renamed', 'again')`)).toEqual([]);
 
     const { waitingMax } = await indexOn(cluster, 0, 'alone');
-    // Numbers count, so a transaction that was rolled back takes its room in the tail too.
+    // The size of the tail (the entries that are not in the graph yet) is measured by its sequence, so entries that
+    // were rolled back count too. Advancing the sequence makes the tail almost full.
     await cluster.query(
       0,
       `select setval('${tail}_number',
@@ -144,7 +145,7 @@ test('a writer that began before the generation, or has drawn a low number, lose
   await using user = await cluster.session(0);
   await user.query(`begin; ${insertSql('late', 'early', 1)}`);
   await cluster.query(0, insertSql('late', 'k', 600));
-  // The other node shows how long a build takes that waits for nobody.
+  // Waits for the build on the other node, to allow as much time as a build needs that is not blocked.
   await linkedOn(cluster, 1, 'late');
   await eventually(
     'the generation has begun',
@@ -184,7 +185,7 @@ test('outdated entries are passed over, and an old snapshot delays only their re
     const next = await linkedOn(cluster, 0, 'churned', generation);
     return (await countOf(`pgquorum.index_graph_${next.generation}`)) <= 500;
   });
-  // The gateway still knows the generation that is dropped.
+  // The gateway has still cached the old generation of the index, which is now dropped.
   const old = `select from pg_class where relname = 'index_graph_${generation}'`;
   await eventually('the old one is dropped', async () => (await cluster.query(0, old)).length === 0);
   for (let times = 0; times < 4; times++) await expectExact('churned');

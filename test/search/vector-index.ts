@@ -1,4 +1,4 @@
-/** Looks into the asynchronous vector indexes of a cluster. */
+/** Inspects the asynchronous vector indexes of a cluster. */
 import { expect } from '@jest/globals';
 import { eventually } from '#testing/wait.ts';
 import type { Cluster } from '../harness/cluster.ts';
@@ -42,11 +42,11 @@ export const linkedOn = (
     return index.generation! > after && index;
   });
 
-/** SQL: a random vector, which is another one for each value of `row`. */
+/** SQL for a random vector. It refers to `row`, so that Postgres computes a new vector for each row. */
 export const randomVectorSql = (dimension: number, row: string): string =>
   `(select array_agg(random() - 0.5) from generate_series(1, ${dimension}) where ${row} is not null)::vector`;
 
-/** SQL: those of the rows `t` that a search for their own vector does not find. Both use one snapshot. */
+/** SQL for those of `rows` that a search for their own vector does not find. Rows and search share one snapshot. */
 export const notFoundSql = (collection: string, rows: string): string =>
   `select t.id from (${rows}) t
    where t.id not in (select s.id from pgquorum.search('${collection}', t.embedding, 10) s)`;

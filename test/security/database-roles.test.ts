@@ -68,7 +68,8 @@ test('who may only connect holds up no write and no loop with advisory locks', a
   await own.query('commit');
   await own.query(`begin; select pgquorum.take_shard_lock(pgquorum.shard_lock_key('docs', 1)); commit`);
 
-  // The role can see who holds a lock. So it can wait for this one, and gets it before pgquorum's next session.
+  // The stranger can see pgquorum's lock in pg_locks and queue for it. It then gets that advisory lock before
+  // pgquorum's next session does, which must not block that session.
   const node = cluster.nodes[0]!.address;
   const signal = AbortSignal.timeout(60_000);
   const first = (await NodeLock.take(node, 'verify', signal))!;
@@ -100,7 +101,7 @@ test('who may only connect holds up no write and no loop with advisory locks', a
   await expect(member.query('select')).rejects.toThrow();
   await (await second).release();
 
-  // It can only delay changes to collections. Preflight reports the role.
+  // All that the stranger can do is to delay changes to collections. Preflight then reports its role.
   await stranger.query(`select pg_advisory_lock(${locks.collections})`);
   const waiting = own.query(`select pg_advisory_lock(${locks.collections})`);
   const held = await eventually('preflight sees it', () => found('foreign_lock'));
@@ -116,7 +117,7 @@ test('who may insert is refused what could be neither replicated nor put aside',
   await expect(writer.query('insert into docs (id) values ($1)', [key.slice(0, 2501)])).rejects.toThrow(
     'the text of a key has at most 2500 bytes',
   );
-  // 2 MB as stored, but more than the 1 GiB that Postgres can send.
+  // JSON escapes each of these characters as six bytes, so the text is far larger than the stored, compressed value.
   const large = `jsonb_build_object('x', repeat(chr(1), $1))`;
   for (const rows of ['select $2', `select $2 || g from generate_series(1, 2) g`])
     await expect(
@@ -126,7 +127,7 @@ test('who may insert is refused what could be neither replicated nor put aside',
       ]),
     ).rejects.toMatchObject({ code: '54000' });
   await writer.query(`insert into docs (metadata, id) values (${large}, $2)`, [10_000, 'large']);
-  // Values that are copied from another table stay compressed. A few bytes can be numbers with a long text.
+  // Values that are copied from another table stay compressed, and a number of a few bytes can have a very long text.
   await writer.query(
     `create temp table numbers as select jsonb_build_object('n', jsonb_agg(1e131071::numeric)) as m
       from generate_series(1, 200)`,
@@ -216,7 +217,7 @@ test('who may write a row cannot leave siblings without end', async () => {
   const [{ role } = { role: '' }] = (await writer.query<{ role: string }>('select current_user as role'))
     .rows;
   await cluster.query(0, `grant select, update, delete on crowded to ${role}`);
-  // The state after a thousand writes on two nodes that had not seen each other.
+  // Simulates a key with a thousand open conflicts from concurrent writes on two nodes.
   await cluster.query(
     0,
     `insert into pgquorum.conflict (id, collection, key, key_texts, shard, kind, loser_rank, loser_epoch,

@@ -42,7 +42,7 @@ beforeAll(async () => {
 });
 afterAll(() => cluster[Symbol.asyncDispose]());
 
-/** The tables and sequences of our schema on which the role has this privilege. */
+/** Counts the tables, sequences and views of the schema pgquorum on which the role has this privilege. */
 async function granted(to: string, privilege: string): Promise<number> {
   const { rowCount } = await own.query(
     `select from pg_class r where r.relnamespace = 'pgquorum'::regnamespace and r.relkind in ('r', 'S', 'v')

@@ -1,4 +1,4 @@
-/** Puts marked secrets in all places where a gateway gets some, and then searches for them in all its output. */
+/** Passes recognizable secrets to a gateway in every possible place, and then searches all its output for them. */
 import { createHash } from 'node:crypto';
 import grpc from '@grpc/grpc-js';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';

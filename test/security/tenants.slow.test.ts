@@ -20,7 +20,7 @@ import { shardedCluster, type ShardedCluster } from '../shards/sharded.ts';
 import { failure, GrpcClient } from '../support/grpc-client.ts';
 
 const secret = 'a secret that is long enough for HS256';
-/** Their names sort right before and after the keys of acme. */
+/** Tenants whose keys sort right before and after the keys of acme. */
 const neighbours = ['acm', 'acme.x', 'acme0', 'Acme'];
 const grantsOf = {
   root: '*',
@@ -103,7 +103,7 @@ beforeAll(async () => {
 
 afterAll(async () => cluster?.[Symbol.asyncDispose]());
 
-/** What differs between two collections that have the same rows. */
+/** Fields of a response that may differ between two collections with the same rows. */
 const incidental =
   /^(version|token|node|nodes|acks|coordinator|requestId|org|shard|nextCursor|rate|secondsLeft)$/;
 
@@ -124,7 +124,7 @@ const outcome = (call: Promise<unknown>): Promise<unknown> =>
 
 type Step = (client: PgquorumClient, name: string) => Promise<unknown>;
 
-/** They run in this order. */
+/** The steps run in this order. */
 const steps: Partial<Record<keyof typeof api, Step>> = {
   upsertVectors: ({ vectors }, name) =>
     vectors.upsert(name, [
@@ -274,7 +274,7 @@ describe('a tenant gets the answers of a collection of its own, and changes no o
 });
 
 describe('the catalog', () => {
-  /** The tests below cover these, and test/api/mcp.test.ts the last two. */
+  /** Operations that are not in `steps`. The tests below cover them, and test/api/mcp.test.ts covers the last two. */
   const further = `listCollections listCollectionSizes beginTransaction commitTransaction rollbackTransaction
     listConflicts countConflicts restoreConflicts resolveConflicts getConflict restoreConflict resolveConflict
     streamChanges getJob getDocument callMcp listenToMcp`.split(/\s+/);
@@ -417,7 +417,7 @@ test('counters, idempotency keys and transactions of one caller are apart for ea
     expect(await codeOf(transactions.commit(id))).toBe('transaction_not_found');
     expect(await codeOf(transactions.rollback(id))).toBe('transaction_not_found');
   }
-  // A refused operation rolls back the transaction of a tenant like any other.
+  // A refused operation rolls back the transaction, for a tenant as for any other caller.
   await cluster.gateway.send('POST', `/v1/transactions/${id}/execute`, {
     raw: '{',
     headers: { 'x-api-key': 'root', 'pgquorum-tenant': 'acme' },
@@ -473,7 +473,7 @@ test('a list ends with the rows of its tenant, and a job changes and shows only 
 });
 
 describe('when nodes write concurrently,', () => {
-  /** Runs a statement on each of two nodes. Neither has seen the other. */
+  /** Runs a statement on each of two nodes, so that neither write has seen the other. */
   async function concurrently(...statements: [string, string]): Promise<void> {
     for (const [node, statement] of statements.entries()) await sql(`begin; ${statement}`, node);
     for (const node of statements.keys()) await sql('commit', node);
@@ -571,7 +571,8 @@ describe('when nodes write concurrently,', () => {
 
 test('a tenant gets no changes of an earlier collection with the same name, whose ids meant no tenant', async () => {
   await create('again', { tenant: undefined });
-  // While a stream is open, the gateway keeps recent changes, as a Kafka topic does. An earlier position may expire.
+  // While a stream is open, the gateway keeps recent changes, as a Kafka topic does. A position from before the stream
+  // was opened may expire.
   await using listener = await listen(url, { collection: 'again', key: 'root' });
   const from = await root.position('again');
   await root.vectors.upsert('again', [row('acme/old', 1)]);

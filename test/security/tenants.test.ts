@@ -4,7 +4,7 @@ import { digestOf } from '#core/platform/access/api-key.ts';
 import { PgquorumClient } from '../../libs/client/index.ts';
 import { freshGateway, type TestGateway } from '../support/gateway-fixture.ts';
 
-/** Their names sort right before and after the keys of acme. */
+/** Tenants whose keys sort right before and after the keys of acme. */
 const neighbours = ['acm', 'acme.x', 'acme0'];
 const grantsOf = { root: '*', acme: '*;tenant=acme' };
 let gateway: TestGateway;

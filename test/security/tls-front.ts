@@ -1,4 +1,4 @@
-/** Ends TLS in front of a Postgres server, because the servers of the tests are built without it. */
+/** A proxy that terminates TLS in front of a Postgres server, because the test servers are built without TLS. */
 import { execFileSync } from 'node:child_process';
 import net from 'node:net';
 import { createSecureContext, TLSSocket } from 'node:tls';

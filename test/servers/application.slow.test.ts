@@ -1,4 +1,4 @@
-/** pg_upgrade creates all objects again: event triggers, partitions and the publication have other oids or marks. */
+/** pg_upgrade recreates all objects, so event triggers, partitions and the publication may get new OIDs. */
 import { expect, test } from '@jest/globals';
 import { prepareForPgUpgrade } from '#core/membership/pg-upgrade/prepare.pg.ts';
 import { eventually } from '#testing/wait.ts';

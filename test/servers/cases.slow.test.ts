@@ -42,7 +42,7 @@ testWithKafka(
       await configure(stage.first, onPrimary);
       await untilMirrored(stage);
       await failOverWithBacklog(stage);
-      // The timeline goes back from 2 to 1.
+      // pg_upgrade resets the timeline from 2 to 1. The node must keep its number anyway.
       const { number } = await identityOf(stage.first);
       await upgrade(stage);
       await replicates(stage);
@@ -84,7 +84,7 @@ test('pg_upgrade refuses a node that is not prepared; a preparation can fail, be
     await query(first, `select pg_drop_replication_slot('other')`);
     expect(await cli('prepare-pg-upgrade', 'n1')).toMatchObject(done);
     expect((await cli('status')).stdout).toMatch(/n1 is prepared for\s+pg_upgrade/);
-    // A replicator that starts now must open the node too.
+    // The cancel must also work with a replicator that was started while the node was prepared for pg_upgrade.
     await replicator.kill();
     await first.restart();
     await replicator.start();
@@ -115,7 +115,7 @@ test('a write that passes the closed node while its slots are created is copied 
     await withClient(first, async (client) => {
       await client.query('begin isolation level repeatable read; select 1');
       expect(await cli('prepare-pg-upgrade', 'n1')).toMatchObject(done);
-      // The first new slot waits for this transaction.
+      // Takes a transaction id, so that the creation of the first new slot waits for this transaction.
       await client.query('select pg_current_xact_id()');
       const cancelled = cli('prepare-pg-upgrade', 'n1', '--cancel');
       await eventually(
@@ -214,7 +214,8 @@ test('doctor names each missing setting, and a standby that lacks what a peer ha
       return true;
     });
 
-    // Neither a token nor the end of the WAL shows the loss, as if it were that of a moment.
+    // Hides the loss from two checks, as if it were only a moment of WAL: the peers forget the identity token of n1,
+    // and filler moves the end of its WAL forward.
     await replicator.kill();
     for (const peer of servers.slice(1))
       await query(peer, `delete from pgquorum.remembered where name = 'n1'`);

@@ -1,4 +1,4 @@
-/** Three servers with a replicator, and a writer on each. Nothing is verified, so no loss is repaired unnoticed. */
+/** Three servers with a replicator, and a writer on each. Anti-entropy is off, so that it cannot hide lost writes. */
 import { expect } from '@jest/globals';
 import { appendFileSync, renameSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
@@ -14,13 +14,13 @@ import { audit, replicates, startWriting, written, type WrittenCluster } from '.
 export interface Stage extends WrittenCluster {
   /** The node that is upgraded or fails over. */
   readonly first: TestServer;
-  /** A further server that is no node, with `spare: 1`. */
+  /** An extra server that is not a node. It exists only with `spare: 1`. */
   readonly standby: TestServer;
   readonly replicator: Program;
   readonly cli: (...args: string[]) => Promise<Ended>;
 }
 
-/** Afterwards it checks that all nodes are equal, and have all acknowledged writes. */
+/** Runs `work` on a new cluster. Then checks that all nodes are equal and have all acknowledged writes. */
 export async function withStage(
   options: ClusterOptions,
   work: (stage: Stage) => Promise<void>,
@@ -38,7 +38,7 @@ export async function withStage(
   await audit(writing);
 }
 
-/** All that has made a node copy: resyncs, new slots of feeds, and gaps of single collections. */
+/** The reasons why any node had to copy data: resyncs, new slots of feeds, and gaps in single collections. */
 export async function copiesOf({ servers, cluster }: Stage): Promise<string[]> {
   const sql = `select body ->> 'reason' as reason from pgquorum.event
     where type = 'resync' and body ->> 'happened' <> 'renumbered'`;
@@ -47,7 +47,7 @@ export async function copiesOf({ servers, cluster }: Stage): Promise<string[]> {
   return [...found.flat().map(({ reason }) => reason), ...gaps];
 }
 
-/** The standby has the passwords of its primary. */
+/** The URLs of the standby. It has the passwords of its primary, so only the port differs. */
 export function standbyOf({ first, standby }: Stage): Pick<TestServer, 'url' | 'superUrl'> {
   const moved = (url: string): string => Object.assign(new URL(url), { port: standby.port }).href;
   return { url: moved(first.url), superUrl: moved(first.superUrl) };
@@ -66,7 +66,7 @@ export async function configure(
 export const onStandby = { hot_standby_feedback: 'on', sync_replication_slots: 'on' };
 export const onPrimary = { synchronous_standby_names: 'standby1', synchronized_standby_slots: 'standby1' };
 
-/** Starts a standby of the first node, with a physical slot and none of the further settings. */
+/** Starts a standby of the first node with a physical slot, but without the settings `onStandby` and `onPrimary`. */
 export async function startStandby({ first, standby }: Stage): Promise<void> {
   await standby.stop('immediate');
   await baseBackup(first, standby.dataDir, ['-R', '--no-sync', '--create-slot', '--slot=standby1']);
@@ -74,7 +74,10 @@ export async function startStandby({ first, standby }: Stage): Promise<void> {
   await standby.start();
 }
 
-/** Waits until the standby has all slots of the first node, and a token that was drawn with all settings. */
+/**
+ * Waits until the standby has all logical slots of the first node, and an identity token that was created while commits
+ * and slots waited for the standby.
+ */
 export async function untilMirrored(stage: Stage): Promise<void> {
   const [first, standby] = [stage.first, standbyOf(stage)];
   const slots = `select slot_name from pg_replication_slots where slot_type = 'logical' and not temporary order by 1`;
@@ -86,7 +89,7 @@ export async function untilMirrored(stage: Stage): Promise<void> {
   });
 }
 
-/** Kills the first node, and promotes this data folder of its standby at its address. */
+/** Kills the first node, and promotes the standby's data folder `dataDir` at the address of the first node. */
 export async function failOver({ first, standby }: Stage, dataDir = standby.dataDir): Promise<void> {
   await first.kill9();
   await standby.stop();
@@ -97,7 +100,7 @@ export async function failOver({ first, standby }: Stage, dataDir = standby.data
   await promote(first);
 }
 
-/** The replicator is frozen meanwhile, so the slots have changes that no peer has read. */
+/** Fails over while the replicator is frozen, so that the slots have changes that no peer has read. */
 export async function failOverWithBacklog(stage: Stage): Promise<void> {
   const { first, replicator, writers } = stage;
   const { spare } = await identityOf(first);

@@ -93,7 +93,7 @@ test('who follows the changes is told of an update whose row has moved away sinc
   await eventually('the insert is reported', () => listener.keys.includes('k'));
   const { last } = listener;
   await listener.close();
-  // The embedding does not change, so the WAL does not have it.
+  // This update leaves the embedding unchanged, so its WAL record does not contain the embedding.
   await clients[0]!.query(`update docs set metadata = '{"at": 2}' where id = 'k'`);
   await untilPlaced(cluster, 'docs');
   await moveOnce(cluster, given('docs'));

@@ -1,4 +1,7 @@
-/** Clusters of several replica sets: which edges they have, and what must hold although most pairs have none. */
+/**
+ * Clusters of several replica sets: which edges (replication from one node to another) they have, and what must hold
+ * although most pairs of nodes have no edge.
+ */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { randomUUID } from 'node:crypto';
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
@@ -22,7 +25,7 @@ test.each(logs)(
     await untilEdges(cluster, 2, 3);
     await cluster.converged('small');
 
-    // A move into the other set makes thin edges full, while the shard is written by SQL.
+    // Moves a shard into the other replica set while SQL writes to it. The move turns thin edges into full ones.
     const { shard, replicas } = (await cluster.map('docs')).find((one) => one.replicas.includes('n1'))!;
     const keys = rowsOf('k', 5000).flatMap(({ id }) => (shardOf(id, docs) === shard ? id : []));
     let isMoved = false;
@@ -55,7 +58,8 @@ test('a node that is restored to a time before a move hands over what only it ha
   await api.vectors.upsert('docs', rowsOf('k', 60), { consistency: 'all' });
   const [backup, before] = [`${restored.dataDir}-backup`, await identityOf(restored)];
   await baseBackup(restored, backup, []);
-  // The horizon of the purge will cover the dots that the restored node draws again.
+  // These writes are not in the backup. So the restored node will use their dots (node number and counter) again, which
+  // are below the purge horizon by then.
   await cluster.query(2, `update docs set metadata = '{}'`);
   await resize(cluster, 6);
   await untilEdges(cluster, 2);
@@ -75,7 +79,7 @@ test('a node that is restored to a time before a move hands over what only it ha
   await cluster.query(2, `update docs set metadata = '{"by": "n3"}' where id = $1`, [written!.id]);
   const added = rowsOf('new', 60).find(({ id }) => map[shardOf(id, docs)]!.replicas.includes('n4'))!;
   await cluster.query(2, `insert into docs values ($1, '[1,2,3]')`, [added.id]);
-  // An open transaction delays the new dots, so that the cleaner meets the old ones.
+  // An open transaction delays the renumbering of these writes, so that the cleaner sees them with their old dots.
   const open = await cluster.session(2);
   await open.query('begin; select pg_current_xact_id()');
   await cluster.replicator.start();

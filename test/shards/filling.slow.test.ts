@@ -69,8 +69,8 @@ test('a row that is not copied yet is read at quorum in a cluster that has purge
   const { clients, numbered: nodes, gateway } = cluster;
   await createSharded(cluster, 'purged', { shards: 1 });
   await fill('purged', 3000);
-  // Purging does this on every node, after all nodes have merged these writes and the grace period is over. It does not
-  // require a tombstone.
+  // Raises the purge horizon. Purging does that on every node, after all nodes have merged these writes and the grace
+  // period is over, even if there is no tombstone.
   const { signal } = new AbortController();
   const clock: Clock = Object.fromEntries(
     await Promise.all(
@@ -138,7 +138,7 @@ test('a replica that the map names and that has nothing stops nobody, and the sh
   await eventually('it has two replicas again', async () => {
     const rows = await atFormer();
     const isWhole = (await replicas()) === 2;
-    // Until then, the old replica has the only second copy.
+    // Until the shard has two replicas again, the former replica has the only second copy and must keep its rows.
     if (!isWhole) expect(rows).toBeGreaterThanOrEqual(1000);
     return isWhole;
   });
@@ -279,7 +279,7 @@ test('a requested move interrupts the copy of a missing replica, which then cont
     'the shard has two replicas',
     async () => (await readMap(clients[0]!, 'interrupted'))[0]!.replicas.length === 2,
   );
-  // The move was not rolled back in between.
+  // The entry still has the epoch at which the move began, so the move was not rolled back in between.
   expect((await newestEntry(nodes, from)).copied).toEqual({ node: begun.next![1], epoch: begun.epoch });
   await untilPlaced(cluster, 'interrupted');
 });

@@ -307,7 +307,7 @@ test('an entry is changed while there is always somebody who writes the shard', 
   const { url } = cluster.nodes.find(({ name }) => name === from.replicas[0])!;
   let isOver = false;
   const writes = [0, 0];
-  // Each transaction starts while the other one is open.
+  // Two writers whose transactions overlap, so that one of them is always open.
   const writer = async (at: number) => {
     const client = new pg.Client({ connectionString: url, application_name: 'a user' });
     await client.connect();

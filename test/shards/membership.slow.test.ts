@@ -79,7 +79,7 @@ test('a joining node takes its share by placement and weight, and a leaving node
       return items[0]?.state === 'done' ? items[0].result! : null;
     });
     const grown = await replicasOf(cluster);
-    // Four nodes are two sets. The one of the new node has the shards that consistent hashing gives it.
+    // Four nodes form two replica sets. The set with the new node has the shards that rendezvous hashing gives it.
     const ofNew = (sets: readonly string[]) => sets.map((one) => (one.includes(name) ? one : null));
     expect(ofNew(grown.map(setOf))).toEqual(ofNew(await placedByRendezvous(cluster)));
     expect(new Set(grown.map(setOf)).size).toBe(2);
@@ -107,7 +107,7 @@ test('a joining node takes its share by placement and weight, and a leaving node
   const states = await placedExactly(cluster.nodes.slice(1), 'docs', definition);
   expect(users.missing(states)).toEqual([]);
   expect([...states.keys()].filter((key) => key.startsWith('k'))).toHaveLength(100);
-  // Its rows were moved to the right nodes and deleted here.
+  // The removed node has handed its rows over to the other nodes, and has deleted them.
   expect(await cluster.query(0, 'select count(*)::int as rows from docs')).toEqual([{ rows: 0 }]);
 });
 

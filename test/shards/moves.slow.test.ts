@@ -40,7 +40,7 @@ async function move(
   let tries = 1;
   const given = movingOptions(cluster, args);
   const onPhase = async (phase: MovePhase): Promise<void> => {
-    // Only a further try may report an earlier phase again.
+    // The first attempt must report the phases in order. Only a retry may report an earlier phase again.
     if (tries === 1 ? phases.at(-1) !== phase : !phases.includes(phase)) phases.push(phase);
     options.onPhase?.(phase);
   };
@@ -229,7 +229,7 @@ test('of two changes of one entry one is done, and a node that was left out take
     reason: { code: 'stale_shard_map' },
   });
   const newest = await newestEntry(cluster.numbered, place);
-  // The proposer of an even newer entry died before it had told any node.
+  // Simulates a proposer that commits an even newer entry, and dies before it has sent that entry to any node.
   await using store = new TopologyStore(cluster.numbered);
   const alone = entryOf(await store.propose({ ...newest, kind: 'change-shard' }), place);
   await eventually('all nodes have it', async () => {

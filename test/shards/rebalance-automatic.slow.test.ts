@@ -52,7 +52,7 @@ async function fill(cluster: Cluster, replicationFactor = 2): Promise<void> {
 
 test('after a join, `suggest` reports a plan and moves nothing, and `on` executes it', async () => {
   await using cluster = await startCluster({ spare: 1 });
-  // The new node joins the one set, in which its weight counts.
+  // With a replication factor of 3, the new node joins the only replica set, in which its weight counts.
   await fill(cluster, 3);
   await setMode(cluster, 0, 'suggest');
   const before = await replicasOn(cluster, 0);
@@ -72,7 +72,7 @@ test('after a join, `suggest` reports a plan and moves nothing, and `on` execute
 });
 
 test('a node that is down for long is replaced, and its successor later gets what only that node had', async () => {
-  // Anti-entropy would hide a gap.
+  // Anti-entropy is off, because it would repair a missed write and so hide the bug.
   const env = { PGQUORUM_REBALANCE_AFTER_MS: '1000', PGQUORUM_VERIFY_ROWS_PER_S: '0' };
   await using cluster = await startCluster({
     servers: true,

@@ -28,7 +28,7 @@ class Clients {
   constructor(cluster: Cluster) {
     this.#cluster = cluster;
     this.#running = Promise.all([this.#repeat((at) => this.#write(at)), this.#repeat(() => this.#search())]);
-    this.#running.catch(() => undefined); // `stop` rejects
+    this.#running.catch(() => undefined); // `stop` throws the error
   }
 
   async stop(): Promise<void> {
@@ -73,7 +73,7 @@ class Clients {
 }
 
 test('a rebalance and a move survive kills under load, and searches miss nothing meanwhile', async () => {
-  // Each copy takes two seconds, so that the kills meet moves that have begun.
+  // Each copy takes two seconds, so that the kills happen during moves.
   const env = {
     PGQUORUM_RESYNC_KEYS_PER_S: '20',
     PGQUORUM_VERIFY_ROWS_PER_S: '0',
@@ -132,7 +132,7 @@ test('a rebalance and a move survive kills under load, and searches miss nothing
     await eventually('searches go on', () => clients.searches > searched + 5);
     await victim.start();
     const ended = await cluster.finished(id);
-    // A server that is killed just as a shard is switched to it gives the shard up. The plan then no longer fits.
+    // If a server is killed just as a shard is switched to it, it loses that replica. Another rebalance may be needed.
     if (cluster.log.includes('it does not have the rows: removing it')) {
       expect(ended).toMatchObject({ state: 'done' });
       await eventually('each shard has three replicas again', async () =>

@@ -30,7 +30,7 @@ afterAll(async () => cluster?.[Symbol.asyncDispose]());
 const path = '/v1/cluster/rebalance';
 const made: string[] = [];
 
-/** All shards are on n1 and n2, and n1 is their primary. */
+/** Creates a collection whose shards are all on n1 and n2, with n1 as their primary. */
 async function uneven(name: string, shards: number, rows: number): Promise<void> {
   await createCollection({
     nodes: cluster.addresses(),

@@ -71,7 +71,7 @@ test('a node that is removed while it still takes its share leaves nothing behin
   await eventually('it takes shards', async () => (await replicasOf(cluster)).includes(added.name), {
     everyMs: 20,
   });
-  // Some of its shards are still being copied to it.
+  // The removal begins while some shards are still being copied to the new node.
   await removing(cluster, added, () => new Promise((resolve) => setTimeout(resolve, 5000)));
   expect(await replicasOf(cluster)).not.toContain(added.name);
   const body = { embedding: [1, 1, 1], k: 1000 };

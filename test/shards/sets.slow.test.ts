@@ -1,11 +1,11 @@
-/** A cluster grows and shrinks under load. edges.slow.test.ts has what must hold between its sets. */
+/** A cluster grows and shrinks under load. edges.slow.test.ts tests the replication between its replica sets. */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { expect, test } from '@jest/globals';
 import { eventually } from '#testing/wait.ts';
 import { type Cluster } from '../harness/cluster.ts';
 import { resize, rowsOf, startWithDocs, untilEdges } from './sets.ts';
 
-/** Clients that repeat no request, so each failure counts. */
+/** Starts clients that never retry a request, so each failure counts. */
 function startClients(cluster: Cluster) {
   const { vectors } = cluster.client(0, { retries: 0 });
   const state = { written: [] as string[], failures: [] as string[], isStopped: false };

@@ -39,7 +39,7 @@ export async function resize(cluster: Cluster, count: number): Promise<void> {
   cluster.places = places;
 }
 
-/** Waits until each node has so many full and thin edges, and the slots for them. */
+/** Waits until each node has these numbers of full and thin edges, and the slots for them. */
 export async function untilEdges(cluster: Cluster, full: number, thin = 0): Promise<void> {
   const sql = `select count(*) filter (where read_kind = 'full')::int as full,
     count(*) filter (where read_kind = 'thin')::int as thin from pgquorum.source where log <> 'capture'`;

@@ -28,7 +28,7 @@ export async function createSharded(
     ...(nonHostWrites === 'accept' && { nonHostWrites }),
     ...definition,
   });
-  // A node that is slow to answer is passed over, and catches up. The gateway does not know of that at once.
+  // The creation skips a node that is slow to answer. That node catches up later, so wait for it.
   await eventually(`every node has ${name}`, async () =>
     (await cluster.everywhere(`select from pgquorum.collection where name = '${name}'`)).every(
       (rows) => rows.length > 0,

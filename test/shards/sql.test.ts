@@ -6,7 +6,7 @@ import { startCluster, type Cluster } from '../harness/cluster.ts';
 
 let cluster: Cluster;
 let user: pg.Client;
-/** The first node holds the shards 0 and 2 of `docs`, and all of `whole`. */
+/** Returns a key of the shard. The first node holds the shards 0 and 2 of `docs`, and all shards of `whole`. */
 const keyOf = (shard: number, skip = 0): string =>
   Array.from({ length: 99 }, (_, at) => `k${at}`).filter((key) => shardOf(key, { shards: 3 }) === shard)[
     skip
@@ -26,7 +26,7 @@ beforeAll(async () => {
   for (const name of Object.keys(collections))
     await cluster.insist('POST', `/v1/collections/${name}/vectors?consistency=all`, { vectors });
   user = await cluster.session(0);
-  await user.query(`set pgquorum.scope = ''`); // as in a session that the harness has not opened
+  await user.query(`set pgquorum.scope = ''`); // undoes the setting of the test harness
 });
 afterAll(async () => cluster?.[Symbol.asyncDispose]());
 

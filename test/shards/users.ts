@@ -22,7 +22,7 @@ export class ShardUsers {
 
   async #write(server: { readonly name: string; readonly url: string }, collection: string): Promise<void> {
     const client = new pg.Client({ connectionString: server.url, application_name: 'a user' });
-    client.on('error', () => undefined); // the statement that fails rejects
+    client.on('error', () => undefined); // the failing statement reports the error
     await client.connect();
     try {
       for (let at = 0; !this.#stopped.signal.aborted; at += 1) {

@@ -1,6 +1,6 @@
 /**
- * Checks what must be true: for one key on one node at any time, and for all nodes after everything has arrived. Each
- * check names its guarantee.
+ * The invariants of the simulation: for one key on one node at any time, and for all nodes after all changes have
+ * arrived. The message of a failed check names the guarantee, such as G2.
  */
 import { dotText } from '#core/model/clocks/dot.ts';
 import { covers, emptyClock, join, type Clock } from '#core/model/clocks/clock.ts';
@@ -61,8 +61,8 @@ function isAlikeButPurged(world: World, node: SimNode, seen: Clock, ids: Iterabl
 }
 
 /**
- * Purged versions that arrived again and were restored. Records of other conflicts are left out, because not every node
- * has seen every conflict.
+ * Lists the versions that arrived again after a purge and were then restored. Other conflict records are left out,
+ * because not every node has seen every conflict.
  */
 const returnedOf = (node: SimNode, key: string): string[] =>
   [...node.recordsOf(key).values()]
@@ -75,7 +75,7 @@ export function checkKey(world: World, node: SimNode, key: string): void {
   const stored = node.versions.get(key);
   const expected = winnerOf(world.ledger, key, model.live);
   const winner = stored === undefined ? null : dotText(stored.version.dot);
-  // The model forgets nothing. A purged key is still a tombstone in it.
+  // The model never purges, so it still has a tombstone for a key that the node has purged.
   if (stored === undefined && expected !== null && isPurgedIn(node, expected)) {
     hold(!node.rows.has(key), where, () => 'a deleted key is alive');
     return;
@@ -146,14 +146,17 @@ export function checkKey(world: World, node: SimNode, key: string): void {
     );
 }
 
-/** If a key has one writer, its changes arrive in order. So the target always has the base, and never needs a row. */
+/**
+ * If a key has one writer, its changes arrive in order. So the target always has the base of a delta, and never needs
+ * to fetch a row.
+ */
 export function checkNeeded(world: World, node: SimNode, [needed]: readonly NeededRow[]): void {
   if (needed === undefined) return;
   const where = `key ${keyOf(needed.change)} on node ${node.number}`;
   hold(!world.oneWriter, where, () => `a key with one writer needs the row of ${shownChange(needed.change)}`);
 }
 
-/** When all links are up, nothing may stay parked. Only writes that a lost node did not acknowledge may be dead. */
+/** When all links are up, nothing may stay parked. Only unacknowledged writes of a lost node may be dead letters. */
 export function checkLeftOver({ network, acknowledged }: World): void {
   for (const { from, to, parked, deadLetters } of network.edges) {
     if (to === network.lost) continue;

@@ -1,5 +1,5 @@
 /**
- * Plays thousands of random histories of a Raft group. The daily run plays a few of them, beside the source.
+ * Plays thousands of random histories of a Raft group. A test next to the Raft code plays a few in the daily run.
  *
  *   PGQUORUM_TEST_SEED=<seed>    the seed of the first history, as a failure prints it. The long form begins with a new
  *                                one each time

@@ -20,14 +20,17 @@ export interface Write {
   readonly deleted: boolean;
   /** Writes of one key with the same number belong to one gateway request. Null means plain SQL. */
   readonly request: number | null;
-  /** The wide columns that an update leaves alone, and those that get short values. By default all are short. */
+  /**
+   * Two bit masks: the wide columns that an update leaves unchanged, and those that get short values. By default all
+   * get short values.
+   */
   readonly wide?: { readonly keeps: number; readonly short: number };
   /**
-   * In place of the write, an update gives the row of the key `from` this key. A row that is in the way is deleted
-   * before, or with `atOnce` by the same statement.
+   * Instead of a plain write, an update changes the key of the row `from` to `key`. An existing row with that key is
+   * deleted first, or with `atOnce` in the same statement.
    */
   readonly move?: { readonly from: number; readonly atOnce: boolean };
-  /** In place of the write, this operation is executed on the CRDT fields. */
+  /** Instead of a plain write, the operation with this index in `someOperations` is executed on the CRDT fields. */
   readonly operation?: number;
 }
 
@@ -51,7 +54,10 @@ export type Step =
       readonly count: number;
       readonly reread: number;
     }
-  /** Applies what was taken, merged into one batch. With `waits`, a transaction whose base is unseen is not parked. */
+  /**
+   * Applies captured transactions as one batch. With `waits`, a transaction whose base version has not arrived yet
+   * waits, instead of being parked.
+   */
   | {
       readonly kind: 'deliver';
       readonly from: number;
@@ -59,11 +65,11 @@ export type Step =
       readonly count: number;
       readonly waits?: boolean;
     }
-  /** A fast edge takes and applies everything, and so overtakes the others. */
+  /** One edge captures and applies everything at once, and so overtakes the other edges. */
   | { readonly kind: 'overtake'; readonly from: number; readonly to: number; readonly waits: boolean }
   /** Tries the parked transactions of an edge again. The node `first` is asked for rows before the others. */
   | { readonly kind: 'unpark'; readonly from: number; readonly to: number; readonly first: number }
-  /** The node is lost for good, with everything that it has not delivered. */
+  /** The node is lost permanently, with all changes that it has not delivered. */
   | { readonly kind: 'lose'; readonly node: number }
   /**
    * The reader crashes while it applies a transaction that arrived in parts, after `part` of its changes, in either
@@ -91,7 +97,7 @@ export type Step =
       readonly synced: boolean;
       /** Parked transactions stay parked, even with `synced`. */
       readonly leavesParked?: boolean;
-      /** Before that, this node deletes the key. */
+      /** If `key` is set, this node deletes that key before the purge. */
       readonly node: number;
       readonly key: number | null;
       readonly raise: number;
@@ -112,7 +118,7 @@ export interface History {
 const hourMs = 3_600_000;
 const skewsMs = [0, hourMs, -24 * hourMs, -5, 3];
 
-/** Most histories have wide columns. They are added to a plain history, with random numbers of their own. */
+/** Most histories have wide columns. These are added to a plain history, using a separate random generator. */
 export function makeHistory(seed: number): History {
   const plain = makePlainHistory(seed);
   const prng = new Prng(~seed);

@@ -19,7 +19,7 @@ import { World, type Setting } from './leases/world.ts';
 const isLong = process.env['PGQUORUM_TEST_LONG'] === '1';
 const first = Number(process.env['PGQUORUM_TEST_SEED'] || (isLong ? randomInt(2 ** 31) : 1));
 const count = isLong ? 10_000 : 100;
-/** A mistake is usually caught in one of the first histories. */
+/** The most histories to play for one planted mistake. It is usually caught in one of the first. */
 const triesMax = 300;
 const shownLines = 60;
 
@@ -63,7 +63,7 @@ test(`G6: no write of an earlier holder is acknowledged, and all other laws hold
   expect(events.filter((event) => (counts.get(event) ?? 0) < count / 20)).toEqual([]);
 });
 
-/** Plays a few histories whose only faults are those of the script. */
+/** Plays a few histories without random faults. Only `script` injects faults. */
 async function playEach(
   voters: number,
   script: (world: World) => Promise<void>,

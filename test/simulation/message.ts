@@ -1,6 +1,6 @@
 /**
- * The changes between simulated nodes, and faults that break the system around the production code, to test that the
- * checks notice them.
+ * The changes that simulated nodes send to each other, and faults that can be planted. The faults break the simulation
+ * around the production code, to test that the checks notice them.
  */
 import type { DataChange } from '#core/model/changes/change.ts';
 import type { ModelState } from './model.ts';

@@ -81,7 +81,7 @@ export class Ledger {
 export interface ModelState {
   readonly live: ReadonlySet<string>;
   readonly known: ReadonlySet<string>;
-  /** Writes whose request the node knows. */
+  /** The writes whose request id this node knows. */
   readonly heard: ReadonlySet<string>;
   /** Losers whose record is closed on this node. */
   readonly closed: ReadonlySet<string>;

@@ -14,14 +14,17 @@ import type { SimNode } from './node.ts';
 import { shownChange } from './shown.ts';
 import type { World } from './world.ts';
 
-/** A change in a log. `sent` is null if capture has to read the state again. `wanted` is null for a conflict record. */
+/**
+ * A change in a log. `sent` is null if capture has to re-read the state of the key. `wanted` says what to re-read, and
+ * is null for a conflict record.
+ */
 export interface Logged {
   readonly sent: Sent | null;
   readonly wanted: Reread | null;
 }
 
 interface Transaction {
-  /** The place in the log of the origin. */
+  /** The index of the transaction in the log of the origin. */
   readonly at: number;
   readonly sent: readonly Sent[];
 }
@@ -38,7 +41,7 @@ export interface Edge {
   readonly deadLetters: Transaction[];
 }
 
-/** Whether the transaction must wait behind one of these parked ones, by the production rule. */
+/** Whether the transaction must wait behind one of the parked transactions. The production code decides this. */
 function isBehind(one: Transaction, parked: readonly Transaction[]): boolean {
   if (parked.length === 0) return false;
   const ordered = ({ sent }: Transaction, order: number) => ({
@@ -54,7 +57,7 @@ export class Network {
   readonly edges: readonly Edge[];
   /** Nodes that are cut off for a time. */
   readonly away = new Set<SimNode>();
-  /** The node that is gone for good. */
+  /** The node that is lost permanently. */
   lost: SimNode | null = null;
   readonly #world: World;
   readonly #faults: ReadonlySet<Fault>;
@@ -98,7 +101,10 @@ export class Network {
     return this.#logs[edge.from.number - 1]![applied - 1]?.counter ?? 0;
   }
 
-  /** The bits of `reread` choose changes that are read again although the WAL has enough. */
+  /**
+   * Reads up to `count` transactions from the log. The bits of `reread` choose changes whose state is re-read from the
+   * table, although the WAL has all that is needed.
+   */
   capture(edge: Edge, count: number, reread: number): void {
     const log = this.#logs[edge.from.number - 1]!;
     for (let left = count; left > 0 && edge.taken < log.length; left -= 1) {
@@ -127,8 +133,8 @@ export class Network {
   }
 
   /**
-   * Applies transactions as one batch. If that is not possible, it applies them one by one. With `waits`, it stops at
-   * one whose base may still come.
+   * Applies transactions as one batch, or one by one if that is not possible. With `waits`, delivery stops at a
+   * transaction whose base version may still arrive.
    */
   deliver(edge: Edge, count: number, waits: boolean): void {
     const batch = edge.underWay.slice(0, count);

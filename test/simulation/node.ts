@@ -31,7 +31,7 @@ import { allWide, collection, imageOf, rowFrom, type Row } from './rows.ts';
 import type { ConflictEntry, WalEntry } from './wal.ts';
 
 export const fieldTypes: CrdtFields = { count: 'pn-counter', tags: 'or-set' };
-/** One key has no CRDT fields. For such keys, requests are remembered only when their version is replaced. */
+/** The key k1 has no CRDT fields. For such a key, a request is remembered only when its version is replaced. */
 const hasFields = (key: string): boolean => key !== 'k1';
 
 export interface StoredVersion {
@@ -76,7 +76,7 @@ export class SimNode {
     return [...this.recordsOf(key).values()].filter((record) => record.state === 'open');
   }
 
-  /** The counter of its last write. */
+  /** The counter of the last write of this node. */
   get counter(): number {
     return this.#sequence;
   }
@@ -151,7 +151,8 @@ export class SimNode {
     this.#sequence = sequence;
     this.#store(key, state.winner.version, state.seen, write.row);
     const { version } = state.winner;
-    // As the triggers do: with CRDT fields at once, otherwise when the version is replaced.
+    // Remember the request as the triggers do: at once if the key has CRDT fields, otherwise when its version is
+    // replaced.
     const kept = version.crdt === null ? before.winner?.version : version;
     if (kept != null && kept.request !== null && kept.request !== (kept === version ? null : version.request))
       this.#hear(key, { ...kept, request: kept.request });
@@ -219,7 +220,7 @@ export class SimNode {
     return [...messages, this.advance(key, record.loser.dot, 'restored', now)];
   }
 
-  /** Writes a version that dominates all open conflicts, and closes their records for good. */
+  /** Writes a version that dominates all open conflicts, and closes their records permanently. */
   resolve(key: string, now: HlcValue): WalEntry[] {
     const dots = this.openRecords(key).map(({ loser }) => loser.dot);
     const row = this.rows.get(key) ?? `resolved at ${this.number}|short|short`;
@@ -311,8 +312,9 @@ export class SimNode {
   }
 
   /**
-   * Plans in the same way as the real transaction. If a write seems to have lost, it reads the requests that occur in
-   * the incoming changes. It reads all requests of the key only if an operation seems to be undone.
+   * Plans the writes in the same way as the real apply transaction. If a write seems to have lost, this plans again
+   * with the stored requests that the incoming changes name. It uses all requests of the key only if an operation seems
+   * to be undone.
    */
   #plan(
     key: string,

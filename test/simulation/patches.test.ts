@@ -7,7 +7,7 @@ import { Prng } from './prng.ts';
 import { onVirtualClock } from './requests/clock.ts';
 import { MemoryCluster } from './requests/cluster.ts';
 
-/** Three nodes whose change logs stand still, a gateway, and a row with one field. */
+/** Sets up three nodes whose replication is stalled, a gateway, and a row with one field. */
 async function stage() {
   const cluster = new MemoryCluster(3);
   cluster.latencyMs = 20;

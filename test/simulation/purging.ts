@@ -48,7 +48,7 @@ export class Purging {
     return this.#delete(step, clock);
   }
 
-  /** The next coordinator completes what this one had started. */
+  /** Raises the remaining horizons, as the next coordinator would after an interrupted purge. */
   finish(): void {
     for (const node of this.#nodes) if (this.#raising !== null) node.raise(this.#raising);
   }

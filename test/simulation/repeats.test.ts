@@ -1,4 +1,7 @@
-/** Repeats of requests, in the schedules in which the simulation (requests.test.ts) has found faults. */
+/**
+ * Regression tests for retried requests. Each replays a schedule in which the simulation (requests.test.ts) has found a
+ * bug.
+ */
 import { expect, test } from '@jest/globals';
 import { identify, type WriteContext } from '#core/data/writes/request.ts';
 import { dotText } from '#core/model/clocks/dot.ts';
@@ -11,7 +14,10 @@ import { Prng } from './prng.ts';
 import { onVirtualClock } from './requests/clock.ts';
 import { MemoryCluster } from './requests/cluster.ts';
 
-/** Three nodes whose change logs stand still, one key, and a gateway beside n3 that gets the tries of one request. */
+/**
+ * Sets up three nodes whose replication is stalled, one key, and a gateway in the zone of n3. The gateway receives all
+ * attempts of one request.
+ */
 function stage() {
   const cluster = new MemoryCluster(3);
   const [n1, n2, n3] = cluster.stores as [MemoryStore, MemoryStore, MemoryStore];
@@ -33,7 +39,7 @@ function stage() {
     n3,
     cluster,
     request,
-    /** Commits on one node, at a time that is so many seconds ahead. */
+    /** Commits a write on one node, with a timestamp that is `aheadS` seconds in the future. */
     write: (store: MemoryStore, aheadS: number, id = randomId()) =>
       store.commit((changes) => {
         const notBeforeMs = store.nowMs + 1000 * aheadS;

@@ -16,7 +16,7 @@ const isLong = process.env['PGQUORUM_TEST_LONG'] === '1';
 const firstSeed = Number(process.env['PGQUORUM_TEST_SEED'] ?? (isLong ? randomInt(2 ** 31) : 1));
 const askedRuns = Number(process.env['PGQUORUM_TEST_RUNS'] ?? (isLong ? 10_000 : 0));
 
-/** `hard` must all have happened in some history. */
+/** Plays the histories of a workload. Each event in `hard` must occur in at least one of them. */
 async function play(workload: WorkloadClass, usualRuns: number, hard: readonly string[]): Promise<void> {
   const runs = askedRuns || usualRuns;
   const happened = new Set<string>();

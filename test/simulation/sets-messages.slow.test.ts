@@ -6,7 +6,10 @@ import { Prng } from './prng.ts';
 import { onVirtualClock } from './requests/clock.ts';
 import { History } from './sets/history.ts';
 
-/** The cluster grows to this size by one set, and then takes writes for a minute. Its servers have few slots. */
+/**
+ * Grows the cluster to this size by adding one replica set, and counts the messages during a minute of writes. Without
+ * the small table, each server has slots for only five peers.
+ */
 const measure = (nodes: number, hasSmallTable = false) =>
   onVirtualClock(new Prng(1), 3_600_000, async () => {
     const history = new History(nodes - 3, 700);

@@ -17,7 +17,10 @@ const usualRuns = 6;
 const runs = Number(process.env['PGQUORUM_TEST_RUNS'] ?? (isLong ? 1000 : usualRuns));
 const hourMs = 3_600_000;
 
-/** Nine nodes become twelve, and nine again. A third of the histories has a collection on all nodes for a while. */
+/**
+ * Grows the cluster from nine nodes to twelve, and shrinks it to nine again. In a third of the histories, one
+ * collection is on all nodes for a while.
+ */
 async function play(seed: number) {
   const history = new History(9, 700);
   const { cluster } = history;
@@ -71,6 +74,6 @@ test('a new replica gets a write that it has skipped, and that only a node that 
     cluster.stalled.clear();
     return history.finish();
   });
-  // The old replica keeps its rows while the new one lacks any. The history would then never end.
+  // If the new replica lacked the write, the old replica would never delete its rows, and the history would time out.
   await expect(violations).resolves.toEqual([]);
 });

@@ -123,7 +123,10 @@ test('the histories contain conflicts, repeated requests, calls, purges, deltas,
 });
 
 describe('the checks notice', () => {
-  /** Few histories show these faults. To save time, the search begins at one that did when it was written down. */
+  /**
+   * Few histories reveal these faults. To save time, the search skips this many seeds, up to one that once revealed the
+   * fault.
+   */
   const skipped: Partial<Record<Fault, number>> = {
     'request-lost-by-reread': 259,
     'requests-lost-by-copy': 1606,

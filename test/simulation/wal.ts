@@ -146,13 +146,13 @@ function versionMessage({ key, version, seen, before, unopposed: counter }: Vers
 }
 
 type Type = (typeof versionTypes)[number];
-/** Undefined is a value that is stored out of line and did not change. */
+/** The value of a column. Undefined stands for an unchanged value that is stored out of line. */
 type Value = string | number | bigint | boolean | object | null | undefined;
 
 const scratch = Buffer.alloc(64 * 1024);
 
 class MessageWriter {
-  /** After the kind of the message comes the id of the relation, which the join does not read. */
+  /** The write position. It skips the message kind (1 byte) and the relation id (4 bytes), which the join ignores. */
   #at = 5;
 
   constructor(kind: 'I' | 'U') {

@@ -183,7 +183,7 @@ export class World {
     return this.#localWrite(node, key, (now) => node.write(key, { row, request, now, keeps }));
   }
 
-  /** Changes the key of a row. The WAL calls the wide values unchanged, although the new key has never had them. */
+  /** Changes the key of a row. The WAL marks the wide values as unchanged, although the new key has never had them. */
   #move(node: SimNode, key: string, move: NonNullable<Write['move']>): WalEntry[] {
     const from = this.#key(move.from);
     const row = node.rows.get(from);
@@ -306,13 +306,17 @@ export class World {
         heard: new Set([dotText(version.dot)]),
         closed: new Set(),
       };
-      // A write closes all records. If some are open, the transaction had only operations.
+      // A write closes all conflict records of its key. If some are still open, the transaction had only CRDT
+      // operations.
       return { sent: { change, model, omitsLosers: node.openRecords(key).length > 0 }, wanted };
     });
     this.network.append(node, logged);
   }
 
-  /** Applies changes in one transaction, and compares the target with the model. Returns the rows that it needs. */
+  /**
+   * Applies changes in one transaction, and compares the target with the model. Returns the rows that the target must
+   * fetch first, if any.
+   */
   apply({ from, to }: Edge, sent: readonly Sent[]): readonly NeededRow[] {
     this.#delivered += 1;
     const lost = this.#faults.has('message-lost') && this.#delivered === 2;

@@ -42,7 +42,7 @@ async function startRegions(): Promise<Cluster> {
   return cluster;
 }
 
-/** The folder and the variables of a command of the application. */
+/** Returns the working folder and the environment for an application's command on this node. */
 function placeOf(cluster: Cluster, place: number) {
   const cwd = join(cluster.folder, `application-${place}`);
   mkdirSync(cwd, { recursive: true });
@@ -62,7 +62,7 @@ async function succeeded(what: string, running: Promise<Ended>): Promise<Ended> 
   const beganMs = performance.now();
   const ended = await running;
   process.stderr.write(`${what}: ${Math.round((performance.now() - beganMs) / 1000)} s\n`);
-  // The stack of a Ruby program would hide its error.
+  // Remove Ruby's stack trace, which would push the error message out of the last 3,000 characters.
   const errors = ended.stderr.replaceAll(/^\s+from .*\n/gm, '').slice(-3000);
   if (ended.code !== 0) throw new Error(`${what} has failed:\n${ended.stdout.slice(-3000)}\n${errors}`);
   return ended;
@@ -80,7 +80,7 @@ function pgquorum(cluster: Cluster, ...words: string[]): Promise<Ended> {
   return succeeded(`pgquorum ${words[0]}`, runCli(words, { cwd, env: own }));
 }
 
-/** Also adds the keys that the command proposes. */
+/** Runs the application's migration under `pgquorum migrate`. Then adds the keys that pgquorum proposes, if any. */
 async function migrate(cluster: Cluster, { migrate: command }: Version): Promise<void> {
   const words = ['migrate', '--wait-ms', '900000', '--'];
   const { stderr } = await pgquorum(cluster, ...words, 'sh', '-ec', command);

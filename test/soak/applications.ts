@@ -1,6 +1,7 @@
 /**
- * Other people's applications, unchanged from their packages. Each is given as the shell commands that its users type.
- * A command runs in an empty folder of its node, and finds the node in the variables of libpq and in DATABASE_URL.
+ * Third-party applications, installed unchanged from their packages. Each is described by the shell commands that its
+ * users type. A command runs in an empty folder for its node, and finds the node in the variables of libpq and in
+ * DATABASE_URL.
  */
 import { existsSync, mkdirSync, rmSync, writeFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
@@ -9,16 +10,16 @@ import { run } from '#embedded/process.ts';
 import { pythonWith } from '#testing/python-packages.ts';
 
 export interface Version {
-  /** Creates or upgrades the tables. */
+  /** The command that creates or upgrades the tables. */
   readonly migrate: string;
-  /** Stores something that has the name in $LABEL. */
+  /** The command that stores an object named $LABEL. */
   readonly write: string;
 }
 
 export interface Application {
   readonly older: Version;
   readonly newer: Version;
-  /** SQL: the labels that are stored. */
+  /** A query that returns the stored labels. */
   readonly labels: string;
 }
 
@@ -35,7 +36,10 @@ async function installed(name: string, commands: string): Promise<string> {
   return folder;
 }
 
-/** Returns the folder of the programs. Their dependencies are those of that day, because later ones break them. */
+/**
+ * Installs Python packages, and returns the folder of their programs. Dependencies are resolved as of `day`, because
+ * later releases break these packages.
+ */
 async function pythonPrograms(name: string, day: string, packages: string): Promise<string> {
   const found = await pythonWith('uv', ['uv==0.13.15']);
   if (found.kind === 'unavailable') throw new Error(found.reason);
@@ -49,7 +53,7 @@ async function mlflow(): Promise<Application> {
     const bin = await pythonPrograms(`mlflow-${number}`, day, `mlflow==${number}`);
     const python = (lines: string): string =>
       `MLFLOW_TRACKING_URI=$DATABASE_URL ${bin}/python -c 'import mlflow, os\n${lines}'`;
-    // The client creates the tables if there are none, and does not upgrade them.
+    // MLflow's client creates the tables if there are none, but does not upgrade them.
     const create = python('mlflow.search_experiments()');
     return {
       migrate: `${create} 2>/dev/null || ${bin}/mlflow db upgrade $DATABASE_URL`,
@@ -92,7 +96,7 @@ async function airflow(): Promise<Application> {
   };
 }
 
-/** Hibernate with Liquibase. Any command upgrades the tables first. */
+/** Keycloak uses Hibernate with Liquibase. Each of its commands upgrades the tables first. */
 async function keycloak(): Promise<Application> {
   const version = async (number: string): Promise<Version> => {
     const program = `keycloak-${number}/bin/kc.sh`;
@@ -111,7 +115,7 @@ async function keycloak(): Promise<Application> {
   return { older: await version('24.0.5'), newer: await version('26.4.7'), labels: 'select name from realm' };
 }
 
-/** Go, with XORM. */
+/** Gitea is written in Go, and uses XORM. */
 async function gitea(): Promise<Application> {
   const folder = await installed(
     'gitea-1.25.5',
@@ -128,7 +132,7 @@ async function gitea(): Promise<Application> {
   return { older: version, newer: version, labels: 'select name from "user"' };
 }
 
-/** Ruby on Rails. */
+/** Redmine uses Ruby on Rails. */
 async function redmine(): Promise<Application> {
   const home = '/usr/share/redmine';
   if (!existsSync(home))

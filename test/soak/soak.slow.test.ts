@@ -2,7 +2,7 @@
  * The long form of the chaos run, on six nodes in three regions with Kafka: docs/internals/chaos.md. `npm run soak`
  * runs this file for an hour.
  *
- *   PGQUORUM_TEST_SOAK_MINUTES=<n>   no act begins after this time
+ *   PGQUORUM_TEST_SOAK_MINUTES=<n>   no new fault begins after this time
  *   PGQUORUM_TEST_SEED=<seed>        repeats the choices, but not the timing
  */
 import { spawnSync } from 'node:child_process';
@@ -43,7 +43,7 @@ const env = {
   PGQUORUM_CONFLICTS_KEPT_MS: '600000',
   PGQUORUM_EVENTS_KEPT_MS: '600000',
   PGQUORUM_TOMBSTONE_GRACE_MS: '120000',
-  // A tombstone is purged after three comparisons that no fault disturbs.
+  // Compare the replicas often: a tombstone is purged only after three comparisons that no fault has disturbed.
   PGQUORUM_VERIFY_INTERVAL_MS: '240000',
   PGQUORUM_SNAPSHOT_THRESHOLD: '200',
   // With the default timeouts and two cores, each busy moment would start an election or end a lease.

@@ -23,7 +23,7 @@ export interface Answer {
 
 export interface Send {
   readonly body?: unknown;
-  /** Sent unchanged. */
+  /** A body that is sent as it is, without JSON encoding. */
   readonly raw?: string | Buffer<ArrayBuffer>;
   readonly headers?: Record<string, string>;
 }
@@ -47,7 +47,7 @@ export function settingsFor(
     PGQUORUM_CLUSTER: cluster,
     PGQUORUM_HTTP_PORT: '0',
     PGQUORUM_GRPC_PORT: '0',
-    // Most tests check one node after the other.
+    // The default level is ONE, because most tests check the nodes one by one.
     PGQUORUM_CONSISTENCY_LEVEL: 'one',
     // Many tests make conflicts on purpose, and expect a healthy cluster afterwards.
     PGQUORUM_LOST_WRITES_MAX: '1000000000',
@@ -59,7 +59,7 @@ export interface GatewayOptions {
   readonly nodes: readonly NodeUrl[];
   readonly cluster: string;
   readonly env?: Record<string, string>;
-  /** Disposed after the gateway. */
+  /** A resource that the gateway needs. It is disposed after the gateway. */
   readonly below?: AsyncDisposable;
 }
 

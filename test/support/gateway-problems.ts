@@ -1,4 +1,7 @@
-/** Invalid input. Each case must return its own status and code in the same format, and nothing may be written. */
+/**
+ * Helpers for tests of invalid requests. Each case must return its own status and code in the same format, and nothing
+ * may be written.
+ */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { freshGateway, type Send, type TestGateway } from './gateway-fixture.ts';
 

@@ -6,7 +6,7 @@ import protobuf from 'protobufjs';
 import { protoFileOf, services } from '#api/catalog.ts';
 import { projectRoot } from '#core/platform/config/project-root.ts';
 
-/** This module is loaded again for each test file, but a worker reads the files once. */
+/** The loaded .proto files are cached in `globalThis`, because Jest loads this module again for each test file. */
 const worker = globalThis as { pgquorumServices?: unknown };
 const definition = (worker.pgquorumServices ??= loadSync(services.map(protoFileOf), {
   includeDirs: [join(projectRoot, 'libs/core/proto')],

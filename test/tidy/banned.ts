@@ -53,7 +53,8 @@ const banned: readonly Banned[] = [
       /\b(performance\.(now|timeOrigin)|Date\.now|new Date\(\)|hrtime|AbortSignal\.timeout|Math\.random)|(?<![.\w])(set|clear)(Timeout|Interval)\b|\brandom(UUID|Int)\b/,
     instead: 'platform/runtime.ts',
     where: product,
-    // The client and the console are not part of the server. The others deal with real processes and networks.
+    // The client and the console are not part of the server. The other exceptions deal with real processes and
+    // networks.
     except:
       /^(libs\/(testing|client|embedded)|apps\/console)\/|\/(platform\/(runtime|faults\/delays)|cli\/src\/(watchdog|guarded-command))\.ts$/,
     broken: inProduct('const deadline = performance.now() + 1000;'),
@@ -99,7 +100,8 @@ const banned: readonly Banned[] = [
       /\b(const \w+ = |function \w+)\((cause|error|failure|reason|thrown): (unknown|\w*Error)\)(: (boolean|\w+ is )| =>.*\b(is|has)[A-Z]\w*\()/,
     instead: 'classify and isKind of postgres/classify.ts, hasCode, or hasCondition',
     where: server,
-    // The others know errors that the classification cannot: classes of their own room, of files, and of the client.
+    // The other exceptions handle errors that `classify` cannot know: error classes of their own folder, file errors,
+    // and errors of the client.
     except:
       /\/(postgres\/(classify|sqlstate)|errors\/error|parking\/failure|wal\/catalog\.pg|targets\/folder|cli\/src\/failure)\.ts$/,
     broken: inProduct('const isTransient = (cause: unknown): boolean => true;'),
@@ -134,9 +136,9 @@ const banned: readonly Banned[] = [
     pattern: /\bpg_attribute\b/,
     instead: 'describeTable, describeTableSql or columnsFrom of postgres/columns.pg.ts',
     where: product,
-    // The script of the event triggers runs as a superuser, who must be able to read all of it in one place.
-    // A backup (snapshot, shape) watches the catalog rows themselves for changes, also those of dropped columns.
-    // `quantized` reads the column of an index, in a statement that goes with each search and must stay short.
+    // changes/script: the script of the event triggers runs as a superuser, who must be able to review it in one place.
+    // snapshot and shape: a backup watches the catalog rows themselves for changes, also those of dropped columns.
+    // quantized: it reads the column of an index, in a statement that is sent with each search and must stay short.
     except:
       /\/(postgres\/columns\.pg|changes\/script|take\/snapshot\.pg|archive\/shape\.pg|search\/quantized)\.ts$/,
     broken: inProduct('select a.attname from pg_attribute a'),
@@ -202,7 +204,7 @@ const banned: readonly Banned[] = [
     pattern: /['`](drop index|reindex|create (unique )?index concurrently) [^'`]*\$\{/,
     instead: 'reconcileIndexes of schema/indexes/reconcile.pg.ts',
     where: product,
-    // Preflight only shows the statement to the operator. ddl/statement.ts writes that of a user as a migration.
+    // Preflight only shows the statement to the operator. ddl/statement.ts turns a user's statement into a migration.
     except: /schema\/(indexes\/reconcile\.pg|ddl\/statement)\.ts$|membership\/preflight\//,
     broken: inProduct('await client.query(`drop index concurrently ${name}`);'),
   },
@@ -212,7 +214,7 @@ const banned: readonly Banned[] = [
     instead: 'nothing: what we acknowledge or read on must not vanish',
     where: product,
     // A change that an edge applies stays in its log until it is on disk. See replication/apply/lanes/early-commits.ts.
-    // The same holds for the decisions about transactions and the Raft log. Clocks and traffic are only measurements.
+    // Decisions about transactions stay in the Raft log in the same way. Clocks and traffic are only measurements.
     // A borrowed session writes clocks and tokens. A node keeps its earlier tokens, so a peer may lose the last one.
     except:
       /^libs\/testing\/|\/(transaction\/statements|transaction-tables|clock-drift|samples|borrowed-session|.*\.test)\./,
@@ -223,7 +225,7 @@ const banned: readonly Banned[] = [
     pattern: /pg_notify|\bnotify\s+\w/i,
     instead: 'nothing: PREPARE TRANSACTION refuses a transaction that used it',
     where: /^libs\/core\/src\/collections\/|^migrations\//,
-    // No trigger calls its functions. They run after the commit.
+    // No trigger calls the functions of this migration. They run after the commit.
     except: /_sql_waits\.sql$/,
     broken: { path: 'migrations/000009_x.sql', text: `perform pg_notify('a', 'b');` },
   },
@@ -290,7 +292,9 @@ const banned: readonly Banned[] = [
   },
 ];
 
-/** Removes lines that a comment explains, on the same line or a few lines before. */
+/**
+ * Removes the lines that swallow a rejection if a comment explains why, on the same line or up to five lines before.
+ */
 function withoutExplained(file: ProjectFile): ProjectFile {
   const lines = file.text.split('\n');
   const explained = (at: number): boolean =>

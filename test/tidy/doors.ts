@@ -1,4 +1,7 @@
-/** The doors of the rooms: the files that other rooms and the applications may import. Each README lists its own. */
+/**
+ * A "room" is a top-level folder of libs/core/src. Its "doors" are the files that other rooms and the applications may
+ * import. The README of each room lists its doors.
+ */
 import { isDoorFile, isProduct, roomOf, rooms } from './rooms.ts';
 import { importsOf, target, type ProjectFile } from './tree.ts';
 
@@ -9,7 +12,7 @@ export const doorsOf = (files: readonly ProjectFile[]): string[] =>
     return [...listed.matchAll(/`([^`]+\.ts)`/g)].map(([, name]) => `libs/core/src/${room}/${name}`);
   });
 
-/** Returns the imports that go past a door, and the doors that nobody uses. Tests may import anything. */
+/** Returns the imports of another room's files that are not doors, and the unused doors. Tests may import anything. */
 export function doorViolations(files: readonly ProjectFile[]): string[] {
   const doors = doorsOf(files);
   const entries = files
@@ -26,7 +29,7 @@ export function doorViolations(files: readonly ProjectFile[]): string[] {
   ];
 }
 
-/** Returns the names that a `door.ts` offers, and that no file imports from it. */
+/** Returns the names that a `door.ts` exports, and that no file imports from it. */
 export function unusedOffers(files: readonly ProjectFile[]): string[] {
   const namesIn = (file: ProjectFile, statement: RegExp) =>
     [...file.text.matchAll(statement)].flatMap(([, names, from]) =>

@@ -7,7 +7,7 @@ type Node = { readonly type?: string } & Readonly<Record<string, unknown>>;
 /** The product, without the packages that run in the programs of users, and without the console. */
 const where = /^(libs\/(core|embedded)|apps\/(?!console))[^.]*(\.(?!test)\w+)?\.ts$/;
 
-/** Files with a loop that looks like a poll or a retry, and why it is none. */
+/** Files with a loop that looks like a poll or a retry, each with the reason why it is allowed. */
 const exceptions: Readonly<Record<string, string>> = {
   'platform/loops.ts': 'has `until` and `retry`',
   'cluster/leases/reader.ts': 'runs on the timers of the port of leases, which the simulation replaces',
@@ -25,7 +25,7 @@ const exceptions: Readonly<Record<string, string>> = {
 const isLoop = ({ type }: Node): boolean => /^(For|While|DoWhile)Statement$/.test(type ?? '');
 const isFunction = ({ type }: Node): boolean => /Function|Method/.test(type ?? '');
 
-/** The node and all nodes in it, except those inside nodes for which `skips` is true. */
+/** Returns a syntax node and all its descendants, without the subtrees for which `skips` is true. */
 function nodesOf(value: unknown, skips: (node: Node) => boolean = () => false): Node[] {
   if (typeof value !== 'object' || value === null || skips(value as Node)) return [];
   return [value as Node, ...Object.values(value).flatMap((child) => nodesOf(child, skips))];

@@ -1,4 +1,4 @@
-/** The rules about who imports whom: the rooms of the core are in order, and nothing imports in a circle. */
+/** The rules for imports: the top-level folders of the core ("rooms") are layered, and there are no import cycles. */
 import { dirname } from 'node:path';
 import type { Rule } from './rules.ts';
 import { importsOf, target, type ProjectFile } from './tree.ts';
@@ -26,10 +26,10 @@ export const rooms = [
 export const roomOf = (path: string): number =>
   rooms.findIndex((room) => path.startsWith(`libs/core/src/${room}/`));
 
-/** A test may import whatever it needs to check its subject. */
+/** Whether the file is product code. The import rules apply only to that: a test may import whatever it needs. */
 export const isProduct = (path: string): boolean => /^(libs|apps)\/.*(?<!\.test|\.testing)\.tsx?$/.test(path);
 
-/** A file that only names what its folder offers to others. */
+/** Whether the file is a `door.ts`, which only re-exports what its folder offers to other folders. */
 export const isDoorFile = (path: string): boolean => /^libs\/core\/.*\/door(\.pg|\.kafka)?\.ts$/.test(path);
 
 export const roomRule: Rule = {
@@ -50,10 +50,13 @@ export const roomRule: Rule = {
   broken: { path: 'libs/core/src/model/x.ts', text: `import { a } from '../postgres/a.ts';` },
 };
 
-/** Returns circles of files that import each other. Imports of types count too. */
+/** Returns the import cycles between files. Imports of types count too. */
 export const circlesOfFiles = (files: readonly ProjectFile[]): string[] => circlesOf(files, (path) => path);
 
-/** Returns circles of folders of the core. A folder and a folder in it count as two. Doors lead only outwards. */
+/**
+ * Returns the import cycles between folders of the core. A subfolder counts as a separate folder. `door.ts` files are
+ * ignored, because only other rooms import them.
+ */
 export const circlesOfFolders = (files: readonly ProjectFile[]): string[] =>
   circlesOf(
     files.filter(({ path }) => roomOf(path) !== -1 && !isDoorFile(path)),

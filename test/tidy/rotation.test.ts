@@ -1,4 +1,4 @@
-/** Asks Jest which files each part of the rotation has. */
+/** Asks Jest which slow test files belong to one part of the rotation, such as `1/2`. */
 import { globSync } from 'node:fs';
 import { relative } from 'node:path';
 import { expect, test } from '@jest/globals';

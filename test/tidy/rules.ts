@@ -17,7 +17,7 @@ export interface Rule {
 
 const isTest = (path: string): boolean => path.endsWith('.test.ts');
 const isScript = (path: string): boolean => /\.(tsx?|mjs)$/.test(path);
-/** The pure folders, and the few files elsewhere that they import. */
+/** The folders whose code must be pure (no I/O, clock or randomness), and the few other files that they import. */
 const pureFiles = [
   /^libs\/core\/src\/(model|raft\/core|cluster\/topology)\/.*\.ts$/,
   /^libs\/core\/src\/platform\/(errors|config|access|requests)\/(?!project-root|admission-queue)/,
@@ -211,7 +211,7 @@ const asides: Rule = {
   broken: { path: 'libs/core/src/x.ts', text: '  // const a = 1;' },
 };
 
-/** Built from parts, so that this file does not violate its own rule. */
+/** Absolute paths of a developer's machine. The pattern is built from parts, so that this file does not match it. */
 const places = new RegExp(
   [
     ['', 'tmp', ''],
@@ -244,10 +244,10 @@ const elsewhere: Rule = {
   broken: { path: 'scripts/x.mjs', text: `const folder = '${['', 'tmp', 'x'].join('/')}';` },
 };
 
-/** A regular expression cannot be continued on the next line. */
+/** A line with a regular expression may be too long, because it cannot be continued on the next line. */
 const isPattern = (line: string): boolean => /^\s*\/[^/*].*\/[a-z]*(\.test\(|[,;])$/.test(line);
 
-/** Neither can a string of JSON. Grafana stores each query of a dashboard as one. */
+/** A query of a Grafana dashboard may be too long, because it is a JSON string, which cannot be split. */
 const isQuery = (path: string, line: string): boolean =>
   path.endsWith('/dashboard.json') && /^\s*"expr": /.test(line);
 
@@ -264,7 +264,7 @@ const width: Rule = {
   broken: { path: 'README.md', text: 'x'.repeat(121) },
 };
 
-/** CONTRIBUTING.md has the field's words for these. */
+/** Words that must not be used. CONTRIBUTING.md lists the standard terms to use instead. */
 const privateWords =
   /\b(beaten|founders?|founding|(short|long) way|continuous verification|carr(y|ies|ied) out)\b/i;
 

@@ -26,7 +26,7 @@ const env = {
   PGQUORUM_TRANSACTION_LOCK_TIMEOUT_MS: '60000',
   PGQUORUM_BODY_BYTES_MAX: '100000',
   PGQUORUM_BATCH_ITEMS_MAX: '50',
-  // One caller gets two slots.
+  // One caller may use half of this limit, so two requests at a time.
   PGQUORUM_REQUESTS_MAX: '4',
   PGQUORUM_REQUESTS_WAIT_MS: '60000',
 };

@@ -1,6 +1,6 @@
 /**
- * A bank on three nodes is backed up and restored. Each shard is on two nodes, and the clock of n2 is behind. So at any
- * time that a restore names, the archive of n2 has gone further than those of the others.
+ * A bank on three nodes is backed up and restored. Each shard is on two nodes, and the clock of n2 is behind. So a
+ * restore to a point in time includes later commits from n2 than from the other nodes.
  */
 import { randomUUID } from 'node:crypto';
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
@@ -39,7 +39,7 @@ const logger = createLogger({ app: 'test', level: 'silent' });
 const signal = new AbortController().signal;
 const me = { principal: 'me', timeoutMs: 120_000 };
 
-/** Transactions use the first node of each pair. */
+/** The replicas of the shards. Transactions run on the first node of each pair. */
 const pairs = [
   ['n1', 'n2'],
   ['n2', 'n3'],
@@ -74,7 +74,7 @@ const setting = (balances: Balances) => ({
   })),
 });
 
-/** Repeats a transaction that was aborted. Returns its id as a restore names it. */
+/** Runs a transaction, and retries it if it is aborted. Returns its id in the form that a restore reports. */
 async function inTransaction(ids: string[], write: (balances: Balances) => Balances): Promise<string> {
   const { transactions } = operations;
   const once = async (): Promise<string> => {
@@ -118,7 +118,7 @@ const balancesSql = `select jsonb_object_agg(id, metadata -> 'balance') as balan
 const balancesOn = async (on: TestCluster, place: number): Promise<Balances> =>
   (await on.query<{ balances: Balances }>(place, balancesSql))[0]!.balances;
 
-/** Each account from the node that runs its transactions. */
+/** Reads each account from the node that runs its transactions. */
 const liveBalances = async (): Promise<Balances> => ({
   ...(await balancesOn(cluster, 1)),
   ...(await balancesOn(cluster, 0)),
@@ -150,7 +150,10 @@ async function archivesHaveThePresent(): Promise<void> {
     );
 }
 
-/** Returns a time that lies after `work` for n2 and before it for the others, with the balances before it. */
+/**
+ * Runs `work`. Returns a time that is after `work` by the clock of n2 but before it by the other clocks, and the
+ * balances before `work`.
+ */
 const splitting = <T>(work: () => Promise<T>) =>
   eventually('the work takes less time than the clocks are apart', async () => {
     const [before, timeMs] = [await liveBalances(), await nowMs(0)];

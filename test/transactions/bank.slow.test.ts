@@ -1,4 +1,4 @@
-/** Transactions under the faults that the chaos run has only by chance, or not at all. */
+/** Transactions under faults that the chaos run injects only by chance, or not at all. */
 import { afterAll, beforeAll, test } from '@jest/globals';
 import { nothingIsLeft, programsStopInOrder, replicasAreEqual } from '../harness/checkers/cluster.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
@@ -12,7 +12,7 @@ import { lists } from '../harness/workloads/lists.ts';
 
 let cluster: Cluster;
 beforeAll(async () => {
-  // A busy machine must not move the transactions to another node.
+  // A long failure timeout, so that transactions do not fail over to another node just because the machine is busy.
   const env = { PGQUORUM_FAILURE_TIMEOUT_MS: '120000', PGQUORUM_TRANSACTION_LOCK_TIMEOUT_MS: '300' };
   cluster = await startCluster({
     servers: true,

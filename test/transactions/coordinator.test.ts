@@ -326,7 +326,7 @@ describe('with two phases', () => {
       const age = `update ${decision.replace('where', `set stored_at = now() - interval '1 hour' where`)} returning 1`;
       for (const place of [0, 1, 2])
         await eventually('the node has the decision', async () => (await sql(place, age, [id])).length === 1);
-      // A later transaction shows that the replicator has looked at this one.
+      // When a later transaction is finished, the replicator must have checked the first one too.
       const later = await commit();
       await eventually('the later transaction is finished', () => isFinished(later));
       expect(await isFinished(id)).toBe(false);
@@ -471,7 +471,7 @@ describe('limits', () => {
     const { id } = coordinator.begin(me);
     await coordinator.execute(id, upsert('docs', [newKey()]), me);
     await coordinator.commit(id, keyed);
-    // This stands for the keys of a large transaction.
+    // Grows the stored answer by 4 MB, as if the transaction had written many keys.
     const grow = `with gone as (delete from pgquorum.request_record where kind = 'commit' and name = $1 returning *)
       insert into pgquorum.request_record (request, kind, name, body_hash, content, applied)
       select request, kind, name || ' grown', body_hash,

@@ -1,6 +1,6 @@
 /**
- * adya checks the histories of transactions in the chaos run. That program is young, so these tests plant anomalies
- * that it must find. They also check what transactions without locking reads promise.
+ * The chaos run checks histories of transactions with the program adya. That program is new, so these tests plant
+ * anomalies that it must find. They also check what transactions without locking reads promise.
  */
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import { eventually } from '#testing/wait.ts';
@@ -48,7 +48,7 @@ withAdya('histories of three nodes', () => {
   });
   afterAll(() => cluster?.[Symbol.asyncDispose]());
 
-  /** Anomalies need luck, so the clients go on until there is one. */
+  /** Anomalies occur only by chance, so the clients run until the history violates `model`. */
   async function runUntilNot(model: Model, locks: ListsOptions['locks']): Promise<Run> {
     const history: HistoryEvent[] = [];
     const options = {

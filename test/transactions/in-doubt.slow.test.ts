@@ -1,6 +1,6 @@
 /**
- * What an operator sees of transactions in doubt, and how they are resolved. The servers are this file's own, because a
- * prepared transaction holds up other tests. The first tests run without a replicator.
+ * What an operator sees of transactions in doubt, and how they are settled. This file starts its own servers, because a
+ * prepared transaction would block other tests. The first tests run without a replicator.
  */
 import { randomUUID } from 'node:crypto';
 import { afterAll, afterEach, beforeAll, describe, expect, test } from '@jest/globals';
@@ -60,7 +60,7 @@ beforeAll(async () => {
   await client.cluster.waitForStable();
 });
 
-/** A test that has failed must not hold up the next ones. */
+/** Cleans up, so that a failed test does not block the next ones. */
 afterEach(async () => {
   for (const node of servers.nodes) {
     if (!node.isRunning) await node.start();
@@ -266,7 +266,8 @@ describe('with a replicator', () => {
     const epoch = async () => (await gateway.sql<{ epoch: string }>(0, select))[0]?.epoch;
     const before = await epoch();
     await runReplicator();
-    // A node that opens the transaction lease redoes parts itself, and recovery would then count one less.
+    // A node redoes lost parts itself when it opens the transaction lease. Wait until that is over, or the metric of
+    // recovered parts could miss a part of the tests below.
     await eventually(
       'n1 has opened the lease anew',
       async () => ![undefined, before].includes(await epoch()),

@@ -100,7 +100,7 @@ test('a node that returns runs no locking read before those on the other node ha
     return Promise.race([first, locked.promise]);
   });
   try {
-    // These go back to n1 at once, and the hand-over that waits does not stop them.
+    // Transactions that only write go back to n1 at once, although the hand-over of the lease still waits.
     await eventually('n1 runs a transaction that only writes', async () => {
       let nodes: readonly string[] = [];
       await clients[1]!.transaction((transaction) => transaction.upsert(name, [account('b', 7)]), {
@@ -140,7 +140,7 @@ test('an unfinished part of a node that is up stops no transaction that only wri
 });
 
 describe('if the node fails with a commit that no other node has', () => {
-  /** Commits on n1 alone, with a time that is later than that of all other writes. Returns the id. */
+  /** Commits a transaction on n1 alone, with a timestamp later than that of all other writes. Returns its id. */
   async function commitUnseen(name: string, ...ids: string[]): Promise<string> {
     await isRunBy(0);
     await deposit(name, 'a', 1);
@@ -194,7 +194,7 @@ describe('if the node fails with a commit that no other node has', () => {
     const id = await commitUnseen(name, 'a', 'b');
     await withoutN1('kill9', () => deposit(name, 'a', 10));
     expect(await balances(name)).toEqual([1011, 100, 0]);
-    // This write has seen the winner and the loser alike.
+    // This write has seen both the winner and the loser of the conflict.
     await deposit(name, 'a', 1);
     expect([await repeatCommit(earlier), await repeatCommit(id)]).toEqual([
       'quorum',

@@ -1,6 +1,9 @@
 /** SQL that leaves a committed transaction in doubt while the replicators run. */
 
-/** For each node: a decision of two minutes ago, with an empty part that its node has lost in a failover. */
+/**
+ * Run this on each node. It inserts a commit decision of two minutes ago, with an empty part that `node` seems to have
+ * lost in a failover.
+ */
 export const lostPartSql = (
   id: string,
   { node, collection }: { node: string; collection: string },

@@ -33,9 +33,9 @@ const reached = new Set<Failpoint>();
 const apps: AppProcess[] = [];
 let servers: Servers;
 let nodes: readonly ClusterNode[];
-/** It serves all nodes. */
+/** One replicator for all nodes. */
 let replicator: App;
-/** It only repeats commits. */
+/** Acts as another gateway, in the process of the test. */
 let other: Operations;
 
 interface App {
@@ -122,7 +122,7 @@ async function dieCommitting(name: Failpoint, rows: readonly Row[]): Promise<str
       headers: { 'content-type': 'application/json' },
       body: JSON.stringify(body),
     });
-  // A transaction is aborted while the cluster finds its leader, or confirms a node.
+  // Retries, because transactions are aborted while the cluster elects its leader or confirms a node's identity.
   const id = await eventually(`the gateway reaches ${name}`, async () => {
     const begun = (await (await post('')).json()) as { id: string };
     for (const [collection, key] of rows) {
@@ -138,7 +138,7 @@ async function dieCommitting(name: Failpoint, rows: readonly Row[]): Promise<str
   return id;
 }
 
-/** Repeats the commit in another process, until that knows the outcome. */
+/** Repeats the commit through another gateway, until that gateway knows the outcome. */
 const outcomeOf = (id: string): Promise<string> =>
   eventually('the outcome is known', () =>
     other.transactions.commit(id, { principal: 'anonymous' }).then(
@@ -164,7 +164,7 @@ const proposeAbort = (id: string) =>
     { kind: 'abort-transaction', id, reason: 'a test' },
   ]);
 
-/** Otherwise an election could delay a commit until a replicator aborts it. */
+/** Waits for a Raft leader. Otherwise an election could delay a commit until a replicator aborts the transaction. */
 async function hasLeader(): Promise<void> {
   const id = randomUUID();
   await eventually('all nodes have a new decision', async () => {
@@ -181,7 +181,7 @@ const commitsAgain = () =>
     return uuidOf((await other.transactions.run([operation], { principal: 'me' })).id);
   });
 
-/** Moves the time at which the decisions were finished. */
+/** Sets `finished_at` of all finished decisions to now plus `interval`. */
 const finishedIn = (interval: string) =>
   onAll('update pgquorum.transaction_decision set finished_at = now() + $1::interval where is_finished', [
     interval,
@@ -339,7 +339,7 @@ test('a new Raft group keeps the decisions', async () => {
   expect(snapshots.flat()).toEqual(Array(3).fill({ is_new: true }));
   await restartReplicator();
   await commitsAgain();
-  // The first decision stands only if the new group knows it.
+  // Proposes to abort a committed transaction. That has no effect only if the new Raft group knows the first decision.
   const { id } = (before[0] as { id: string; is_committed: boolean }[]).find((one) => one.is_committed)!;
   await proposeAbort(id);
   await hasLeader();

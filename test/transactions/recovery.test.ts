@@ -1,4 +1,4 @@
-/** When decisions are finished and forgotten, and what a redo meets. recovery.slow.test.ts kills processes. */
+/** When decisions are finished and forgotten, and how lost parts are redone. recovery.slow.test.ts kills processes. */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { shardOf } from '#core/model/placement/partitioning.ts';
 import { testDefinition } from '#testing/cluster.pg.ts';
@@ -27,7 +27,7 @@ function keyOn(place: number): string {
   return `k${keys}`;
 }
 
-/** Also writes a row on each node, so that there are two phases. Returns the uuid. */
+/** Commits the rows, and one more on each of two nodes to force a two-phase commit. Returns the transaction's uuid. */
 const commit = (rows: readonly (readonly [collection: string, id: string])[]): Promise<string> =>
   eventually('the transaction commits', async () => {
     const operations = [...rows, ['parts', keyOn(0)], ['parts', keyOn(1)]].map(([collection, id]) => ({
@@ -44,7 +44,7 @@ const commit = (rows: readonly (readonly [collection: string, id: string])[]): P
 const decision = 'select from pgquorum.transaction_decision where id = $1';
 const isFinished = async (id: string) => (await sql(0, `${decision} and is_finished`, [id])).length === 1;
 
-/** Makes the decision old enough, and waits. */
+/** Backdates the finished decision, and waits until it is deleted. */
 const untilForgotten = (id: string) =>
   eventually('the decision is forgotten', async () => {
     const age = `update pgquorum.transaction_decision set finished_at = case when is_finished
@@ -52,7 +52,7 @@ const untilForgotten = (id: string) =>
     return [...(await sql(0, age, [id])), ...(await sql(1, age, [id]))].length === 0;
   });
 
-/** Afterwards n2 looks as if it had never committed these rows. */
+/** Removes the rows and the transaction's marker from n2, as if n2 had never committed them. */
 const lose = (id: string, rows: readonly (readonly [string, string])[], then = '') =>
   sql(
     1,
@@ -71,12 +71,12 @@ test('a transaction is finished only when the replicas have its rows', async () 
   let id: string;
   try {
     id = await commit([['pairs', key]]);
-    // Otherwise the replicator would give up on the replica after a minute.
+    // Moves the decision into the future. Otherwise the replicator would stop waiting for the replica after a minute.
     const young = `update pgquorum.transaction_decision set stored_at = now() + interval '1 hour' where id = $1
       returning 1`;
     for (const place of [0, 1])
       await eventually('the node has the decision', async () => (await sql(place, young, [id])).length === 1);
-    // A later transaction shows that the replicator has looked at this one.
+    // When a later transaction is finished, the replicator must have checked the first one too.
     await untilFinished(await commit([]));
     expect(await isFinished(id)).toBe(false);
   } finally {

@@ -1,4 +1,4 @@
-/** The transactions of a gateway, without its servers. */
+/** The transaction code of a gateway, without its HTTP and gRPC servers. */
 import 'reflect-metadata';
 import { NestFactory } from '@nestjs/core';
 import { RenewedLeases } from '#core/cluster/leases/renewals.ts';

@@ -4,7 +4,7 @@ import { PgquorumClient } from '../../libs/client/index.ts';
 
 let nowMs = 0;
 
-/** Each pause ends at once, and moves the clock. */
+/** Each sleep ends at once, and advances the virtual clock. */
 beforeEach(() => {
   jest.spyOn(performance, 'now').mockImplementation(() => nowMs);
   jest.spyOn(globalThis, 'setTimeout').mockImplementation(((done: () => void, ms: number) => {
@@ -19,7 +19,7 @@ const unknown = { status: 504, code: 'write_outcome_unknown' };
 const late = { status: 504, code: 'consistency_not_met', committed: true };
 
 test.each([
-  // The locks of a dead client stay for 30 s.
+  // The locks of a dead client stay for 30 s, so the retries must last longer than that.
   { step: 'execute', problem: aborted, forMs: 31_000, outcome: 'committed', isRetried: true },
   { step: 'commit', problem: aborted, forMs: 15_000, outcome: 'committed', isRetried: true },
   { step: 'commit', problem: unknown, forMs: 15_000, outcome: 'committed', isRetried: false },
@@ -43,6 +43,6 @@ test.each([
       (error: { code: string }) => error.code,
     );
   expect({ ended, isRetried: runs > 1 }).toEqual({ ended: outcome, isRetried });
-  // After the first quick ones, there are fewer than two attempts in a second.
+  // After the first quick retries, there are fewer than two attempts per second.
   expect(runs).toBeLessThan(10 + (nowMs - startMs) / 500);
 });

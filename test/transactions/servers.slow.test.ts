@@ -61,7 +61,10 @@ afterAll(async () => {
   await servers?.[Symbol.asyncDispose]();
 });
 
-/** A gateway that reaches the nodes through proxies. The servers do not notice if it gives up a silent connection. */
+/**
+ * A gateway that reaches the nodes through proxies. The proxies hide from the servers that the gateway has closed a
+ * silent connection.
+ */
 async function behindProxies() {
   const proxies = await Promise.all(servers.nodes.map(({ url }) => FaultProxy.beforeUrl(url)));
   for (const proxy of proxies) proxy.hidesClose = true;
@@ -105,7 +108,7 @@ describe('without prepared transactions', () => {
     const [a, b] = [keyOn(1), keyOn(2)];
     const committed = await other.relay.run([lock('parts', b), upsert('parts', [keyOn(1), keyOn(1)])], me);
     expect(committed.nodes).toEqual(['n2']);
-    // A sequence keeps its value after a rollback.
+    // A sequence records whether an insert was attempted, because it keeps its value after a rollback.
     await sql(
       2,
       `create sequence tried; create function count_try() returns trigger language plpgsql as
@@ -204,7 +207,7 @@ describe('requests that are passed on', () => {
     const key = keyOn(0);
     const { id } = await owner.relay.begin(me);
     await owner.relay.execute(id, upsert('parts', [key]), me);
-    // The owner gets no request any more, but its sessions stay, and it keeps the transaction.
+    // Relayed requests no longer reach the owning gateway. It keeps its sessions and the open transaction.
     for (const { toClient } of owner.proxies)
       toClient.swallowFrom = (piece) => piece.includes('"kind":"request"');
     await expect(hasty.relay.commit(id, me)).rejects.toMatchObject(abortedFor('ended'));
@@ -217,7 +220,8 @@ describe('requests that are passed on', () => {
     await using behind = await openRelayed(servers.nodes, cluster);
     const poolers = await Promise.all(servers.nodes.map(({ url }) => PoolingProxy.start(url)));
     try {
-      // The pools keep the addresses that they have. This pooler could not serve their prepared statements.
+      // Only the relay uses the new addresses. The existing pools stay direct, because this pooler could not serve
+      // their prepared statements.
       for (const [at, node] of behind.nodes.all.entries())
         Object.assign(node.address, { url: poolers[at]!.url });
       const { id } = await other.relay.begin(me);
@@ -259,7 +263,8 @@ describe('requests that are passed on', () => {
 
 test('a server ends the transaction of a frozen gateway when its time is over', async () => {
   await using owner = await behindProxies();
-  // Only the session itself can see its setting. A sequence shows a value before the commit.
+  // Only a session itself can see its setting. So a trigger copies it to a sequence, which is visible before the
+  // commit.
   await sql(
     2,
     `create or replace function count_try() returns trigger language plpgsql as $$ begin
@@ -282,7 +287,7 @@ test('a server ends the transaction of a frozen gateway when its time is over', 
   const key = keyOn(2);
   await eventually('a short transaction has a lock', async () => {
     const short = await owner.relay.begin({ ...me, timeoutMs: 1000 });
-    await owner.relay.execute(short.id, upsert('parts', [key]), me).catch(() => undefined); // its time was over
+    await owner.relay.execute(short.id, upsert('parts', [key]), me).catch(() => undefined); // may time out
     return owner.coordinator.isOpen(short.id);
   });
   for (const proxy of owner.proxies) proxy.blackHole();
@@ -296,7 +301,7 @@ test('an idle gateway gives its connections back, and no message stays', async (
   const { id } = await idle.relay.begin(me);
   await idle.relay.execute(id, upsert('parts', [keyOn(0)]), me);
   for (const place of [0, 1, 2]) {
-    // Stands for the messages of gateways that have died.
+    // Simulates a message that a dead gateway has left behind.
     await sql(
       place,
       `insert into pgquorum.gateway_message (receiver, body, expires_at) values ('dead', '', now())`,

@@ -75,7 +75,7 @@ export class Steps {
     return release;
   }
 
-  /** The node does not finish preparing, so the other parts stay prepared, until the returned function is called. */
+  /** Blocks the prepare on this node until the returned function is called. The other parts stay prepared meanwhile. */
   async holdPreparing(place: number): Promise<() => Promise<void>> {
     await this.cluster.query(
       place,
@@ -96,7 +96,10 @@ export class Steps {
     );
   }
 
-  /** Resolves when somebody has closed the shards, has opened them again, and waits for the transactions there. */
+  /**
+   * Resolves when an operation such as a move waits for the open transactions on this node. By then it has closed the
+   * gates of the shards to new transactions, and opened them again.
+   */
   async isAwaited(place: number): Promise<void> {
     await this.finds(
       'transactions are waited for',
@@ -104,7 +107,7 @@ export class Steps {
       `select from pg_stat_activity where datname = current_database() and pid <> pg_backend_pid()
         and query like '%l.virtualtransaction = any%'`,
     );
-    // That statement runs for the first time while the gates are still closed.
+    // The waiting statement first runs while the gates are still closed, so also wait until they are open.
     await this.finds(
       'the gates are open again',
       place,
@@ -112,7 +115,7 @@ export class Steps {
     );
   }
 
-  /** Ends what a test holds. */
+  /** Ends all transactions and locks that the test has left open. */
   async release(): Promise<void> {
     for (const undo of this.#undo.splice(0).toReversed()) await undo();
   }

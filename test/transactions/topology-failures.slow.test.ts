@@ -116,7 +116,7 @@ test('the next writer has the part before it opens the shard, and the node can t
     const retired = await eventually('n1 is retired', async () => (await query(node, retiredSql))[0]);
     expect(retired).toEqual({ rows: 1 });
   }
-  // The marker has gone with n1, but the rows have not. So the answer must not be that nothing was written.
+  // The transaction's marker was lost with n1, but its rows survived. So the answer must not say "aborted".
   const repeated = await eventually('the gateway does not wait for n1 any more', async () => {
     const { status, body } = await post(`/${once.id}/commit?timeoutMs=500`);
     return status < 500 && body;

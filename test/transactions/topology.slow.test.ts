@@ -158,7 +158,7 @@ const isCommitted = (id: string): Promise<boolean> =>
     .then(() => true, nullIf(isAborted))
     .then(Boolean);
 
-/** Returns whether it has committed. */
+/** Adds a cent in a transaction. Returns whether the transaction has committed. */
 async function addCent(collection: string, key: string, consistency?: 'quorum'): Promise<boolean> {
   const { coordinator } = steps;
   const { id } = coordinator.begin({ ...me, consistency });
@@ -174,7 +174,7 @@ async function addCent(collection: string, key: string, consistency?: 'quorum'):
   }
 }
 
-/** Keys of `bank` on two different nodes, with the places of these. */
+/** Two keys of `bank` on different nodes, each with the index of its node. */
 async function twoParts() {
   const map = await cluster.map('bank');
   const other = map.find(({ replicas }) => replicas[0] !== map[0]!.replicas[0])!;
@@ -211,7 +211,7 @@ test('a purge waits for a transaction that is prepared while it waits', async ()
 
 test('a lease that ends between the prepare and the decision aborts the transaction with fenced', async () => {
   const [a, b] = await twoParts();
-  // A replicator aborts a transaction that stays undecided for seconds. Then the test begins again.
+  // A replicator aborts a transaction that stays undecided for some seconds. In that case the test tries again.
   const failure = await eventually('the log has the commit first', async () => {
     await steps.release();
     const granted = await send('POST', '/v1/leases/audit', { body: { holder: 'me', ttlMs: 60_000 } });

@@ -1,4 +1,4 @@
-/** Runs the commands that the pages on backups and on leaving show, and looks for what pgquorum has left behind. */
+/** Runs the commands from the docs on own backups and on leaving pgquorum, and finds what pgquorum has left behind. */
 import { execFile } from 'node:child_process';
 import { mkdtempSync, readFileSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -37,7 +37,7 @@ export class Shell implements Disposable {
   }
 }
 
-/** Everything of pgquorum in a database. */
+/** Lists all objects of pgquorum in a database. */
 export async function traces(node: TestNode): Promise<string[]> {
   const rows = await query<{ what: string }>(
     node,

@@ -23,7 +23,7 @@ import { blockWith, Shell, traces } from './pages.ts';
 
 const addressesOf = (cluster: TestCluster) => cluster.nodes.map(({ address }) => address);
 
-/** Only the first node is listed. The command finds the others in the topology. */
+/** Runs `pgquorum uninstall`. Only the first node is listed, so the command must find the others in the topology. */
 async function command(cluster: TestCluster, args: readonly string[], failpoint = '') {
   const { name, url } = cluster.servers[0]!;
   const main = join(projectRoot, 'dist/apps/cli/src/main.js');
@@ -44,7 +44,7 @@ async function command(cluster: TestCluster, args: readonly string[], failpoint 
   return { out, err, end: (signal ?? code) as string | number };
 }
 
-/** Writes on one node until it is disposed. `versioned` has the keys that were committed under pgquorum. */
+/** Writes on one node until it is disposed. `versioned` has the keys that were committed with pgquorum's triggers. */
 async function keepWriting(cluster: TestCluster, place: number) {
   const client = await cluster.client(place);
   const writer = { versioned: [] as string[], plain: 0, errors: new Set<string | null>(), isOver: false };
@@ -52,7 +52,7 @@ async function keepWriting(cluster: TestCluster, place: number) {
     for (let n = 0; !writer.isOver; n += 1)
       try {
         await client.query('select pg_sleep(0.02)');
-        // The lock of the insert keeps the triggers as they are until the commit.
+        // The insert locks the table, so its triggers cannot be dropped before the commit.
         await client.query('begin');
         await client.query('insert into docs (id) values ($1)', [`k${n}`]);
         const triggers = await client.query(`select from pg_trigger where tgrelid = 'docs'::regclass`);
@@ -88,7 +88,7 @@ test('beside a gateway, a replicator, a witness and a writer, no write is lost a
   const settings = settingsFor(cluster.servers, cluster.cluster);
   const replicator = await startReplicator(settings, logger);
   await using _ = { [Symbol.asyncDispose]: () => replicator.close() };
-  // The first database gets another owner, as that of an application has.
+  // The first database is given to another role, as the database of an application would be.
   const owner = `owner_${cluster.cluster}`;
   await cluster.asSuper(
     0,
@@ -151,7 +151,7 @@ test('killed at each step, it can be cancelled at first, and is finished by the 
     out: 'open to writes again: n2, n1\n',
   });
 
-  // The flags of the cancelled run must not let the next one skip the drain.
+  // The cancelled run has set flags on the nodes. They must not make the next run skip the wait for replication.
   await cluster.stopEdges();
   const written = writer.versioned.length;
   await eventually('the writer goes on', () => writer.versioned.length > written);

@@ -88,7 +88,8 @@ test('a dry run changes nothing, and the real one leaves plain tables with all t
   const planned = await run({ dryRun: true });
   expect((await traces(cluster.servers[0]!)).toSorted()).toEqual(before.toSorted());
 
-  // A write commits after the comparison. Its edge runs again only when a drain has begun, which sends a heartbeat.
+  // A write commits after uninstall has compared the nodes. Replication resumes only when uninstall begins to wait for
+  // it (the drain), which a new heartbeat shows.
   const heartbeat = async () =>
     JSON.stringify(await cluster.query(1, 'select at::text from pgquorum.heartbeat'));
   let resuming: Promise<void> | undefined;

@@ -18,7 +18,7 @@ import { golden, goldenPath } from './golden.ts';
 import { createSample, firstWrites, laterWrites } from './sample-writes.ts';
 
 const folder = goldenPath('backup');
-/** A restore writes a hold into its backup, and the golden files must not change even for a moment. */
+/** Restores use a copy, because a restore writes a hold file into its backup, and golden files must never change. */
 const copy = temporaryFolder();
 afterAll(() => copy[Symbol.dispose]());
 const from = { target: () => openTarget({ backupTarget: copy.path }) };

@@ -30,7 +30,9 @@ beforeAll(async () => {
 });
 afterAll(() => cluster?.[Symbol.asyncDispose]());
 
-/** Joins messages of pgoutput as capture does. Their tables are found by name, because oids differ between runs. */
+/**
+ * Assembles changes from pgoutput messages, as capture does. Finds tables by name, because OIDs differ between runs.
+ */
 async function readWal(messages: readonly Buffer[]) {
   const client = await cluster.client(0);
   const catalog = new OriginCatalog(client);
@@ -82,7 +84,7 @@ test('the WAL of version 1 gives the same changes', async () => {
 test('the same statements write the same columns and the same changes to the WAL', async () => {
   const [before, now] = [await readWal(await goldenWal()), await readWal(written)];
   expect(now.tables).toEqual(before.tables);
-  // Only the hlcs differ between runs.
+  // Only the timestamps (HLCs) differ between runs.
   const masked = (changes: DataChange[]): unknown =>
     JSON.parse(JSON.stringify(plain(changes)).replaceAll(/"\d{18}"/g, '"an hlc"'));
   expect(masked(now.changes)).toEqual(masked(before.changes));
@@ -147,7 +149,7 @@ test('the messages of version 1 have the same meaning, and are written with the 
       }),
   );
   for (const { meaning, message } of messages) {
-    // Only consumers read `shown`.
+    // Only external consumers read the field `shown`, so decoding leaves it out.
     const read = { ...meaning, change: { ...meaning.change, shown: undefined } };
     expect(plain(changeCodec().decode(message.value, message.headers['content-type']))).toEqual(plain(read));
     expect(plain(encode(meaning))).toEqual(plain(message));

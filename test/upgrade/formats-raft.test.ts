@@ -52,7 +52,7 @@ async function applyGolden({ client, machine }: Member) {
   return { entries, snapshots };
 }
 
-/** Of the history only the last outcome is kept, because its sentences may be reworded. */
+/** The state in a snapshot. Keeps only the last refusal code of the history, because its messages may be reworded. */
 function stateOf(snapshot: Uint8Array): unknown {
   const { topology, leases, transactions } = fromSnapshot(snapshot);
   const refusal = [...topology.history.values()].at(-1)!.refusal?.code ?? null;

@@ -1,6 +1,6 @@
 /**
- * Makes the next release out of a copy of the built package. It knows cluster version 2, and has a further migration
- * and a further command of the Raft log. Its gateway proposes that command when it is asked to resume the voters.
+ * Builds a fake next release from a copy of the built package. It knows cluster version 2, and has one more migration
+ * and one more Raft command. Its gateway proposes that command when it is asked to resume the voters.
  */
 import { cpSync, mkdirSync, readdirSync, readFileSync, symlinkSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
@@ -11,7 +11,7 @@ export const nextVersion = programVersions.newest + 1;
 export const nextRelease = '99.0.0';
 export const nextCommand = { kind: 'count-calls' } as const;
 
-/** It changes tables that each probe, each write and each applied change use. */
+/** The new migration alters tables that each probe, each write and each applied change use. */
 const migration = `create table pgquorum.later (id integer);
 alter table pgquorum.node add later integer;
 alter table pgquorum.request add later integer;

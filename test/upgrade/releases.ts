@@ -13,7 +13,10 @@ export async function startReleases(options: ClusterOptions) {
   return Object.assign(cluster, { roots: { this: projectRoot, next: buildNextRelease(cluster.folder) } });
 }
 
-/** Resolves when the process runs the Raft member of the node. `old` is stopped while the new one stands by. */
+/**
+ * Starts a replicator, and stops `old` while the new one stands by. Resolves when the new one runs the Raft member of
+ * the node.
+ */
 export async function startMember(
   cluster: Cluster,
   root: string,
@@ -30,7 +33,7 @@ export async function startMember(
   return replicator;
 }
 
-/** Its client repeats no call, so every failure shows. */
+/** A gateway with a client that never retries, so every failure shows. */
 export type ReadyGateway = Program & { readonly client: PgquorumClient };
 
 export async function readyGateway(cluster: Cluster, root: string): Promise<ReadyGateway> {

@@ -14,13 +14,13 @@ import { readyGateway, startMember, startReleases, type ReadyGateway } from './r
 const thisVersion = nextVersion - 1;
 const patient = { timeoutMs: 60_000 };
 
-/** Sends requests of each kind all the time, as through a load balancer. Nothing is repeated. */
+/** Sends requests of each kind all the time, as through a load balancer. No request is retried. */
 class Load {
   readonly failures: string[] = [];
   /** The ids of the rows that were acknowledged. */
   readonly written: string[] = [];
   readonly done = new Map<string, number>();
-  /** The gateways that get requests, each with those under way. */
+  /** The gateways that get requests, each with its running requests. */
   readonly #gateways = new Map<ReadyGateway, Set<Promise<void>>>();
   readonly #running: Promise<void>[];
   #isStopped = false;
@@ -42,7 +42,7 @@ class Load {
         await client.transactions.run([{ op: 'upsert', collection: 'docs', vectors }], patient);
         this.written.push(...vectors.map((one) => one.id));
       },
-      // Each of these is an entry of the Raft log.
+      // Each change of the throttle is an entry of the Raft log.
       decision: (client, _, count) => client.replication.setThrottle({ bytesPerSecond: 1e9 + count }),
       sql: async (_, id, count) => {
         await cluster.query(count % 3, `insert into docs values ('${id}', '[3,2,1]')`);
@@ -104,7 +104,7 @@ const untilProcesses = ({ client }: ReadyGateway, versions: readonly number[]) =
     );
   });
 
-/** Neither a gateway nor a member, old or new, lets the further command into the log. */
+/** Checks that no gateway and no Raft member, old or new, lets the command of the next release into the log. */
 async function expectCommandHeldBack(cluster: Cluster, gateway: ReadyGateway, members: Program[]) {
   await expect(gateway.client.cluster.resumeVoters()).rejects.toMatchObject({
     code: 'upgrade_unfinished',

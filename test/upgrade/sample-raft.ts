@@ -44,7 +44,7 @@ const add = (name: string, role: 'voter' | 'witness' = 'voter') =>
     attempt: name,
   }) as const;
 
-/** Only the last one is refused. */
+/** Only the last command is refused. */
 const commands: readonly Command[] = [
   add('a'),
   add('b'),
@@ -116,7 +116,7 @@ const commands: readonly Command[] = [
   { kind: 'set', name: 'sample', revision: 0, value: null },
 ];
 
-/** The index of the first command of the leases, and so the epoch of what it grants. */
+/** The log index of the first lease command, which is also the epoch of the leases that it grants. */
 const epoch = commands.length + 1;
 const claim = (resource: string, holder: string, ticket: number): LeaseStep => ({
   kind: 'claim',

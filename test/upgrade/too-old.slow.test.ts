@@ -42,7 +42,7 @@ test('a process that was overlooked stops at the new version, and then none star
     /^upgrade from version \d+ to \d+: 1 of the processes is not upgraded yet\n.*RELEASE[^]*99\.0\.0/,
   );
 
-  // A frozen process no longer reports.
+  // A frozen process no longer reports its version, so the cluster version can be raised without it.
   old.process.signal('SIGSTOP');
   await eventually('the version is raised', async () => {
     await cluster.everywhere(
@@ -54,7 +54,7 @@ test('a process that was overlooked stops at the new version, and then none star
   await expectStop(old);
   await gateway.stop();
 
-  // Every write, also of a table or a function, takes a transaction id.
+  // The refused programs must write nothing. Any write, DDL included, would use up a transaction id.
   const nextIds = () => cluster.everywhere('select pg_snapshot_xmax(pg_current_snapshot())::text');
   const before = await nextIds();
   for (const program of [cluster.program('gateway'), cluster.program('replicator')]) {

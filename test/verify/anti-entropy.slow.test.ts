@@ -119,7 +119,7 @@ test('the nodes share the shards, compare each once per interval, and merge and 
   expect(since).toHaveLength(looks);
   expect(await compare(0, { openedMs: new Map([['docs', performance.now() - 61_000]]) })).toBe(0);
   expect(since).toHaveLength(looks + 1);
-  // Shards are read at once, but the average speed must keep the limit.
+  // Shards are read without pauses, but the average speed must stay within the limit.
   const [own] = await cluster.query<{ keys: number }>(
     0,
     'select count(*)::int as keys from pgquorum.version_docs where pgquorum.key_hash(id) % 8 % 3 = 0',
@@ -150,12 +150,12 @@ test('small collections that are equal cost no statements of their own, and a di
     await cluster.create(name, { shards: 4 });
     await cluster.query(0, `insert into ${name} (id) values ('a'), ('b'), ('c')`);
   }
-  // Nothing replicates here, so the verification brings the rows.
+  // No replication runs here, so the verification copies the rows.
   await statements();
   expect(new Set(found.splice(0))).toEqual(new Set(names));
   expect(await statements()).toBe(withOne);
   expect(await cluster.query(0, 'select from pgquorum.verified where complete')).toHaveLength(4 + 6 * 2);
-  // No trigger and no counter tells of these changes.
+  // These changes fire no trigger and advance no counter.
   await cluster.query(1, `update pgquorum.version_small_1 set hlc = hlc - 1 where id = 'a'`);
   await cluster.query(1, `delete from pgquorum.version_small_4 where id = 'b'`);
   await statements();
@@ -177,7 +177,7 @@ test('tombstones are purged after two verifications on all nodes, and deleted ro
   expect(await rounds(cluster, 3)).toBe(deleted);
   expect(await tombstones(cluster)).toEqual([0, 0, 0]);
   await expectAlike(cluster);
-  // A living row under the purge horizon can be lost and repaired too.
+  // A live row that is older than the purge horizon is repaired too if it is lost.
   const client = await cluster.client(2);
   await client.query(
     `begin; set local pgquorum.apply = 'on'; delete from docs where id = 'k50';
@@ -192,8 +192,8 @@ test('tombstones are purged after two verifications on all nodes, and deleted ro
   expect(await cluster.query(0, `select embedding::text from docs where id = 'k1'`)).toEqual([
     { embedding: '[9,9,9]' },
   ]);
-  // It is purged again while users write. It has even seen a write of a node number that is no longer in use, which was
-  // under a horizon.
+  // The key is deleted and purged again while users write. Its clock also has an entry of a node number that is no
+  // longer in use (77), which the purge horizon of one node covers.
   await cluster.everywhere(`update pgquorum.version_docs set clock = clock || '{"77": 5}' where id = 'k1'`);
   await cluster.query(1, `update pgquorum.horizon set clock = clock || '{"77": 5}'`);
   await cluster.query(0, `delete from docs where id = 'k1'`);
@@ -238,8 +238,8 @@ test('while a node is down or has missed a delete, nothing is purged, so its old
   await cluster.caughtUp();
   await rounds(cluster, 4);
   await expectAlike(cluster);
-  // The write on n3 met the tombstone. One of the two is in a conflict record, and all other deleted rows are gone for
-  // good.
+  // The write on n3 conflicted with the delete. One of the two is in a conflict record, and all other deleted rows stay
+  // deleted.
   const left = await cluster.query<{ id: string }>(2, 'select id from docs order by id');
   expect(left.filter(({ id }) => id !== 'k7')).toEqual([{ id: 'k30' }]);
   expect(await cluster.query(2, `select key from pgquorum.conflict where state = 'open'`)).toEqual([
@@ -294,7 +294,10 @@ test('a parked change, a running resync and an open transaction each delay purgi
   await cluster.query(0, `insert into docs values ('k', '[1,2,3]'), ('locked', '[1,2,3]')`);
   await cluster.query(0, `delete from docs where id = 'k'`);
   await cluster.caughtUp();
-  /** On a busy machine an edge may be behind for a while. That is then reported first. Nothing is purged meanwhile. */
+  /**
+   * Runs rounds until purging reports the `expected` reason for waiting, and checks that nothing is purged. On a busy
+   * machine, replication lag may be reported first.
+   */
   const waits = (expected: PurgeBlocker) =>
     eventually(`it says ${expected.detail}`, async () => {
       const reported: (PurgeBlocker | null)[] = [];
@@ -343,8 +346,8 @@ test('a parked change, a running resync and an open transaction each delay purgi
   await cluster.caughtUp();
   expect(await tombstones(cluster)).toEqual([1, 1]);
 
-  // Purging also waits for a transaction that started to write while horizons were raised, because it may have read the
-  // old ones.
+  // Purging also waits for a transaction that started to write while the purge horizons were raised, because it may
+  // have read the old horizons.
   expect(await rounds(cluster, 2)).toBe(0);
   const raising = await cluster.client(0);
   await raising.query('begin; lock table pgquorum.horizon in share mode');
@@ -379,7 +382,7 @@ test('a collection that has not reached a node yet is no error, and is not count
     `set session_replication_role = replica; delete from pgquorum.collection where name = 'docs';
      drop table pgquorum.version_docs`,
   );
-  // A server logs each error that it sends.
+  // The server must send no error, not even one that is handled, because each error also appears in its log.
   using sent = jest.spyOn(
     pg.Query.prototype as unknown as { handleError(error: Error): void },
     'handleError',

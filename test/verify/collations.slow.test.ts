@@ -43,7 +43,7 @@ function makeLocale(): boolean {
       stdio: 'ignore',
     });
   } catch {
-    // It also fails if there are only warnings.
+    // localedef also exits with an error if it has only warnings.
   }
   return existsSync(join(folder, 'mixed', 'LC_COLLATE'));
 }

@@ -17,7 +17,7 @@ import { startGateway } from '../support/gateway-fixture.ts';
 import { GrpcClient } from '../support/grpc-client.ts';
 import { pretendCaughtUp, runVerify } from './run-verify.ts';
 
-/** Runs the jobs of a node. Returns a function that stops it. */
+/** Runs the jobs of a node. Returns a function that stops the runner. */
 function runner(cluster: TestCluster, home = 0): () => Promise<void> {
   const abort = new AbortController();
   const { logger } = listeningLogger();

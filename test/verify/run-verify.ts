@@ -1,4 +1,4 @@
-/** Runs a verification like a job runner, but without one. */
+/** Runs a verification directly, without a job runner. */
 import type { JobHandle } from '#core/jobs/job.ts';
 import { listeningLogger, type TestCluster } from '#testing/cluster.pg.ts';
 import type { Report } from '#core/replication/verify/report.ts';
@@ -39,7 +39,7 @@ export async function runVerify(
   return work(job, { home: nodes[0]!, nodes });
 }
 
-/** Sets the progress as if all logs had been read to their ends without any change. */
+/** Sets the progress of replication as if all logs were read to their ends, without applying any change. */
 export async function pretendCaughtUp(cluster: TestCluster): Promise<void> {
   await cluster.everywhere(
     `insert into pgquorum.progress (origin, log, stream, position, commit_lsn)

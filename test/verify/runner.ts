@@ -11,7 +11,7 @@ await runJobs(
   {
     home: nodes[0]!,
     nodes,
-    // Pages of one key make it slow enough to be killed in the middle.
+    // Pages of one key make the verification slow enough to be killed in the middle.
     works: verifyJob.runBy(verifyWork({ cluster, logger, pageKeys: 1 })),
     atOnceMax: 1,
     logger,

@@ -1,4 +1,4 @@
-/** Writes beyond ONE that the change log brings to the other replicas, while the gateway waits for them. */
+/** Writes at QUORUM or ALL that the change log delivers to the other replicas, while the gateway waits for them. */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { randomBytes } from 'node:crypto';
 import { setImmediate } from 'node:timers/promises';
@@ -37,7 +37,7 @@ afterAll(async () => {
   await cluster[Symbol.asyncDispose]();
 });
 
-/** Each test begins with a log that counts as fast. */
+/** Runs `work` with new `states`, so that each test begins with a change log that counts as fast. */
 async function withStates(work: () => Promise<void>): Promise<void> {
   states = new ReplicaStates({ nodes, sessionsMax: 1, logger });
   try {
@@ -115,7 +115,7 @@ test('the question waits on the node, and is answered when the write arrives', a
   await eventually('a write arrives while its question waits', async () => {
     const writes = await insert(`awaited ${performance.now()}`, 'docs');
     let isOver = false;
-    // This is the pace of a node that is very far away, so the question may wait for four seconds.
+    // A round trip of two seconds simulates a very distant node, so the query may wait for four seconds.
     const waiting = watcher.wait(writes, new LogLatency(() => 2000)).finally(() => (isOver = true));
     await eventually(
       'the question waits',

@@ -125,7 +125,7 @@ test('requests that come at the same time share a transaction, and each key has 
   expect(new Map(named.map(({ id, request }) => [id, request]))).toEqual(
     new Map(ids.map((id, at) => [id, requests[at]!.id])),
   );
-  // A repeat finds what it wrote, also among others.
+  // A repeated request finds its earlier write, also when it shares a transaction with another request.
   const [repeated, other] = await Promise.all([
     upsert(ids[3]!, { request: requests[3]! }),
     upsert('together too'),
@@ -219,7 +219,7 @@ test('more locked rows than there are sessions hold up only their own requests',
   await holder.query('select from docs where id = any($1) for update', [ids]);
   const waiting = ids.slice(1).map((id) => upsert(id, { timeoutMs: 120_000 }));
   await waitingForLocks(3);
-  // These share a transaction with one more that is locked.
+  // The writes of the free rows share a transaction with one more write of a locked row.
   waiting.push(upsert(ids[0]!, { timeoutMs: 120_000 }));
   const free = await Promise.allSettled(idsOf('free', 3).map((id) => upsert(id)));
   await holder.query('rollback');

@@ -155,7 +155,7 @@ test('a delete and a patch beyond ONE find what the primary does not have', asyn
   for (const id of ['f', 'g']) {
     const route = await gateway.send('GET', `/v1/cluster/shards/notes/of/${id}`);
     const primary = at((route.body as { primary: string }).primary);
-    // Each majority must have the row.
+    // Inserts the row on both other nodes, so that every majority has it.
     for (const other of places.filter((place) => place !== primary))
       await cluster.query(other, `insert into notes (id, metadata) values ($1, '{"n": 2}')`, [id]);
   }

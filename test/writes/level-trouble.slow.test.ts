@@ -178,8 +178,8 @@ test('of a batch, what is written is told when the map can not be had in time fo
     cluster.query(1, `update pgquorum.shard_role set epoch = epoch ${by} where collection = 'spread'`);
   await change('+ 1000');
   try {
-    // The gateway asks all nodes for a newer map, and waits for the lock. So the deadline passes there, and not during
-    // one more try of the write, whose outcome would be unknown.
+    // The gateway asks all nodes for a newer shard map, and blocks on this lock. So the deadline passes during that
+    // read, and not during a retry of the write, whose outcome would be unknown.
     const answer = await shut([1], 'pgquorum.shard_map', () =>
       put(ids, '?consistency=one&timeoutMs=3000', 'spread'),
     );
@@ -348,7 +348,7 @@ test('a node that this gateway has never reached is one of those that have to ha
   } as const;
   await using store = new TopologyStore(cluster.nodes);
   await store.propose({ kind: 'add-node', ...far });
-  // It does not count before a node accepts its number, because all nodes would refuse the write.
+  // The gateway must not count the new node before some node knows its number: all nodes would refuse the write.
   const nodes = new Nodes(cluster.nodes, { poolMax: 1 });
   try {
     await eventually('the topology has it', () => nodeNamed(nodes.topology, 'far') !== undefined);

@@ -268,7 +268,8 @@ test('a node that knows of other members does not count', async () => {
   try {
     const { status, body } = await write('docs/vectors?timeoutMs=1500', vectors('i'));
     expect(status).not.toBe(200);
-    // The gateway tries until the time is over. That may be while a try waits for the answer to its commit.
+    // The gateway retries until the deadline. The deadline may pass while an attempt waits for the answer to its
+    // commit.
     expect(['consistency_not_met', 'stale_shard_map', 'timeout', 'write_outcome_unknown']).toContain(
       body.code,
     );

@@ -220,7 +220,8 @@ test('when the answer to a commit is lost, a patch goes on elsewhere only if it 
       status: 504,
       body: { code: 'write_outcome_unknown' },
     });
-    // The commit leaves with the comparison. Without the answer, nobody knows that the first node has refused too.
+    // The commit is sent together with the version check. The answer is lost, so the gateway cannot know that the first
+    // node has refused the patch too.
     expect(await send('k4', { metadata: { n: 1 } }, k3)).toMatchObject({ status: 504 });
     const answered = { body: { metadata: { n: 1 } }, headers: k3! };
     expect(await gateway.send('PATCH', `${vectors}/k4`, answered)).toMatchObject({ status: 412 });

@@ -45,6 +45,6 @@ test('requests without an idempotency key are forgotten when every log is applie
      select s.origin, s.log, 0, 1, clock_timestamp() - interval '12 minutes' from pgquorum.source s
      on conflict (origin, log, stream) do update set commit_time = excluded.commit_time`,
   );
-  // Those that are older than 22 minutes.
+  // Deletes the requests that are older than 22 minutes: 12 of replication lag, and 10 in which a repeat may come.
   expect(await pruneRequests(client, dayMs)).toBe(6);
 });

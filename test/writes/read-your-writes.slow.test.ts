@@ -1,4 +1,4 @@
-/** Clients read their own writes (G7) through any gateway and from any node, with the token of a write. */
+/** Clients read their own writes through any gateway and from any node, with the token of a write. */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
@@ -9,7 +9,7 @@ import { importLines } from '../imports/line-client.ts';
 let cluster: TestCluster;
 let gateways: TestGateway[];
 
-/** Each gateway is closest to another node. */
+/** Starts one gateway in the zone of each node. */
 beforeAll(async () => {
   cluster = await initTestCluster({ count: 3 });
   gateways = await Promise.all(
@@ -126,7 +126,7 @@ test('a read that is cancelled while it waits for a token does not stop the gate
 test('where nobody has it the read says so when its time is over, and nothing else', async () => {
   await write(['beside'], 1);
   const never = neverReached(await write(['c'], 1));
-  // If not even the first try ends in time, the answer is `timeout`.
+  // The timeout is generous. If not even the first attempt ends in time, the answer is `timeout` instead.
   const waiting = [
     get(gateways[0]!, 'c', `?timeoutMs=5000&token=${never}`),
     get(gateways[0]!, 'c', `?timeoutMs=5000&consistency=all&token=${never}`),

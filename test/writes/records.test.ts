@@ -1,4 +1,4 @@
-/** The records of requests with an idempotency key reach the level, and then all nodes. */
+/** The record of a request with an idempotency key reaches the nodes that its consistency level needs, and then all. */
 import { expect, test } from '@jest/globals';
 import { copyRecords } from '#core/changelog/request-records.pg.ts';
 import { beginResync } from '#core/changelog/resync-state.pg.ts';
@@ -44,7 +44,7 @@ test('without the change log, the gateway brings a record to as many nodes as th
       const added = (await recordsOf(cluster)).flat().filter((one) => !before.includes(one));
       expect(added.length).toBeGreaterThanOrEqual(least);
     }
-  // A repeat that is not marked is looked up on its coordinator alone.
+  // A repeated request without `idempotency-retry: true` is looked up only on its coordinator.
   await cluster.everywhere(`insert into docs values ('all', '[1,2,3]')`);
   expect((await remove(gateway, { ids: ['all'] }, 'one')).body).toMatchObject({
     results: [{ error: { code: 'vector_not_found' } }],

@@ -7,7 +7,7 @@ import { expect, test } from '@jest/globals';
 import { initTestCluster, listeningLogger, type TestCluster } from '#testing/cluster.pg.ts';
 import { copying } from '#testing/copier.pg.ts';
 
-const dimension = 1024; // 4 kB, so it is stored out of line, and the WAL of an update that does not change it lacks it
+const dimension = 1024; // 4 kB: stored in TOAST, so the WAL of an update omits the vector if it is unchanged
 const request = '0190b2a4-0000-7000-8000-00000000abcd';
 
 const vector = `[${Array.from({ length: dimension }, (_, at) => (at % 7) / 8).join(',')}]`;

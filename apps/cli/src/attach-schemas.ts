@@ -84,7 +84,7 @@ export async function attachSchemas(
   const { schema: schemas, from, merge, fix, allowTrigger: allowTriggers } = given;
   const exclude = qualified(given.exclude, schemas);
   const request = { schemas, exclude, from, merge, fix, allowTriggers };
-  // The gateway compares the rows that several nodes have before it answers.
+  // A long deadline: if several nodes have rows, the gateway compares these rows before it answers.
   const plan = await cli.client.collections.planSchemas(request, { deadlineMs: 3_600_000 });
   const obstacles = [
     ...(plan.refusals.length === 0 ? [] : [refusalsText(plan.refusals)]),

@@ -1,7 +1,7 @@
 /**
  * The services that every command uses: the client for the gateway, output, prompts, and waiting for jobs. Commands
- * print only through this class, so that `--json` holds everywhere and no control character reaches a terminal. Results
- * go to standard output, and everything else to standard error.
+ * print only through this class, so that `--json` applies to all output and no control character reaches a terminal.
+ * Results go to standard output, and everything else to standard error.
  */
 import { once } from 'node:events';
 import type { Settings } from '#core/platform/config/settings.ts';
@@ -28,7 +28,7 @@ interface Page<Row> {
   readonly unreachable?: readonly string[];
 }
 
-/** The longest delay that a timer of Node accepts. */
+/** The longest delay that a Node.js timer accepts. */
 const foreverMs = 2 ** 31 - 1;
 
 export class Cli {
@@ -37,7 +37,7 @@ export class Cli {
   readonly signal: AbortSignal;
   /** The job that the command waits for. */
   jobId: string | undefined;
-  /** After `--timeout`, the command has this time to clean up. */
+  /** How long the command may clean up after `--timeout` has expired, before the process exits. */
   graceMs = 1000;
   #settings: Settings | undefined;
   #client: PgquorumClient | undefined;
@@ -77,7 +77,7 @@ export class Cli {
     return (this.#client ??= this.connect({ signal: this.signal }));
   }
 
-  /** Another client for the same gateway, for example one that keeps working after `--timeout`. */
+  /** Creates another client for the same gateway, for example one that keeps working after `--timeout`. */
   connect(more: { readonly signal?: AbortSignal; readonly retries?: number } = {}): PgquorumClient {
     const { url } = this;
     if (!/^https?:\/\/[^@]+$/.test(url) || !URL.canParse(url))
@@ -112,7 +112,7 @@ export class Cli {
     if (!this.#write(value, text)) await once(process.stdout, 'drain', { signal: this.signal });
   }
 
-  /** As `stream`, for a value that is JSON text already. */
+  /** Like `stream`, but for a value that is already JSON text. */
   async streamJson(json: string): Promise<void> {
     if (!process.stdout.write(`${oneLine(json)}\n`))
       await once(process.stdout, 'drain', { signal: this.signal });
@@ -188,8 +188,8 @@ export class Cli {
   }
 
   /**
-   * Like `follow`, but it always waits. Ctrl-C cancels the job, and a second one ends the command at once. `ofJob`
-   * builds the result if the API key may not read the job's own result.
+   * Like `follow`, but waits even with `--no-wait`. Ctrl-C cancels the job, and a second Ctrl-C ends the command at
+   * once. `ofJob` builds the result if the API key may not read the job's own result.
    */
   async resultOf<Result>({ job: { id } }: StartedJob, ofJob?: (job: Job) => Result): Promise<Result> {
     const cancel = (): void =>

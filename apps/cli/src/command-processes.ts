@@ -1,7 +1,8 @@
 /**
- * Sends signals to all processes of a command. The command leads a session and a process group, but its children may
- * leave both, as `timeout` and daemons do. On Linux, the children are found in /proc by their session, or by an
- * environment variable that they inherit. Other systems have no /proc, so only the group gets the signal there.
+ * Sends signals to all processes of a command. The command's first process is the leader of a session and of a process
+ * group, but its children may leave the group or the session, as `timeout` and daemons do. On Linux, the children are
+ * found in /proc by their session, or by an environment variable that they inherit. Other systems have no /proc, so
+ * only the group gets the signal there.
  */
 import { existsSync, readdirSync, readFileSync } from 'node:fs';
 
@@ -30,7 +31,10 @@ export function terminateAll(command: CommandProcesses): void {
   for (const id of [-command.leader, ...outside.map(({ pid }) => pid)]) signalProcess(id, 'SIGTERM');
 }
 
-/** Repeats until it finds no new process, because a process may start another one before the signal arrives. */
+/**
+ * Sends SIGKILL to all processes of the command. Repeats until no new process is found, because a process may start
+ * another one before the signal arrives.
+ */
 export function killAll(command: CommandProcesses): void {
   signalProcess(-command.leader, 'SIGKILL');
   const killed = new Set<number>();

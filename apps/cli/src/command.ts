@@ -1,8 +1,9 @@
 /**
  * How a command is declared. Parsing, help, completion and docs/reference/commands.md follow from the declaration.
  *
- * Every file in commands/ is loaded at each start, so it imports only light code: the files of this folder, and
- * types. `run` imports everything else when it needs it, with `await import(…)`. catalog.ts lists the commands.
+ * Every file in commands/ is loaded at each start, so such a file may import only code that loads quickly: the files of
+ * this folder, and types. `run` imports everything else when it needs it, with `await import(…)`. catalog.ts lists the
+ * commands.
  */
 import type { Cli } from './cli.ts';
 import type { Given, Options } from './options.ts';

@@ -1,4 +1,7 @@
-/** Finds the words that may follow in a command line. The scripts of `pgquorum completion` ask for them. */
+/**
+ * Finds the words that may follow in a command line. The shell scripts that `pgquorum completion` prints use these
+ * words as candidates.
+ */
 import { Cli, type FrameOptions } from './cli.ts';
 import { nameOf, type Command } from './command.ts';
 import { namesOf } from './failure.ts';
@@ -49,7 +52,8 @@ async function candidates(catalog: Catalog, before: readonly string[], typed: st
 /** The last word is the one at the cursor. Returns a line for each candidate: the word, a tab, and its meaning. */
 export async function completions(catalog: Catalog, words: readonly string[]): Promise<string> {
   const typed = words.at(-1) ?? '';
-  // Passes only plain words to the shell: some candidates come from the gateway's address, which is not trusted.
+  // Passes only plain words to the shell: collection and node names come from the server at the gateway's address, and
+  // that server is not trusted.
   const fitting = (await candidates(catalog, words.slice(0, -1), typed)).filter(
     ([word]) => word.startsWith(typed) && /^[\w-]+$/.test(word),
   );

@@ -23,7 +23,7 @@ export class CommandError extends Error {
   }
 }
 
-/** The arguments are wrong. Without a hint, the message names the help of the command. */
+/** An error for wrong arguments. Without `hint`, the user is pointed to the help of the command. */
 export const usageError = (detail: string, hint?: string): CommandError =>
   new CommandError('usage', detail, { hint, exitCode: exitCodes.usage });
 

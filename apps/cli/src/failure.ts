@@ -21,7 +21,9 @@ const lateCodes = new Set(['connection_failed', 'deadline_exceeded', 'timeout', 
 export const exitCodeOf = (code: string): number =>
   lateCodes.has(code) ? exitCodes.notInTime : exitCodes.failed;
 
-/** The detail of a `_not_found` error often has only the name of the object, so this makes a sentence of it. */
+/**
+ * The detail of a `_not_found` error often has only the name of the object, so this function appends "does not exist".
+ */
 export const sentenceOf = ({ code, detail }: Pick<Failure, 'code' | 'detail'>): string =>
   code.endsWith('_not_found') && /^(dead letter|\w+) (".*"|\S+)$/.test(detail)
     ? `${detail} does not exist`

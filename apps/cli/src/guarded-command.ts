@@ -1,6 +1,6 @@
 /**
  * Runs a command in a session of its own, for as long as a lease is held. All child processes of the command are killed
- * when the command or this process ends. A watchdog (watchdog.ts) does that, also if this process is frozen.
+ * when the command or this process ends. A watchdog (watchdog.ts) kills them, even if this process is frozen.
  */
 import { spawn } from 'node:child_process';
 import { randomUUID } from 'node:crypto';
@@ -66,8 +66,8 @@ export async function runGuarded(
 async function watch(command: CommandProcesses, permit: Permit, exited: Promise<unknown>): Promise<boolean> {
   const deadline = (): string => String(machineMs() + permit.remainingMs);
   const program = fileURLToPath(new URL('watchdog.js', import.meta.url));
-  // The watchdog gets an empty environment, so it inherits no run id. If this process is itself part of a guarded
-  // command, the watchdog is then not killed with that outer command.
+  // The watchdog gets an empty environment, so it does not inherit LEASE_RUN_ID. This process may itself be part of an
+  // outer guarded command, and all processes with that command's run id are killed when it ends.
   const watchdog = spawn(process.execPath, [program, String(command.leader), command.runId, deadline()], {
     env: {},
     stdio: ['pipe', 'pipe', 'inherit'],

@@ -73,7 +73,7 @@ async function run({ command, path, given }: Call): Promise<number> {
     const late = new CommandError('timeout', detail, { exitCode: exitCodes.notInTime });
     const giveUp = (): void => {
       over.abort(late);
-      // Work on the databases ignores the signal, so the process exits after the grace time.
+      // Commands that connect to the databases directly ignore the abort signal, so force an exit after `graceMs`.
       timer = setTimer(() => void report(late).then((code) => process.exit(code)), cli.graceMs);
     };
     timer = setTimer(giveUp, given.timeout);
@@ -90,8 +90,8 @@ async function run({ command, path, given }: Call): Promise<number> {
 }
 
 /**
- * Enables Node's compile cache for the code that is loaded after this call. The cache is in the user's own folder:
- * Node's default is in the temporary folder, where another user could plant code.
+ * Enables the Node.js compile cache for the code that is loaded after this call. The cache is in the user's own folder:
+ * the default place is the temporary folder, where another user could plant code.
  */
 function keepCompiledCode(): void {
   try {
@@ -99,7 +99,7 @@ function keepCompiledCode(): void {
       join(process.env['XDG_CACHE_HOME'] ?? join(homedir(), '.cache'), 'pgquorum/compiled'),
     );
   } catch {
-    // The user has no home folder, so each start compiles.
+    // The user has no home folder. Run without the cache, which only makes each start slower.
   }
 }
 

@@ -12,7 +12,10 @@ export interface Option<Value> {
   readonly isRequired?: boolean;
   /** The value if the option is missing. */
   readonly fallback: Value;
-  /** Parses the value. Throws an error that says what to write instead. `before` is set if the option is repeated. */
+  /**
+   * Parses the value. Throws an error that says what to write instead. If the option is repeated, `before` is its value
+   * so far.
+   */
   read(text: string, before: unknown): Value;
 }
 
@@ -83,7 +86,7 @@ export function readDuration(given: string): number {
   return Math.round(Number(number) * unitsMs[unit as keyof typeof unitsMs]);
 }
 
-/** In milliseconds. */
+/** An option for a duration such as `30s`. Its parsed value is in milliseconds. */
 export const duration = (about: string): Optional<number> => option('time', about, readDuration);
 
 /** Reads a file for `@file`, and standard input for `@-`. This keeps secrets out of the command line. */
@@ -110,7 +113,7 @@ function readJson(given: string): unknown {
   return value;
 }
 
-/** `name=value`, where the value may be `@file`. */
+/** Parses `name=value`, where the value may be `@file`. */
 export function readPair(given: string): readonly [name: string, value: string] {
   const [, name, value] = /^([^=:/]+)=(.+)$/s.exec(given) ?? [];
   if (name === undefined || value === undefined)
@@ -141,7 +144,7 @@ export const withDefault = <Value>(base: Optional<Value>, given: string): Option
     fallback: base.read(given, undefined),
   }) as Option<Value>;
 
-/** The option may be given several times. */
+/** Allows an option to be given several times. Its value is then a list. */
 export const repeated = <Value>(base: Optional<Value>): Optional<Value[]> => ({
   ...base,
   about: `${base.about} (repeatable)`,

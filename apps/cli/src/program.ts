@@ -47,7 +47,8 @@ export function parse(catalog: Catalog, args: readonly string[]): Parsed {
     });
     parser.action(() => {
       refuseUnknown(parser, command, path);
-      // A command to run must follow `--`. Otherwise one of its options could be mistaken for an option of pgquorum.
+      // A user's command that pgquorum runs, such as a migration, must follow `--`. Otherwise one of its options could
+      // be mistaken for an option of pgquorum.
       const words = /command\.{3}.$/.test(command.use) ? (parser.processedArgs.at(-1) as string[]) : [];
       if (words.length > 0 && args.at(-words.length - 1) !== '--')
         throw usageError('the command must follow --', helpHint(path));
@@ -67,7 +68,7 @@ export function parse(catalog: Catalog, args: readonly string[]): Parsed {
   return parsed;
 }
 
-/** Every command accepts `--yes`, so that a script need not know which ones ask. */
+/** Every command accepts `--yes`, so that a script need not know which commands ask for confirmation. */
 const optionsOf = (command: Command): (readonly [string, Option<unknown>])[] => [
   ...new Map([...Object.entries({ ...globalOptions, yes }), ...ownOptions(command)]),
 ];
@@ -111,7 +112,7 @@ function refuseUnknown(parser: Parser, command: Command, path: readonly string[]
   throw usageError(`there is no command ${[...path, word].join(' ')}`, `${suggestion}${helpHint(path)}`);
 }
 
-/** Undefined for a group that has nothing to run. */
+/** Returns undefined if the command only groups subcommands, and has no `run` of its own. */
 function callOf(parser: Parser, command: Command, path: readonly string[]): Call | undefined {
   if (command.run === undefined) return undefined;
   const values = parser.optsWithGlobals();

@@ -32,7 +32,10 @@ export class Progress implements Disposable {
     this.#nextAtMs = monotonicMs() + (this.#hasBar ? 0 : lineEveryMs);
   }
 
-  /** May be called often. Estimates the rate and the time left if they are missing. `state` replaces the numbers. */
+  /**
+   * May be called often. Estimates the rate and the time left if `given` lacks them. If `state` is set, it is shown
+   * instead of the numbers.
+   */
   update(given: JobProgress, state?: string): void {
     const nowMs = monotonicMs();
     const secondsLeft = this.#timeLeft.seconds(given.done, given.total ?? 0, nowMs) ?? undefined;

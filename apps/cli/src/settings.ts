@@ -41,8 +41,8 @@ export const isInEnvironment = (name: string): boolean => (process.env[name] ?? 
 
 /**
  * Writes settings to the settings file, and removes those that are undefined. Other settings and comments stay. The
- * file contains secrets, so other users get no read access. If only its owner and its group could read it before, they
- * still can.
+ * file contains secrets, so other users get no read access. An existing file keeps its mode if that mode allows access
+ * only to the owner and the group.
  */
 export function changeSettingsFile(changes: Readonly<Record<string, unknown>>): void {
   const before = statSync(settingsFile, { throwIfNoEntry: false });

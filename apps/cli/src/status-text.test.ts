@@ -31,7 +31,7 @@ const unreachable = (node: string): HealthProblem =>
     ],
   });
 
-/** Each has a cause of its own. */
+/** Makes `count` problems, each with a different cause. */
 const others = (count: number, words: number): HealthProblem[] =>
   Array.from({ length: count }, (_, at) => {
     const text = `${'x'.repeat(at + 1)} ${'word '.repeat(words)}`;

@@ -23,7 +23,7 @@ export interface Status {
   readonly readOnly?: readonly string[];
 }
 
-/** A screen has 24 lines. The prompt and a warning take two of them. */
+/** A screen has 24 lines. Two of them are left for the shell prompt and a possible warning. */
 const linesMax = 22;
 
 const namesMax = 3;

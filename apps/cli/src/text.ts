@@ -14,13 +14,13 @@ const placeholders = /[\uFDD0-\uFDD5]/g;
 const style = (at: number) => (text: string) => `${String.fromCodePoint(0xfdd0 + at)}${text}\uFDD0`;
 export const [bold, dim, red, green, yellow] = [style(1), style(2), style(3), style(4), style(5)];
 
-/** The state of a node, an edge, a shard or a job, in a color that says how good it is. */
+/** The state of a node, an edge, a shard or a job, colored green, yellow or red by its severity. */
 export function stateText(state: string): string {
   if (/^(healthy|alive|up|active|done)$/.test(state)) return green(state);
   return /^(unavailable|down|failed)$/.test(state) ? red(state) : yellow(state);
 }
 
-/** Control characters, and those that change the direction of writing. */
+/** Control characters, and the Unicode characters that change the direction of text. */
 const controls = /[\p{Cc}\u202A-\u202E\u2066-\u2069]/gu;
 const escaped = (one: string): string => `\\u${one.charCodeAt(0).toString(16).padStart(4, '0')}`;
 
@@ -98,7 +98,7 @@ export function shortened(text: string, width: number): string {
   return `${kept}…${kept.search(placeholders) < 0 ? '' : '\uFDD0'}`;
 }
 
-/** Breaks the text into lines of the width, between words. */
+/** Wraps the text between words, into lines of at most `width` columns. */
 export function folded(text: string, width: number): string[] {
   const lines: string[] = [];
   for (const word of text.trim().split(/ +/)) {

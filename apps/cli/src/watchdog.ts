@@ -1,10 +1,11 @@
 /**
- * Main file of the process that ends a guarded command (guarded-command.ts). It is a process of its own, so
- * that it also works while `pgquorum` is frozen, and after it was killed.
+ * Main file of the process that ends a guarded command (guarded-command.ts). It is a process of its own, so that it
+ * also works while `pgquorum` is frozen, and after it was killed.
  *
- * Its arguments are the leader and the run id of the command, and a deadline. Each line of its input is a new deadline.
- * At the deadline, the command gets SIGTERM, and a little later SIGKILL. At the end of the input, it gets SIGKILL at
- * once. If the deadline has passed, the watchdog prints a line before it sends the first signal.
+ * Its arguments are the pid of the command's first process, the command's run id, and a deadline. Each line of its
+ * input is a new deadline. At the deadline, the command gets SIGTERM, and a little later SIGKILL. When the input
+ * closes, the command gets SIGKILL at once. If the deadline has passed, the watchdog prints a line before it sends the
+ * first signal.
  */
 import { writeSync } from 'node:fs';
 import { createInterface } from 'node:readline';

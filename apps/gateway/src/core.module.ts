@@ -1,4 +1,7 @@
-/** The parts of the core that several features use. They know nothing of Nest, and are constructed here. */
+/**
+ * Provides the classes of libs/core that several features use. They do not depend on Nest, so this file constructs
+ * them.
+ */
 import {
   Global,
   Module,
@@ -42,7 +45,9 @@ export interface AppParts {
   readonly aliases: Aliases;
   readonly metrics: GatewayMetrics;
   readonly logger: Logger;
-  /** Only if `pgquorum up` runs this gateway beside embedded nodes. */
+  /**
+   * Asks `pgquorum up` to list, stop or start the embedded nodes. Set only if it has started this gateway with them.
+   */
   readonly supervisor?: AskSupervisor | undefined;
 }
 

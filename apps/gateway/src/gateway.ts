@@ -36,8 +36,8 @@ export interface Gateway extends Pick<OpenNodes, 'tooOld'> {
   readonly grpcPort: number;
   readonly routes: readonly ServedRoute[];
   /**
-   * Goes on serving while transactions are open, for at most `graceMs`, and rolls back the rest. Then finishes running
-   * requests, and closes the connections to the nodes.
+   * Goes on serving while transactions are open, for at most `graceMs`, and rolls back those that are still open. Then
+   * finishes running requests, and closes the connections to the nodes.
    */
   close(options?: { readonly graceMs: number }): Promise<void>;
 }

@@ -1,6 +1,6 @@
 /**
- * Entry of the gateway. The compile cache makes a start a quarter faster. It must be enabled before other modules are
- * loaded.
+ * Entry point of the gateway. Node's compile cache makes the start about 25% faster. The cache must be enabled before
+ * other modules are loaded.
  */
 import module from 'node:module';
 import { isNodeNewEnough } from '#core/platform/node-version.ts';

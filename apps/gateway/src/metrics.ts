@@ -309,7 +309,8 @@ class StatusMetrics {
     }
     this.#up.reset();
     for (const { name, zone, facts } of reports) this.#up.set({ node: name, zone }, facts === null ? 0 : 1);
-    // Reports retained WAL per slot. The metrics per edge are missing while the target is down, when WAL piles up.
+    // Report retained WAL per replication slot. The metrics per edge are not enough: they are missing while the target
+    // is down, which is when WAL piles up.
     this.#kept.reset();
     for (const { name: node, facts } of reports)
       for (const { name: slot, kept } of facts?.slots ?? [])

@@ -10,7 +10,9 @@ import type { PgquorumError } from '#core/platform/errors/error.ts';
 
 export interface OpenNodes {
   readonly nodes: Nodes;
-  /** Resolves if the cluster gets a version that this program does not know. The gateway then serves no request. */
+  /**
+   * Resolves if the cluster version is raised beyond what this program supports. The gateway then serves no request.
+   */
   readonly tooOld: Promise<PgquorumError>;
   close(): Promise<void>;
 }

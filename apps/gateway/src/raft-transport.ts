@@ -2,8 +2,8 @@
  * Carries Raft messages over gRPC, for programs that embed RaftNode. Each node keeps one stream open to each other
  * node.
  *
- * Whoever reaches the port can speak for any member. So listen on a loopback or private address, or pass credentials
- * that check the certificates of clients.
+ * Whoever reaches the port can send messages in the name of any Raft member. So listen on a loopback or private
+ * address, or pass credentials that check the certificates of clients.
  */
 import type * as Grpc from '@grpc/grpc-js';
 import type { NodeId } from '#core/raft/core/quorum.ts';
@@ -14,7 +14,7 @@ import { decode, encode } from '#core/raft/wire.ts';
 export interface GrpcRaftOptions {
   /** Host and port of this node. */
   readonly listen: string;
-  /** Host and port of each other member. It may change while the group changes. */
+  /** Host and port of each other Raft member. The result may change when members join or leave. */
   readonly members: () => ReadonlyMap<NodeId, string>;
   readonly serverCredentials?: Grpc.ServerCredentials;
   readonly clientCredentials?: Grpc.ChannelCredentials;
@@ -25,7 +25,7 @@ interface Stream {
   isFull: boolean;
 }
 
-/** Snapshots can be large. */
+/** No limit on the message size, because Raft snapshots can be large. */
 const sizes = { 'grpc.max_receive_message_length': -1, 'grpc.max_send_message_length': -1 };
 const send = {
   path: '/pgquorum.v1.Raft/Send',
@@ -71,7 +71,7 @@ export class GrpcRaftTransport implements RaftTransport {
     this.#server = server;
   }
 
-  /** Messages are dropped while a node does not read. Raft resends those that matter. */
+  /** Drops a message if the stream to its receiver is full. Raft resends the messages that matter. */
   send(envelopes: readonly Envelope[]): void {
     for (const envelope of envelopes) {
       const stream = this.#streams.get(envelope.to) ?? this.#open(envelope.to);
@@ -87,7 +87,7 @@ export class GrpcRaftTransport implements RaftTransport {
     return Promise.resolve();
   }
 
-  /** If a stream fails, the next message opens another one. */
+  /** Opens a stream to the node. A stream that fails is discarded, and the next message opens a new one. */
   #open(node: NodeId): Stream | undefined {
     const address = this.#options.members().get(node);
     if (address === undefined || this.#grpc === undefined) return undefined;

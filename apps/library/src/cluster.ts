@@ -36,7 +36,10 @@ export class Cluster extends Replicator {
     return (await this.running()).operations.control.topology({}, ownCall);
   }
 
-  /** Resolves when there is a leader and no change is under way. Throws `timeout` with the reasons. */
+  /**
+   * Resolves when there is a leader and no change of the topology is under way. If the time runs out, throws `timeout`
+   * with the reasons why the cluster is not stable.
+   */
   async waitForStable({ signal, ...query }: StableOptions = {}): Promise<
     LeaderView & { readonly index: number }
   > {

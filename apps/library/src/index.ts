@@ -1,6 +1,6 @@
 /**
  * The public interface of the package: `import { … } from 'pgquorum'`. Exports the same code that the applications run:
- * algorithms that need no connections, processes or settings, and the whole replication as a class.
+ * algorithms that need no connections, processes or settings, and classes that embed replication in a program.
  */
 export { PgquorumError } from '#core/platform/errors/error.ts';
 export { GCounter } from '#core/model/crdt/counters.ts';

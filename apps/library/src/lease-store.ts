@@ -5,7 +5,7 @@ import { PgquorumError } from '#core/platform/errors/error.ts';
 import { settingsOf, type ReplicaAddress, type ReplicationConfig } from './replication-config.ts';
 
 export interface LeaseStoreConfig {
-  /** Any one node of the cluster is enough. */
+  /** Addresses of nodes. One is enough, because each node knows the addresses of the others. */
   readonly nodes: readonly ReplicaAddress[];
   readonly cluster?: string;
   /** The holder's name, shown to people and used in transfers. Default: the host name and the process id. */

@@ -12,7 +12,7 @@ export interface ReplicaAddress {
 }
 
 export interface ReplicationConfig {
-  /** Either this or `discovery`. For a cluster that exists, any one of its nodes is enough. */
+  /** The addresses of the nodes. Set either `nodes` or `discovery`. For an existing cluster, one node is enough. */
   readonly nodes?: readonly ReplicaAddress[];
   /** Finds the nodes in DNS. */
   readonly discovery?: {
@@ -77,7 +77,7 @@ const withoutUndefined = (given: Readonly<Record<string, string | undefined>>): 
 export const loggerOf = (app: string, { onLog }: ReplicationConfig, { logLevel }: Settings): Logger =>
   createLogger({ app, level: logLevel, ...(onLog === undefined ? {} : { write: onLog }) });
 
-/** Throws if Node is too old for the class. The pure algorithms of this package also run on older versions. */
+/** Throws if Node.js is too old for the class `className`. The package's pure algorithms also run on older versions. */
 export function requireRuntime(className: string): void {
   const [major = 0, minor = 0] = process.versions.node.split('.').map(Number);
   if (major < 22 || (major === 22 && minor < 15))

@@ -24,7 +24,9 @@ import {
 
 export interface VectorEntry {
   readonly id: string;
-  /** Numbers, or another form from docs/guides/search.md. Null: searches do not find the entry. */
+  /**
+   * An array of numbers, or another form from docs/guides/search.md. If null, vector searches do not find the entry.
+   */
   readonly embedding?: unknown;
   readonly metadata?: Readonly<Record<string, unknown>>;
   readonly model?: string;
@@ -35,9 +37,9 @@ export interface WriteOptions {
   readonly consistency?: 'one' | 'quorum' | 'all';
   readonly timeoutMs?: number;
   readonly coordinator?: 'primary' | 'nearest';
-  /** Repeated writes with the same key count as one write, also through another process. */
+  /** Writes with the same idempotency key count as one write, even if different processes send them. */
   readonly idempotencyKey?: string;
-  /** Pass true if the key may have been used before. The key is then looked up on all nodes, not only on one. */
+  /** Pass true if the idempotency key may have been used before. It is then looked up on all nodes, not only on one. */
   readonly isRetry?: boolean;
   /** The write fails with `fenced` unless this lease is still held. */
   readonly lease?: Pick<LeaseInfo, 'resource' | 'epoch'>;
@@ -66,8 +68,8 @@ export interface RemoveOptions {
   /** The node cannot be reached and will not come back. */
   readonly lost?: boolean;
   /**
-   * With `lost`: removes the node although something still answers at its address. Pass the field `answer` of the error
-   * `node_answers`.
+   * With `lost`: removes the node although a server still answers at its address. Without `despite`, that case fails
+   * with the error `node_answers`. Pass the field `answer` of that error.
    */
   readonly despite?: string;
   /** With Kafka: also delete the topics of the node. */
@@ -163,7 +165,9 @@ export class Replicator {
     return result;
   }
 
-  /** An invalid entry gets an error of its own. The others are written atomically on each node. */
+  /**
+   * Returns one result per entry. An invalid entry gets an error; the valid ones are written atomically on each node.
+   */
   async writeBatch(
     entries: readonly VectorEntry[],
     { collection, idempotencyKey, isRetry, lease, ...options }: WriteOptions,

@@ -1,6 +1,6 @@
 /**
- * Transactions for a program that can connect to the nodes itself. It runs the coordinator of the gateway, and retries
- * by the rules of the client. It starts no replicator.
+ * Transactions for a program that connects to the nodes directly. It runs the same transaction coordinator as the
+ * gateway, and retries by the same rules as libs/client. It starts no replicator.
  */
 import { fenceText } from '#core/cluster/topology/door.ts';
 import type { CommitCall } from '#core/data/door.ts';
@@ -96,10 +96,10 @@ export class ShardTransaction extends Transaction {
     sequences.set(this, sequence);
   }
 
-  /** As `execute`, but refuses keys of another shard, and limits a delete by filter to this one. */
+  /** Like `execute`, but refuses keys outside `shard`, and limits a delete by filter to `shard`. */
   executeOnShard(shard: number, operation: TransactionOperation): Promise<OperationResult> {
     const sequence = sequences.get(this)!;
-    // An undefined shard becomes NaN. Otherwise a delete by filter would apply to all shards.
+    // Pass NaN if an untyped caller omits `shard`. With undefined, a delete by filter would apply to all shards.
     return sequence.add(() => sequence.steps.execute(operation, shard ?? Number.NaN));
   }
 }
@@ -131,8 +131,8 @@ export class TransactionCoordinator {
   }
 
   /**
-   * Repeats the commit until its outcome is known. After `write_outcome_unknown`, call it again: with the id of the
-   * transaction, any process can do that.
+   * Commits, and retries until the outcome is known. If it throws `write_outcome_unknown`, call it again. Any process
+   * can do that with the id of the transaction.
    */
   async commit(
     transaction: Transaction | string,
@@ -156,7 +156,7 @@ export class TransactionCoordinator {
     await (await this.#open()).transactions.rollback(id, caller);
   }
 
-  /** Runs the operations and commits. It is retried with an idempotency key. */
+  /** Runs the operations in one transaction and commits. Retries use an idempotency key, so it commits at most once. */
   async run(
     given: readonly TransactionOperation[],
     options: CommitOptions = {},

@@ -1,4 +1,4 @@
-/** The loop that writes the archives of a node. */
+/** The loop that archives the changes of a node in files, for point-in-time restore. */
 import { runArchives } from '#core/backup/door.pg.ts';
 import type { Schedule } from '#core/platform/loops.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';

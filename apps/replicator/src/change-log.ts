@@ -96,7 +96,9 @@ type BrokenOff = Parameters<NonNullable<KafkaObserver['brokenOff']>>[0];
 
 const kafkaOf = ({ settings }: Replication) => kafkaAddress(settings);
 
-/** Identifies the row of pgquorum.source that stores why Kafka fails. The health report reads it from there. */
+/**
+ * Identifies the row of pgquorum.source in which a Kafka failure is stored. The health report reads the failure there.
+ */
 interface Source {
   readonly control: Pick<pg.Client, 'query'>;
   readonly origin: number;
@@ -163,7 +165,10 @@ export async function openReader(
   );
 }
 
-/** Saves the topic's identity beside the positions, before the first batch of that topic is applied. */
+/**
+ * Wraps the reader so that the topic's generation is saved before the first batch is applied. The generation identifies
+ * the topic to which the stored read positions belong.
+ */
 function savingGeneration(
   reader: KafkaLogReader,
   keep: (generation: string) => Promise<void>,
@@ -183,7 +188,7 @@ function savingGeneration(
   };
 }
 
-/** Returns a new position in the origin's log from which the edge can continue after it lost the old one. */
+/** Returns a new position in the origin's change log, from which an edge can continue after its position was lost. */
 export function notePosition(
   replication: Replication,
   edge: { origin: ClusterNode; target: ClusterNode; source: SourceState },
@@ -196,7 +201,7 @@ export function notePosition(
   return pinTopicPosition(origin, end, wait);
 }
 
-/** Opens the origin's own topic, to publish it in another format. */
+/** Opens a reader of the origin's Kafka topic, to publish its changes again in another format. */
 export function openTopic(
   replication: Replication,
   origin: ClusterNode,
@@ -278,7 +283,8 @@ async function endOfTopic(
     try {
       return await reader.hasTransaction({ from, until: positions, signal: AbortSignal.any([signal, late]) });
     } catch (cause) {
-      // If in doubt, return true, so that the caller keeps waiting. The edge itself reports a lost position.
+      // After a timeout or a lost position, assume that a transaction remains, so that the caller keeps waiting. The
+      // edge that reads this topic reports a lost position itself.
       if (late.aborted || hasCode(cause, 'position_lost')) return true;
       throw cause;
     } finally {

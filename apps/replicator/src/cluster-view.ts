@@ -27,7 +27,7 @@ export class ClusterView {
       poolMax: 1,
       application: 'pgquorum watch',
       onlyWatches: true,
-      // A node is probed by the replicators of its peers (see `guardiansOf`), and by that of the leader.
+      // A node is probed by the replicators of its peers (see `guardiansOf`), and by the replicator of the leader.
       watches: (name, known) =>
         [...members].some(({ raft }) => raft.isLeader) ||
         (settings.replicatorNodes?.some((own) => own === name || guardiansOf(known, own).includes(name)) ??
@@ -39,8 +39,8 @@ export class ClusterView {
       lend: (address) => [...members].flatMap((member) => member.lend(address) ?? [])[0],
     });
     this.nodes.onChange(nodesChanged);
-    // Reading the status of all nodes is the most expensive query. Several loops need it, but one result per two
-    // heartbeats is enough for them.
+    // Reading the status of all nodes is the most expensive query. Several loops need that status, so they share one
+    // result for almost two heartbeat intervals.
     this.board = new StatusBoard(this.nodes, settings, 1.8 * settings.heartbeatIntervalMs);
   }
 

@@ -8,7 +8,10 @@ import type { Replication } from './tokens.ts';
 
 type EdgeLoop = (schedule: Schedule, origin: ClusterNode, target: ClusterNode) => Promise<void>;
 
-/** How often an idle edge writes its progress. This is less than the heartbeat interval, so no heartbeat is delayed. */
+/**
+ * How often an idle edge stores its position. This is shorter than the default heartbeat interval, so that the arrival
+ * of each heartbeat is recorded without delay.
+ */
 const idleProgressMs = 900;
 
 export const applyChanges =
@@ -76,8 +79,8 @@ export const copyMissed =
   };
 
 /**
- * Retries parked changes, which could not be applied when they arrived. This is a separate loop, because it also works
- * while their origin is down.
+ * Retries parked changes, which could not be applied when they arrived. This is a separate loop, because the retries
+ * must continue while the origin of the changes is down.
  */
 export const applyParked =
   ({ settings, log, nodes, logger }: Replication) =>

@@ -88,7 +88,10 @@ async function publish(client: pg.Client, logger: Logger): Promise<void> {
   }
 }
 
-/** Updates a collection for its current partitions. Uses a separate session, because that may take long. */
+/**
+ * Adapts a collection to the current partitions of its table. Uses a separate session, because the update may take
+ * long.
+ */
 async function follow(address: ClusterNode['address'], collection: string, logger: Logger): Promise<void> {
   try {
     await withConnection(address, { application: 'pgquorum partitions' }, (client) =>

@@ -42,7 +42,7 @@ export const maintainIndexes =
     );
 
 export function checkIndexes(r: Replication): (schedule: Schedule, node: ClusterNode) => Promise<void> {
-  /** Node and index -> the time of the next check after a failure. */
+  /** For each index whose check or rebuild has failed: the time of the next attempt. The key is `<node> <index>`. */
   const later = new Map<string, number>();
   return (schedule, node) =>
     NodeLock.hold(node.address, 'indexes', schedule, async (lock) => {
@@ -51,7 +51,7 @@ export function checkIndexes(r: Replication): (schedule: Schedule, node: Cluster
       await every(schedule, async () => {
         if (!isFirst && later.size === 0 && !(await checks.isAny(anyIndexDueSql))) return;
         await lock.check();
-        // Opens a new connection for each check, because it would be idle in between.
+        // Opens a new connection for each check, because a permanent connection would be idle most of the time.
         await withConnection(node.address, connection, (client) =>
           new IndexCheck(r, { node, client, later }).run(schedule.signal),
         );

@@ -15,10 +15,16 @@ export const endGoneLeases =
     await runLeaseReaper(node, store, schedule);
   };
 
-/** The TTL of these leases. With less than three seconds, a busy machine would lose them again and again. */
+/**
+ * The TTL of the leases that the loops below hold. With less than three seconds, a busy machine would lose its leases
+ * again and again.
+ */
 const ttlMsOf = ({ failureTimeoutMs }: Settings): number => Math.max(3000, failureTimeoutMs);
 
-/** Holds leases on behalf of SQL sessions. It is not restarted when nodes join or leave: it would lose the leases. */
+/**
+ * Holds leases on behalf of SQL sessions. This loop keeps running when nodes join or leave, because a restart would
+ * lose the leases.
+ */
 export const serveSqlHolders =
   (r: Replication) =>
   (schedule: Schedule, node: ClusterNode): Promise<void> =>
@@ -34,7 +40,10 @@ export const serveSqlHolders =
       schedule,
     );
 
-/** Holds the writer leases of a node's shards. It is not restarted when nodes join or leave: it would lose them. */
+/**
+ * Holds the writer leases of a node's shards. This loop keeps running when nodes join or leave, because a restart would
+ * lose the leases.
+ */
 export const writeShards =
   (r: Replication) =>
   (schedule: Schedule, node: ClusterNode): Promise<void> => {

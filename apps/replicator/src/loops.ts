@@ -52,7 +52,7 @@ interface Kind<On extends readonly Numbered[]> {
   readonly does: string;
   /** Set if the loop does not depend on the list of all nodes. It then keeps running when other nodes join or leave. */
   readonly alone?: true;
-  /** The kind is not started if this returns false. */
+  /** No loop of this kind is started if this function returns false. */
   readonly when?: (r: Replication) => boolean;
   readonly run: (r: Replication) => (schedule: Schedule, ...on: On) => Promise<void>;
 }
@@ -152,7 +152,7 @@ const ofNode: readonly Kind<[ClusterNode]>[] = [
   {
     name: 'identity',
     // The identity of a node rarely changes. But peers consider a node dead if it does not report for the failure
-    // timeout, so report at least three times within it.
+    // timeout, so the node reports at least three times per failure timeout.
     everyMs: (settings) =>
       Math.max(settings.heartbeatIntervalMs, Math.min(2000, settings.failureTimeoutMs / 3)),
     does: 'checks that the node still has the same database; otherwise the node takes a new number',
@@ -166,7 +166,8 @@ const ofNode: readonly Kind<[ClusterNode]>[] = [
     run:
       ({ settings: { heartbeatIntervalMs: everyMs, failureTimeoutMs } }) =>
       (schedule, node) =>
-        // The longest pause is capped, so that one late heartbeat does not make peers suspect the node.
+        // The pause between the heartbeats of an idle node stays well below the failure timeout, so that one late
+        // heartbeat does not make peers suspect the node.
         runHeartbeat(
           node.address,
           Math.max(everyMs, Math.min(2 * everyMs, 0.4 * failureTimeoutMs)),
@@ -334,7 +335,10 @@ const ofEdge: readonly Kind<[origin: ClusterNode, target: ClusterNode]>[] = [
   { name: 'resync', alone: true, everyMs: 1000, does: 'copies what the edge has missed', run: copyMissed },
 ];
 
-/** The key of a node includes its number, because its loops must restart when it takes a new number. */
+/**
+ * Identifies a node in the keys of loops. Includes the node number, because the loops of a node must restart when it
+ * gets a new number.
+ */
 export const keyOf = ({ name, number }: Numbered): string => `${name}=${number}`;
 
 export const servedOf = <T extends { readonly name: string }>(
@@ -342,7 +346,7 @@ export const servedOf = <T extends { readonly name: string }>(
   { replicatorNodes }: Settings,
 ): T[] => all.filter(({ name }) => replicatorNodes?.includes(name) ?? true);
 
-/** The loops that should run now. A loop that is running continues as long as its key is among them. */
+/** The loops that should run now, by key. A running loop continues as long as its key is in this map. */
 export function wantedLoops(r: Replication): Map<string, LoopOptions> {
   const { nodes, served } = r;
   const edges = served.flatMap((target) =>
@@ -428,8 +432,8 @@ function resolveConflicts({ nodes, view, settings, logger, metrics }: Replicatio
   // Chooses the primary as gateways do: the first live node in the shard's order.
   const placement = new ShardPlacement(nodes, settings);
   return async (schedule: Schedule, node: ClusterNode): Promise<void> => {
-    // Each node has resolver threads of its own. If a resolver hangs, its thread is ended, and this must not affect
-    // other nodes.
+    // Each node has resolver threads of its own. If a resolver hangs, its thread is ended, which must not affect the
+    // resolvers of other nodes.
     await using modules = new ResolverModules({
       folder: settings.resolversDir,
       timeoutMs: settings.resolverTimeoutMs,

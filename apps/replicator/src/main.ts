@@ -9,8 +9,8 @@ if (isNodeNewEnough()) {
 
   // Limits V8's young generation. Applied rows become garbage at once, and by default V8 lets 100 MB of them pile up
   // before it frees any (bench/large-transaction.bench.ts). Set these flags only after everything is loaded: V8 keeps
-  // the size that the young generation reached while loading. At its initial 1 MB, garbage collection would take a
-  // fifth of the time spent on applying changes.
+  // the size that the young generation reached while loading. If it stayed at its initial 1 MB, garbage collection
+  // would take a fifth of the time spent on applying changes.
   setFlagsFromString('--max-semi-space-size=8');
   setFlagsFromString('--semi-space-growth-factor=1');
 

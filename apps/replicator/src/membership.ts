@@ -128,7 +128,10 @@ export const rebalanceShards: NodeLoop = (r) => (schedule, node) =>
 
 /** The number of jobs that one process runs at once for one node. */
 const atOnceMax = 2;
-/** Other jobs may wait for an unreachable node until these jobs have removed it. So these have a limit of their own. */
+/**
+ * The kinds of jobs that remove nodes. They have a separate limit, because jobs that wait for an unreachable node could
+ * otherwise fill all of `atOnceMax` and block its removal.
+ */
 const awaited = [removeReplicaJob.kind, resizeJob.kind];
 const ofApplications = [deleteRowsJob.kind, patchRowsJob.kind];
 

@@ -13,7 +13,7 @@ import { REPLICATION, type Replication } from './tokens.ts';
 
 /**
  * On shutdown, the process ends after this time, even if loops still run. The apply workers (lanes) need at most 10 s
- * to finish. The next process applies what they did not finish.
+ * to finish. The next replicator process applies any changes that are left.
  */
 const stopWithinMs = 30_000;
 const yaml = existsSync('pgquorum.yaml') ? readFileSync('pgquorum.yaml', 'utf8') : undefined;
@@ -47,7 +47,7 @@ async function main(): Promise<void> {
   process.on('SIGTERM', () => stop('SIGTERM'));
   process.on('SIGINT', () => stop('SIGINT'));
   void replicator.get<Replication>(REPLICATION).tooOld.promise.then(({ code }) => stop(code, 1));
-  // The parent process that opened this channel has ended, and cannot stop this process any more.
+  // The IPC channel closes when the parent process ends. Stop then, because the parent can no longer stop this process.
   process.on('disconnect', () => stop('disconnect'));
   process.send?.({ kind: 'started' });
 }

@@ -54,8 +54,8 @@ export class StatusServer implements OnApplicationBootstrap, BeforeApplicationSh
 
   /**
    * The process is ready if it can serve at least one of its nodes or witnesses. For a node, that means that its
-   * heartbeat and its Kafka feed run, and that no resync is in progress. Other loops are listed but do not count,
-   * because they also wait for peers.
+   * heartbeat and its Kafka feed run, and that no resync is in progress. The answer also lists other loops that are not
+   * running. They do not affect readiness, because they may only be waiting for a peer.
    */
   async #ready(response: ServerResponse): Promise<void> {
     const { metrics, served, topology, settings } = this.#replication;

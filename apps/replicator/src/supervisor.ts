@@ -1,5 +1,5 @@
 /**
- * Starts, restarts and stops the loops of a replicator. When a node joins, leaves or takes another number, only two
+ * Starts, restarts and stops the loops of a replicator. When a node joins, leaves or gets a new node number, only two
  * kinds of loops are affected: those of that node, and those that depend on the list of all nodes. Replication between
  * the other nodes keeps running.
  */
@@ -32,7 +32,8 @@ export class Supervisor {
 
   start(): void {
     const r = this.#replication;
-    // The nodes that this process serves come first, because they are the nearest.
+    // The nodes to which this process can report that it runs. The nodes that it serves come first, because they are
+    // the nearest.
     const nodes = () => r.view.nodes.inOrder([...r.served, ...r.nodes].map(({ name }) => name));
     this.#reporter = new ProcessReporter({ application: 'replicator', nodes, logger: r.logger });
     this.#startLoops();
@@ -106,7 +107,8 @@ export class Supervisor {
 
   async #adopt({ nodes: found, removed, waiting, topology }: OpenedCluster): Promise<void> {
     const r = this.#replication;
-    // Keep the old object of an unchanged node, because loops use it as the key of their shared sessions.
+    // Keep the old object of an unchanged node, because the database sessions that loops share are looked up by the
+    // identity of its address object.
     const nodes = found.map((node) => r.nodes.find((old) => keyOf(old) === keyOf(node)) ?? node);
     const oldView = r.view;
     Object.assign(r, { removed, waiting, topology });
@@ -152,7 +154,7 @@ class Loop {
           logged = '';
         }
         const pauseMs = backoffMs(restartBackoff, pauses++);
-        // Log a repeated error only once; after that, at debug level.
+        // If the same error occurs again, log it only at debug level.
         const message = error instanceof Error ? error.message : String(error);
         const awaited = awaitedBy(error);
         logger[message === logged ? 'debug' : awaited === null ? 'error' : 'warn'](

@@ -37,7 +37,10 @@ function follow(r: Replication, { reports }: ClusterStatus): void {
   }
 }
 
-/** Adds to the metrics what edges have read, and how long they were held back, since the last call. */
+/**
+ * Returns a function that updates the metrics: how many bytes each edge has read since the last call, and how long the
+ * limiter has delayed the edge.
+ */
 function measuring({ view, limiters, metrics }: Replication): () => void {
   const measured = new Map<EdgeLimiter, { readonly spent: number; readonly heldMs: number }>();
   const nameOf = (number: number): string => view.nodes.nameOf(number);

@@ -25,16 +25,22 @@ export interface Replication {
   readonly limiters: Limiters;
   /** The Raft members that this process runs now. */
   readonly members: Set<ControlMember>;
-  /** The last write of each Raft member, by node name. A member that restarts recognizes its database by it. */
+  /**
+   * The nonce of the last write of each Raft member, by node name. After a restart, the member uses the nonce to check
+   * that its database has lost no write.
+   */
   readonly memories: Map<string, RaftMemory>;
-  /** The options with which this process found its cluster. */
+  /** The options with which this process has opened its cluster (`openCluster`). */
   readonly opening: InitOptions;
-  /** Call this if the nodes of the cluster, or their numbers, differ from `nodes`. */
+  /** Call this if the nodes of the cluster, or their node numbers, differ from `nodes`. */
   readonly nodesChanged: () => void;
-  /** The origins from which each served node replicates, by its name. Call `edgesChanged` after a change. */
+  /**
+   * Maps the name of each served node to the origins from which it replicates. Call `edgesChanged` after changing this
+   * map.
+   */
   readonly sources: Map<string, readonly WantedSource[]>;
   readonly edgesChanged: () => void;
-  /** Resolves if the cluster gets a version that this program does not know. All loops then stop. */
+  /** Resolves if the cluster version is raised to one that this release does not support. All loops then stop. */
   readonly tooOld: PromiseWithResolvers<PgquorumError>;
 
   // The fields below are replaced when the nodes of the cluster change (supervisor.ts).

@@ -1,6 +1,6 @@
 /**
- * Continuously compares a node's share of all shards, merges differences, and purges tombstones that all nodes have
- * merged.
+ * Anti-entropy. Each node takes a share of all shards: it compares their replicas, merges differences, and purges
+ * tombstones that all nodes have merged.
  */
 import { every, type Schedule } from '#core/platform/loops.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
@@ -19,7 +19,7 @@ export function verifyShards(r: Replication): (schedule: Schedule, me: ClusterNo
       await using checks = WorkChecks.on(me.address);
       const openedMs = new Map<string, number>();
       await every(schedule, async () => {
-        // The first round checks all collections, for the metrics.
+        // `openedMs` is empty in the first round. That round checks all collections, so that each gets its metrics.
         const areAllUp = openedMs.size > 0 && r.view.nodes.live.length === nodes.length;
         const share = areAllUp
           ? { place: nodes.findIndex(({ name }) => name === me.name), of: nodes.length }

@@ -24,7 +24,7 @@ const from = filters.collection
   );
 const changesMax = 100;
 const guide = 'guides/aliases.md';
-// The body names the collections, so the method checks the rights on them.
+// The collections are not named in the path, so the gateway method itself checks the caller's rights on them.
 const administers = { needs: ['collections:admin'], anywhere: true, repeatable: true, guide } as const;
 
 export const aliasOperations = operations('aliases', {

@@ -1,4 +1,4 @@
-/** Attaching all tables of schemas. */
+/** Operations that make all tables of a Postgres schema collections. */
 import { z } from 'zod';
 import { schemaRequest, tableActions, type SchemaPlan } from '#core/schema/door.ts';
 import { operations } from '../operation.ts';
@@ -44,7 +44,8 @@ const plan = shows<SchemaPlan>()(
     .meta({ id: 'SchemaPlan' }),
 );
 
-// Needs `cluster:admin`, because the nodes get functions and grants, and the plan names roles.
+// Needs `cluster:admin`, because attaching creates functions and grants on the nodes, and the plan shows the names of
+// database roles.
 const shared = {
   guide: 'guides/whole-database.md',
   needs: ['cluster:admin'],

@@ -22,7 +22,7 @@ const clashingRow = z
   .object({
     key: z.string(),
     node: z.string().describe('A node that has the row.'),
-    // A map of gRPC cannot hold a null.
+    // gRPC sends the row as JSON, because a protobuf map cannot hold null values.
     row: wire(z.record(z.string(), z.string().nullable()).describe('The value of each column, as text.'), {
       field: 'rowJson',
       as: z.unknown(),
@@ -53,7 +53,7 @@ const resolvedClash = shows<ResolvedClash>()(
 
 const byId = z.object({ id: z.string().regex(/^[0-9a-f]{16}$/) });
 
-// Resolving a clash may write rows of any collection.
+// Needs `cluster:admin`, because resolving a clash may write rows of any collection.
 const needs = ['cluster:admin'] as const;
 
 export const clashOperations = operations('clashes', {

@@ -215,7 +215,7 @@ const putResult = z.object({
 const unlessEmpty = (sent: object) => (Object.keys(sent).length === 0 ? undefined : sent);
 wire(changeRequest.shape.textSearch, { read: (sent: object) => unlessEmpty(sent) ?? null });
 wire(changeRequest.shape.embedder, { read: (sent: object) => unlessEmpty(sent) ?? null });
-// A gRPC message cannot distinguish an empty list from a missing one, so the list is wrapped.
+// A gRPC message cannot distinguish an empty list from a missing one, so the list is wrapped in a message.
 wire(changeRequest.shape.rangeFields, {
   as: z.object({ fields: z.array(z.string()) }).meta({ id: 'RangeFields' }),
   read: ({ fields }: { fields: string[] }) => fields,
@@ -403,7 +403,8 @@ export const collectionOperations = operations('collections', {
     http: 'POST /v1/collections/{name}/ddl',
     rpc: 'Collections/Ddl',
     client: { byHand: 'collections.ddl' },
-    // A default or a conversion in the statement can call any function with the rights of pgquorum's role.
+    // Needs `cluster:admin`, because a column default or a type conversion in the statement can call any function with
+    // the rights of pgquorum's role.
     needs: ['cluster:admin'],
     audit: { action: 'collections.ddl', fields: ['name'] },
     params: named,

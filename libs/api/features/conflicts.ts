@@ -205,7 +205,7 @@ export const conflictOperations = operations('conflicts', {
     http: 'POST /v1/conflicts/restore',
     rpc: 'Replication/RestoreConflicts',
     client: 'conflicts.restoreMany',
-    // The body names the collection, so the method checks the rights on it.
+    // The body names the collection, so the gateway method itself checks the caller's rights on that collection.
     needs: ['conflicts:write'],
     anywhere: true,
     tenants: true,

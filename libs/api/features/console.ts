@@ -1,4 +1,7 @@
-/** The console's files, and the rights of a caller, by which the console decides what it offers. */
+/**
+ * Serves the console's files, and reports the rights of a caller. The console uses these rights to decide which actions
+ * it offers.
+ */
 import { z } from 'zod';
 import { operations } from '../operation.ts';
 import { answer } from '../schemas.ts';
@@ -29,7 +32,7 @@ export const consoleOperations = operations('operating', {
     guide: 'operating/security.md',
     http: 'GET /v1/access',
     client: 'access.get',
-    // A caller without a key learns here that it needs one.
+    // Needs no API key, because the answer is how a caller learns that this gateway requires API keys.
     needs: 'no key',
     answers: answer('The rights of the caller.', access),
   },
@@ -37,7 +40,7 @@ export const consoleOperations = operations('operating', {
     summary: 'The console, for browsers.',
     http: 'GET /',
     client: null,
-    // The files contain no data, so they need no key. The calls that the console makes need one.
+    // The files contain no data, so they need no API key. The API calls of the console do need a key.
     needs: 'no key',
     answers: { 200: { description: 'The page.', schema: z.string(), type: 'text/html' } },
   },

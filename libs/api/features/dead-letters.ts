@@ -58,7 +58,7 @@ export const deadLetterOperations = operations('dead letters', {
     http: 'GET /v1/dead-letters',
     rpc: 'Replication/ListDeadLetters',
     client: 'deadLetters.list',
-    // Dead letters contain rows of any collection.
+    // Needs `cluster:admin`, because dead letters may contain rows of any collection.
     needs: ['cluster:admin'],
     query: z
       .strictObject({

@@ -1,4 +1,4 @@
-/** Import and export. Their bodies and answers are NDJSON, and a schema describes one line. */
+/** Import and export. Their bodies and answers are NDJSON, and each schema below describes one line. */
 import { z } from 'zod';
 import { operations } from '../operation.ts';
 import { embedding, inCollection, itemProblem, metadata, version } from '../schemas.ts';

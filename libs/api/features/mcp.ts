@@ -1,4 +1,4 @@
-/** The endpoint for agents. Its tools are the operations that declare a `tool`. */
+/** The MCP (Model Context Protocol) endpoint for AI agents. Its tools are the operations that declare a `tool`. */
 import { z } from 'zod';
 import { operations } from '../operation.ts';
 
@@ -16,7 +16,7 @@ export const mcpOperations = operations('operating', {
     guide: 'guides/agents.md',
     http: 'POST /mcp',
     client: null,
-    // Each tool needs the rights of its operation.
+    // Any API key may call this endpoint. Each tool call then needs the rights of the operation behind the tool.
     needs: 'any key',
     tenants: true,
     body: message,

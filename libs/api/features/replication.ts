@@ -97,7 +97,7 @@ export const verifyRequest = z
   })
   .meta({ id: 'VerifyRequest' });
 
-/** In gRPC messages, `allow` is a single flag. */
+/** In gRPC messages, the object `allow` is replaced by a single flag, `allowSequences`. */
 export const allowSequences = {
   field: 'allowSequences',
   as: z.boolean().describe('Allows sequences that would generate the same numbers on several nodes.'),

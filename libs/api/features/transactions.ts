@@ -1,6 +1,7 @@
 /**
- * Transactions across collections and shards. `run` is a hot path, and only a collection can tell whether an operation
- * is valid. So operations are passed on as they were sent, and the core checks them.
+ * Transactions across collections and shards. The schemas below do not validate the operations of a transaction;
+ * libs/core does. The reason: `run` is a hot path, and the validity of an operation depends on the definition of its
+ * collection.
  */
 import { z } from 'zod';
 import {
@@ -106,7 +107,7 @@ const committedFields = {
 
 type Fields = Readonly<Record<string, unknown>>;
 
-/** An operation in the form of HTTP or gRPC. It need not be valid. */
+/** Whether an operation is a delete by filter. Accepts its HTTP or gRPC form, even if it is not valid. */
 export const deletesByFilter = (one: unknown): one is Fields =>
   isObject(one) && one['op'] === 'delete' && ['filter', 'filterJson', 'all'].some((name) => name in one);
 

@@ -35,7 +35,7 @@ import {
 import { wire } from '../wire.ts';
 
 export const key = z.string().min(1).max(keyBytesMax);
-/** An id in a body. An integer counts as its text. */
+/** A row id in a request body. An integer is treated as a string: 7 and "7" are the same id. */
 export const sentId = wire(z.union([key, z.int()]), { as: key });
 export const timeoutMs = integer(1, 300_000)
   .optional()
@@ -75,8 +75,8 @@ export const writeHeaders = leaseHeader.extend({
 });
 
 /**
- * Adds `Idempotency-Retry`. Transactions and writes by filter do not need that header: they always ask all nodes for
- * their idempotency key.
+ * The write headers plus `Idempotency-Retry`. Transactions and writes by filter do not need that header, because the
+ * gateway always looks up their idempotency key on all nodes.
  */
 export const retryHeaders = writeHeaders.extend({
   'Idempotency-Retry': z
@@ -224,7 +224,7 @@ export const vectorItem = z
   })
   .meta({ id: 'VectorItem' });
 export const upsertRequest = z.strictObject({ vectors: z.array(vectorItem) });
-/** Accepts any text. An invalid id is an error of this id only, and the others still get their results. */
+/** Accepts any string as an id. An invalid id fails only its own item, and the other ids still get their results. */
 export const idsRequest = z.strictObject({ ids: z.array(z.union([z.string(), z.int()])) });
 
 const amount = z.int().min(0);

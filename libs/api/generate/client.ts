@@ -7,7 +7,7 @@ import { allOperations } from '../catalog.ts';
 import type { Operation } from '../operation.ts';
 import { Components, namedSchemas } from './openapi.ts';
 
-/** JSON Schema, as far as the declarations use it. */
+/** The subset of JSON Schema that the API declarations use. */
 export interface Schema {
   readonly $ref?: string;
   readonly description?: string;
@@ -21,7 +21,7 @@ export interface Schema {
   readonly additionalProperties?: Schema | false;
 }
 
-/** Types that the client defines by hand because they are more than JSON, by their name in the document. */
+/** Maps schema names in the OpenAPI document to hand-written types of the client, which are more than plain JSON. */
 const ownTypes: Readonly<Record<string, string>> = {
   Embedding: 'Embedding',
   EmbeddingInput: 'EmbeddingInput',
@@ -31,8 +31,8 @@ const ownTypes: Readonly<Record<string, string>> = {
 };
 
 /**
- * By request type: the fields of which a request must have exactly one. OpenAPI says so only in prose, because not all
- * generators accept a formal rule.
+ * By request type: the fields of which a request must have exactly one. The OpenAPI document states this rule only in
+ * prose, because not all code generators accept it in formal notation.
  */
 const alternatives: Readonly<Record<string, Alternatives>> = {
   SearchRequest: { fields: ['embedding', 'id'], orOnly: 'text' },
@@ -96,7 +96,10 @@ ${groups.map(({ group, type }) => `this.${group} = new ${type}(transport);`).joi
 }}`;
 }
 
-/** The arguments are the parameters of the path, the body, the query and the options. */
+/**
+ * Generates a client method. Its arguments are, in this order: the path parameters, the body, the query and the call
+ * options.
+ */
 function methodOf(
   name: string,
   { id, summary, client, params, query, body, bodyOptional, answers }: Operation,
@@ -124,7 +127,7 @@ function methodOf(
   return `${commentOf({ description: summary })}${method}`;
 }
 
-/** The type of a schema, outside types.ts. */
+/** The TypeScript type of a schema, for use outside types.ts: named types get the prefix `Api.`. */
 function apiType(schema: z.ZodType): string {
   const text = JSON.stringify(new Components().schemaOf(schema)).replaceAll('/schemas/', '/schemas/Api.');
   return typeOf(JSON.parse(text) as Schema);
@@ -133,7 +136,7 @@ function apiType(schema: z.ZodType): string {
 function declarationOf(name: string, schema: Schema): string {
   const choice = alternatives[name];
   if (choice !== undefined) return `type ${name} = ${oneOf(choice, schema)}`;
-  // Prettier keeps a line break after the first bracket.
+  // Adds a line break after the opening brace. Prettier then puts each field on a line of its own.
   if (schema.properties !== undefined) return `interface ${name} ${objectType(schema).replace('{', '{\n')}`;
   return `type ${name} = ${typeOf(schema)}`;
 }

@@ -29,7 +29,7 @@ export function namedSchemas(): Json {
   return components.schemas;
 }
 
-/** Fields that name nodes become optional, since not every caller sees them. */
+/** Makes the fields that name nodes optional, because callers without `topology:read` do not get them. */
 const withoutNodes = (document: Json): Json =>
   JSON.parse(JSON.stringify(document), (key, value: unknown) =>
     key === 'required' && Array.isArray(value)

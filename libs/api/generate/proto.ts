@@ -1,10 +1,10 @@
 /**
  * Makes the .proto files from the declarations. wire.ts has the rules.
  *
- * The generator reads the existing files, and keeps what they define: the number of a field, its width, whether it is
- * `optional`, the name of a message and its file. So declarations say nothing about these, and their order does not
- * matter. A new field gets the next number, and the number of a removed field is reserved. Below the line `ownLine`, a
- * file has the messages that are written by hand. Pure.
+ * The generator reads the existing files, and keeps what they define: the number of a field, its integer type, whether
+ * it is `optional`, the name of a message and its file. So the declarations do not specify these details, and the order
+ * of the declarations does not matter. A new field gets the next number, and the number of a removed field is reserved.
+ * Below the line `ownLine`, a file has the messages that are written by hand. Pure.
  */
 import protobuf, { type Field, type Root, type Service, type Type } from 'protobufjs';
 import { z } from 'zod';
@@ -36,7 +36,7 @@ const serviceComments: Readonly<Record<string, string>> = {
     'lease_lost has the present holder and its epoch in the metadata, if there is one.',
 };
 
-/** The protobuf types that can hold each kind of value. New fields get the first. */
+/** The protobuf types that can hold each kind of value. A new field gets the first type of its list. */
 const carriers = {
   text: ['string', 'uint64', 'int64', 'uint32'],
   boolean: ['bool'],
@@ -93,7 +93,7 @@ export function protoFiles(
 
 class Schema {
   readonly #before: Root = new protobuf.Root();
-  /** The file of each message that was there before. */
+  /** Maps each message in the existing .proto files to its file. */
   readonly #files = new Map<string, string>();
   readonly #own = new Set<string>();
   readonly #imports = new Map<string, Set<string>>();
@@ -118,7 +118,7 @@ class Schema {
     ];
   }
 
-  /** Returns the line of a method, and collects its messages. */
+  /** Returns the `rpc` line of an operation, and collects the messages that it uses. */
   method(operation: Operation): string {
     const { rpc, ownMessages, summary } = operation;
     const [service, method] = rpc!.split('/') as [string, string];
@@ -179,7 +179,7 @@ class Schema {
     return name;
   }
 
-  /** Several schemas may share one message, which then has the fields of all. */
+  /** Several schemas may share one message, which then has the fields of all these schemas. */
   #addFields(name: string, core: z.ZodType, usedIn: string): void {
     const before =
       (this.#before.lookup(`${protoPackage}.${name}`, protobuf.Type) as Type | null) ?? undefined;
@@ -217,7 +217,7 @@ function kindOf(core: z.ZodType, place: string): keyof typeof carriers {
   throw new Error(`${place}: a message cannot carry ${type}; say with wire() how it travels`);
 }
 
-/** An optional value needs explicit presence, so that zero differs from unset. */
+/** An optional scalar needs the label `optional` (explicit presence), so that zero differs from unset. */
 const needsPresence = ({ isOptional, isNullable }: Form, type: string): boolean =>
   (isOptional || isNullable) && /^[a-z]/.test(type);
 

@@ -9,7 +9,7 @@ const keywords = new Set(
   ).split(' '),
 );
 
-/** Types that the package defines by hand because they are more than JSON, by their name in the document. */
+/** Maps schema names in the OpenAPI document to hand-written Python types, which are more than plain JSON. */
 const ownTypes: Readonly<Record<string, string>> = {
   Embedding: 'Embedding',
   EmbeddingInput: 'EmbeddingInput',
@@ -25,7 +25,7 @@ export function snakeCase(name: string): string {
 export const pascalCase = (name: string): string =>
   name.replaceAll(/(?:^|[^A-Za-z\d]+)(.)/g, (_, letter: string) => letter.toUpperCase());
 
-/** Breaks a text at its spaces. Lines after the first are indented by `hanging` more. */
+/** Breaks a text at its spaces. Lines after the first get `hanging` more spaces of indentation. */
 export function wrapped(text: string, indent: number, hanging = 0): string {
   const words = new RegExp(`\\S.{0,${width - 5 - indent - hanging}}(?!\\S)|\\S+`, 'g');
   const lines = text.match(words) ?? [];
@@ -102,7 +102,10 @@ export class PythonTypes {
     return [...new Set(found)];
   }
 
-  /** An object without a name is declared as `wanted`. `module` is put before the names of declared types. */
+  /**
+   * Returns the Python type of a schema. An object without a name is declared under the name `wanted`. `module` is put
+   * before the names of declared types.
+   */
   typeOf(schema: Schema, wanted: string, module = ''): string {
     const { $ref, anyOf, enum: values, type, items = {}, properties, additionalProperties: others } = schema;
     const union = (parts: readonly Schema[]): string =>

@@ -1,6 +1,6 @@
 /**
  * Makes the generated files of the Python package: the types, a class for each error code, and a plain method for each
- * operation that speaks JSON. It also makes the synchronous client, from the text of the asynchronous one. Pure.
+ * operation that answers with JSON. It also makes the synchronous client, from the text of the asynchronous one. Pure.
  */
 import type { z } from 'zod';
 import { errorCodes } from '#core/platform/errors/codes.ts';
@@ -18,11 +18,11 @@ interface Special {
   readonly positional?: string;
   /** The method returns only this field of the answer. */
   readonly returns?: string;
-  /** How long the gateway may work on the request, if the request names no time. */
+  /** How long the gateway may work on the request, if the request specifies no timeout. */
   readonly waitsMs?: number;
 }
 
-/** Operations whose method differs from what their declaration gives. */
+/** Operations whose Python method needs adjustments that do not follow from their declaration. */
 const specials: Readonly<Record<string, Special>> = {
   acquireLease: { isPrivate: true },
   countFacets: { returns: 'facets' },
@@ -49,7 +49,7 @@ const ownHeaders: Readonly<Record<string, Partial<Argument>>> = {
 
 const notice = '# `npm run generate` makes this file from';
 
-/** `written` has the files of `_async` that are written by hand. All paths are relative to the package's folder. */
+/** `written` holds the hand-written files of the folder `_async`. All paths are relative to the package's folder. */
 export function pythonFiles(written: ReadonlyMap<string, string>): Map<string, string> {
   const types = new PythonTypes(namedSchemas() as Record<string, Schema>);
   const calls = callsModule(types);
@@ -65,8 +65,8 @@ export function pythonFiles(written: ReadonlyMap<string, string>): Map<string, s
 }
 
 /**
- * The replacements that turn the asynchronous code into synchronous code. Where these are not enough, `_runtime.py` has
- * both versions.
+ * The replacements that turn the asynchronous code into synchronous code. For code that cannot be converted this way,
+ * `_runtime.py` has both versions.
  */
 const rewrites: readonly (readonly [RegExp, string])[] = [
   [/^.*# async only\n|^# `npm run generate`.*\n/gm, ''],
@@ -253,7 +253,7 @@ function requestOf(
   return ['        request = Request(', ...lines.map((line) => `            ${line}`), '        )'];
 }
 
-/** The method of an operation. A `list` with pages also gets `all`. */
+/** Generates the method of an operation. For a paged `list`, also generates the method `all`, which reads all pages. */
 function methodsOf(name: string, operation: Operation, types: PythonTypes): string {
   const special = specials[operation.id] ?? {};
   const args = argumentsOf(operation, types);

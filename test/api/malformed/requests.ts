@@ -70,7 +70,7 @@ const parameters: Readonly<Record<string, string>> = {
   node: 'n1',
   key: 'a',
   shard: '0',
-  // It is reserved, so that a valid request is refused before it needs replicators.
+  // This lease resource is reserved, so even a valid request is refused before it needs replicators.
   resource: 'pgquorum:a',
 };
 
@@ -132,7 +132,7 @@ export function changeBytes(prng: Prng, given: Buffer): Buffer {
   return bytes;
 }
 
-/** Only characters that are allowed in a URL, so that the request reaches the router. */
+/** Invalid path segments. They have only characters that are allowed in a URL, so the request reaches the router. */
 const oddSegments = [
   '%',
   '%zz',
@@ -171,7 +171,7 @@ const oddHeaders: readonly Record<string, string>[] = [
   { 'content-encoding': 'gzip' },
 ];
 
-/** Left out are streams, whose valid requests do not end, and the transfer, which needs replicators. */
+/** The routes to call. Streams are left out because they do not end, and `transferLeader` needs replicators. */
 const routes = allOperations.filter(
   ({ id, tag, body, path }) =>
     tag !== 'streams' && id !== 'transferLeader' && (body !== undefined || path.includes('{')),
@@ -191,7 +191,7 @@ export function malformedHttp(prng: Prng): HttpRequest {
         : prng.chance(80)
           ? changeBytes(prng, text)
           : noise(prng, prng.below(200));
-  // If there is no body, the path must be invalid. Then a request cannot delete a collection that others need.
+  // A request without a body always gets an invalid path. A valid one could delete a collection that others need.
   const breaksPath = text === null || prng.chance(20);
   let path = route.path.replaceAll(/\{(\w+)\}/g, (_, name: string) =>
     breaksPath ? oddSegments[prng.below(oddSegments.length)]! : parameters[name]!,

@@ -30,7 +30,7 @@ export class HttpSender implements Disposable {
           agent: this.#agent,
           method,
           path,
-          // Set explicitly, because Node sets it only for methods that usually have a body.
+          // Sets content-length explicitly, because Node.js sets it only for methods that usually have a body.
           headers: { ...headers, 'content-length': String(body?.length ?? 0) },
           timeout: answerMs,
         },
@@ -87,7 +87,7 @@ export const grpcMethods: readonly GrpcMethod[] = Object.values(definition)
   .filter((one) => !('format' in one))
   .flatMap((service) => Object.values(service as Record<string, MethodDefinition<object, object>>))
   .filter(({ responseStream }) => !responseStream)
-  // Valid requests of these wait for replicators, and none runs here.
+  // A valid request for one of these methods waits for a replicator, and no replicator runs in this test.
   .filter(({ path }) => !/\/(WaitForStable|GetTopology|TransferLeader)$/.test(path))
   .map(({ path, requestSerialize }) => ({ path, encode: requestSerialize }));
 
@@ -98,7 +98,7 @@ export class GrpcSender implements Disposable {
     this.#client = new grpc.Client(`127.0.0.1:${port}`, grpc.credentials.createInsecure());
   }
 
-  /** Returns the status. */
+  /** Returns the gRPC status of the response. */
   send(path: string, message: Buffer): Promise<grpc.status> {
     return new Promise((resolve) => {
       this.#client.makeUnaryRequest(

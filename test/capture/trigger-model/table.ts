@@ -28,8 +28,8 @@ export type Step =
       readonly request: string | null;
     }
   /**
-   * The result of an applied change: the version of another node. The key may have seen more than that version,
-   * including counters of this node that the sequence has not reached.
+   * Simulates an applied change: the key gets a version of another node. The key may have seen more than that version,
+   * including counters of this node that its sequence has not reached yet.
    */
   | {
       readonly kind: 'arrival';
@@ -79,7 +79,7 @@ export class ModelledTable {
   #horizon: PurgeHorizon = noHorizon;
   /** Every dot of this node that a statement got, also in transactions that were rolled back. */
   readonly #dots = new Set<string>();
-  /** Counters of other nodes only have to be different. */
+  /** The last counter that was used for another node. All other nodes share it, since counters only have to differ. */
   #counter = 0;
 
   readonly #hasIncarnations: boolean;
@@ -220,7 +220,8 @@ export class ModelledTable {
     const reached = await this.#client.query<{ counter: string }>(
       'select case when is_called then last_value else 0 end::text as counter from pgquorum.dot',
     );
-    // Other keys of the shard have seen higher counters, and counters of a node that these keys do not know.
+    // The horizon covers the whole shard. So it has higher counters than these keys, and a node (9) that they never
+    // saw.
     const clock = {
       [me]: Number(reached.rows[0]!.counter),
       2: this.#counter,

@@ -2,7 +2,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { expect } from '@jest/globals';
 import pg from 'pg';
 
-/** Users write on every node all the time, with statements that work with any columns of the table. */
+/** Runs `work` while users write on every node. Their statements work whatever columns the table has. */
 export async function whileWriting<T>(
   nodes: readonly { readonly url: string }[],
   name: string,

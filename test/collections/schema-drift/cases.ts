@@ -1,6 +1,5 @@
 /**
- * Ways in which a table may change on one node, and how replication must react. Each case has a collection with its own
- * name.
+ * Ways in which a table may change on one node, and how replication must react. Each case uses a separate collection.
  */
 import { expect } from '@jest/globals';
 import type { Cluster } from '../../harness/cluster.ts';

@@ -35,7 +35,7 @@ interface Answer {
   readonly text: string;
 }
 
-/** A fault may also stand in an item of a batch, in a job, or in a line of a stream. */
+/** An internal error may also appear in an item of a batch, in a job, or in a line of a stream. */
 const faultInText = /"code":"internal"/;
 const faultsOfGrpc: readonly grpc.status[] = [
   grpc.status.INTERNAL,
@@ -43,7 +43,7 @@ const faultsOfGrpc: readonly grpc.status[] = [
   grpc.status.DATA_LOSS,
 ];
 
-/** Callers that do not leave early stay for this long. Streams never end by themselves. */
+/** Callers that do not leave early disconnect after this time, because streams never end by themselves. */
 const patienceMs = 6000;
 
 export class Callers implements Disposable {
@@ -79,9 +79,9 @@ export class Callers implements Disposable {
   }
 
   /**
-   * Requests arrive at their own pace, whether or not earlier ones were answered. So they pile up when the gateway
-   * waits for a node, as those of real users do. But none is sent while the gateway does not even read requests: on a
-   * slow machine, all callers would have left before it has seen them.
+   * Sends requests at the given rate, whether or not earlier ones were answered. So they pile up when the gateway waits
+   * for a node, as those of real users do. But sends none while the gateway does not even read requests: on a slow
+   * machine, all callers would leave before the gateway has seen their requests.
    */
   async run(perSecond: number, signal: AbortSignal): Promise<void> {
     const running = new Set<Promise<unknown>>();
@@ -105,8 +105,8 @@ export class Callers implements Disposable {
   }
 
   async #isListening(): Promise<void> {
-    // After a freeze, the gateway may close an idle connection just when it is used again. The test checks elsewhere
-    // that the process runs.
+    // Errors are ignored: after a freeze, the gateway may close an idle connection just when it is used again. The test
+    // checks elsewhere that the process runs.
     await fetch(`${this.#url}/healthz`).then(
       (answer) => answer.text(),
       () => undefined,
@@ -297,7 +297,7 @@ export class Callers implements Disposable {
       request.on('response', (response) => {
         status = response.statusCode!;
         response.on('data', (piece: Buffer) => (text += piece.toString()));
-        response.on('error', () => undefined); // it is closed, and not complete
+        response.on('error', () => undefined); // `close` follows, and reports the incomplete response
         response.on('close', () => end(response.complete));
       });
       request.end(typeof body === 'object' ? JSON.stringify(body) : body);

@@ -1,4 +1,6 @@
-/** What takes resources away from gateways and replicators. Each hardship ends by itself, and destroys nothing. */
+/**
+ * Faults ("hardships") that take resources from gateways and replicators. Each ends by itself, and destroys nothing.
+ */
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { TestServer } from '#testing/servers.pg.ts';
 import type { AppProcess } from '../../harness/processes.ts';
@@ -18,7 +20,7 @@ interface Chosen {
   readonly ms: number;
 }
 
-/** Errors that mean that the locks were not to be had: timeout, deadlock, and a table that was just dropped. */
+/** Errors that mean that the locks could not be acquired: timeout, deadlock, and a table that was just dropped. */
 const notLocked = ['55P03', '40P01', '42P01'];
 
 /** Holds the locks of a statement for a time. The statement may depend on the names of pgquorum's own tables. */
@@ -94,8 +96,8 @@ const hardships: Readonly<Record<string, (chosen: Chosen) => Promise<unknown>>> 
 export const hardshipNames = Object.keys(hardships);
 
 /**
- * Runs up to three hardships at once, until the signal aborts. Each comes once before any comes again. Two never
- * affect the same server, or the first would keep the second from ending.
+ * Runs up to three hardships at once, until the signal aborts. Every kind runs once before any kind is repeated. Two
+ * hardships never affect the same server at once, because one could keep the other from ending.
  */
 export async function starve(
   { servers, apps }: Victims,

@@ -1,4 +1,4 @@
-/** Loaded into a process under test. When it is asked, it collects the garbage and reports what the process holds. */
+/** Loaded into a process under test. On request, runs the garbage collector and reports the resources in use. */
 import { getHeapSpaceStatistics } from 'node:v8';
 
 process.on('message', (message) => {
@@ -7,7 +7,7 @@ process.on('message', (message) => {
   // Weak references and their callbacks need a turn of the event loop.
   setTimeout(() => {
     globalThis.gc();
-    // Without compiled code, which grows with each path that runs for the first time.
+    // Leave out the heap spaces for compiled code, which grow whenever a code path runs for the first time.
     const data = getHeapSpaceStatistics().filter(({ space_name: name }) => !/code|trusted/.test(name));
     const resources = process.getActiveResourcesInfo();
     const count = (name) => resources.filter((one) => one === name).length;

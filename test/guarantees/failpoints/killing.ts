@@ -9,7 +9,7 @@ import { RandomWriter } from '../../harness/workloads/writer.ts';
 
 export const definition = { ...testDefinition, dimension: 8, shards: 4 };
 
-/** Each database has a replicator. No program runs yet, and the cluster is not initialized. */
+/** Returns a cluster with one replicator per database. No program runs yet, and the cluster is not initialized. */
 export const stoppedCluster = (count: number, options: ClusterOptions = {}): Promise<Cluster> =>
   startCluster({ count, replicators: 'each', children: 'all', started: false, ...options });
 
@@ -40,12 +40,14 @@ export function startUsers(cluster: Cluster, collection: string) {
     }
   };
   const workers = run();
-  workers.catch(() => undefined); // `stop` rejects
+  workers.catch(() => undefined); // `stop` throws the error later
   const stop = async (): Promise<void> => {
     isWriting = false;
     await workers;
   };
-  /** Stops, and checks that all nodes are the same, and that each has every acknowledged write accounted for. */
+  /**
+   * Stops the users. Checks that all nodes are the same, and that every acknowledged write is accounted for on each.
+   */
   const audit = async (): Promise<void> => {
     await stop();
     expect(writer.counts.acknowledged).toBeGreaterThan(20);

@@ -1,4 +1,4 @@
-/** Asks adya, a checker in the manner of Jepsen's Elle that others wrote, which anomalies a history has. */
+/** Finds the anomalies of a transaction history with adya, a third-party checker that is similar to Jepsen's Elle. */
 import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';

@@ -9,7 +9,7 @@ import { eventually } from '#testing/wait.ts';
 import type { Cluster } from '../cluster.ts';
 import type { Checker } from '../run.ts';
 
-/** The table of each collection. */
+/** Maps the name of each collection to its table. */
 export async function tablesOf(cluster: Cluster): Promise<Map<string, string>> {
   const sql = `select name, format('%I.%I', table_schema, table_name) as "table" from pgquorum.collection`;
   return new Map(
@@ -28,7 +28,7 @@ const noRows = (cluster: Cluster, what: string, sql: string, before?: () => Prom
     { everyMs: 500 },
   );
 
-/** Nobody has repaired anything by hand. */
+/** The cluster must become healthy by itself, without a manual repair. */
 export const healthHasNoProblem: Checker = ({ cluster }) => cluster.healthy({ everyMs: 1000 });
 
 export const replicasAreEqual: Checker = async ({ cluster }) => {
@@ -50,14 +50,14 @@ const leftSql = `select 'prepared ' || gid as what from pg_prepared_xacts where 
 
 export const nothingIsLeft: Checker = ({ cluster }) =>
   noRows(cluster, 'nothing is left', leftSql, async () => {
-    // Finished decisions are kept for a minute. The tests do not wait for that.
+    // Finished decisions are kept for a minute. Backdate them, so that the test need not wait.
     await cluster.everywhere(`update pgquorum.transaction_decision set finished_at = finished_at - interval '1 hour'
       where id in (select id from pgquorum.transaction_decision where finished_at > now() - interval '1 hour'
         for update skip locked)`);
     const messages = await cluster.everywhere(
       'update pgquorum.gateway_message set expires_at = now() returning id',
     );
-    // Only a gateway that has transactions deletes the messages for a dead one.
+    // A gateway deletes the messages for a dead gateway only if it runs transactions itself. So run an empty one.
     if (messages.flat().length > 0) await cluster.client().transaction(() => undefined);
   });
 
@@ -78,7 +78,7 @@ export const slotsHaveReaders: Checker = async ({ cluster }) => {
     where not temporary order by 1`;
   await eventually('the slots are those of their readers', async () => {
     const topology = await cluster.topology();
-    // A slot keeps its name when one of its nodes takes a new number.
+    // A slot keeps its name when one of its nodes gets a new number. So map old numbers in the name to current ones.
     const present = (number: string) =>
       String(presentNodes(topology).find(({ former }) => former.includes(Number(number)))?.number ?? number);
     const found = (await cluster.everywhere<{ name: string }>(sql)).map((slots) =>
@@ -91,7 +91,10 @@ export const slotsHaveReaders: Checker = async ({ cluster }) => {
   });
 };
 
-/** The programs stop with code 0 and leave no connection. No log has an error that only a mistake of ours causes. */
+/**
+ * The programs must exit with code 0 and leave no connection open. No log may contain an error that indicates a bug in
+ * pgquorum.
+ */
 export const programsStopInOrder: Checker = async ({ cluster }) => {
   for (const programs of [cluster.gateways, cluster.replicators])
     await Promise.all(programs.map((one) => one.stop()));

@@ -25,7 +25,7 @@ interface Usage {
 
 const megabyte = 1024 * 1024;
 
-/** How much each kind of figure may grow beyond a fifth. */
+/** For each kind of measurement, the growth that is allowed in addition to 20 %. */
 const slacks = {
   'heap MB': 5,
   'resident MB': 30,
@@ -39,7 +39,10 @@ const slacks = {
 };
 type Kind = keyof typeof slacks;
 
-/** A version table has a row for each row of its collection. Only its tombstones are ours to remove. */
+/**
+ * Lists the tables of pgquorum with their sizes. A version table grows with its collection, so only its tombstones are
+ * counted below.
+ */
 const tablesSql = `select relname::text as name, pg_total_relation_size(oid)::float8 as bytes from pg_class
   where relnamespace = to_regnamespace('pgquorum') and relkind = 'r'`;
 const isVersions = (name: string): boolean => name.startsWith('version_');
@@ -54,7 +57,10 @@ const serverSql = `select count(*)::int as slots, coalesce(max(pg_current_wal_ls
     (select count(*)::int from pg_stat_activity where application_name ~ '^pgquorum') as connections
   from pg_replication_slots`;
 
-/** Some records are kept for 15 minutes. In a shorter run, their tables still fill in the second quarter. */
+/**
+ * Growth is checked only in runs that last at least this long. Some records are kept for 15 minutes, so in a shorter
+ * run their tables would still be filling in the second quarter, which is the baseline.
+ */
 const levelFromMinutes = 50;
 
 export const growth =
@@ -74,7 +80,7 @@ export const growth =
     }
 
     async function ofProgram({ name, process }: Program): Promise<void> {
-      // A fault may kill it before it answers. The cluster reports any other end.
+      // A fault may kill the program before it answers. If it ends for another reason, the cluster reports a crash.
       const usage = await process.ask<Usage>('usage').catch(() => null);
       if (usage === null) return;
       add('heap MB', name, (usage.heapBytes + usage.bufferBytes) / megabyte);
@@ -83,7 +89,7 @@ export const growth =
       add('timers', name, usage.timers);
     }
 
-    /** Raises the counts in `rows` to those of this node. */
+    /** Samples one node. `rows` collects the highest row count of each table across the nodes. */
     async function ofNode(node: TestNode, rows: Map<string, number>): Promise<void> {
       const [found] = await query<{ connections: number; slots: number; wal: number }>(node, serverSql);
       add('connections', node.name, found!.connections);
@@ -114,13 +120,15 @@ export const growth =
 
     function check(): Promise<void> {
       const minutes = minute();
-      // Samples of the traffic are kept for a day. The middles of the two quarters are half a run apart.
+      // Traffic samples are kept for a day, so their table grows during the whole run. Allow the rows of half a run,
+      // which is the time between the two quarters that are compared.
       const traffic = (minutes * 30_000) / samplePeriodMs(heartbeatMs);
-      // The test of the disk fills a table again and again, so its medians depend on the moment.
+      // The table disk_test is filled and truncated repeatedly, so its median size depends on the time of sampling.
       const more: Record<string, number> = { 'rows of sample': traffic, 'rows of disk_test': testPages.kept };
-      // The history of decisions is limited by number, not by age, and an hour does not fill it.
+      // The history of decisions is limited by count, not by age. It is still growing after an hour.
       more['rows of history'] = historyMax;
-      // The replicator that leads also runs the backups, with six connections to each node. Faults move that role.
+      // The leading replicator also runs the backups, with six connections to each node. After a fault, another
+      // replicator may lead.
       for (const { name } of replicators) more[`sockets of ${name}`] = 6 * replicators.length;
       const growing = [...series].filter(([name, { kind, samples }]) => {
         const { early, late, peak, isLevel } = trendOf(samples, minutes, slacks[kind] + (more[name] ?? 0));

@@ -1,7 +1,7 @@
 /**
- * Records all acknowledged writes, and checks that each is accounted for at the end. Each write must be current, or in
- * a conflict record, or a version must have seen it that is current or in a conflict record. The row of each version
- * must be the one that its writer wrote.
+ * Records all acknowledged writes, and checks at the end that none was lost. Each write must be the current version, or
+ * be in a conflict record, or have been seen by a version that is current or in a conflict record. Each version must
+ * have the row that its writer wrote.
  */
 export interface Acknowledged {
   readonly key: string;

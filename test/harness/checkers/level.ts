@@ -1,4 +1,7 @@
-/** Decides whether a figure stays level. The first quarter of a run does not count, because caches and tables fill. */
+/**
+ * Decides whether a measurement stays level during a run. The first quarter of the run is ignored, because caches and
+ * tables are still filling then.
+ */
 
 export interface Sample {
   readonly minute: number;
@@ -6,7 +9,7 @@ export interface Sample {
 }
 
 export interface Trend {
-  /** The medians of the second and the last quarter. They ignore the peaks that faults cause. */
+  /** `early` and `late` are the medians of the second and the last quarter. Medians ignore peaks caused by faults. */
   readonly early: number;
   readonly late: number;
   readonly peak: number;
@@ -20,7 +23,10 @@ function median(samples: readonly Sample[]): number {
   return values[Math.floor(values.length / 2)] ?? NaN;
 }
 
-/** A figure may grow by a fifth and by `slack`. One that has no samples in a quarter is not level. */
+/**
+ * A measurement is level if it grows by at most 20 % plus `slack`. It is not level if one of the two compared quarters
+ * has no samples.
+ */
 export function trendOf(samples: readonly Sample[], minutes: number, slack: number): Trend {
   const quarter = (at: number) => samples.filter(({ minute }) => Math.ceil((4 * minute) / minutes) === at);
   const [early, late] = [median(quarter(2)), median(quarter(4))];

@@ -19,17 +19,20 @@ interface Timed {
 export interface Write extends Timed {
   readonly kind: 'upsert' | 'patch' | 'delete' | 'increment';
   readonly name: string;
-  /** When a gateway first acknowledged it. Infinity if none has: then it may take effect at any time, or never. */
+  /**
+   * When a gateway first acknowledged the write. Infinity if no gateway has: then the write may take effect at any
+   * time, or never.
+   */
   readonly ended: number;
 }
 
-/** A compare-and-set that succeeds and a write that finds no row are reads too. */
+/** A read of a row. A successful compare-and-set, and a write that finds no row, are also recorded as reads. */
 export interface Read extends Timed {
   readonly kind: 'read';
   readonly ended: number;
-  /** The last write of the row. Null if there was no row. */
+  /** The name of the last write that the row shows. Null if there was no row. */
   readonly last: string | null;
-  /** The upsert and the patches on which that write has built. */
+  /** The names of the upsert and the patches that the last write was applied on top of. */
   readonly earlier: readonly string[];
 }
 
@@ -41,7 +44,7 @@ export interface Count extends Timed {
 
 export type Step = Write | Read | Count;
 
-/** Each key begins without a row. */
+/** An imaginary delete before the history, because each key begins without a row. */
 const beginning: Write = {
   kind: 'delete',
   key: '',

@@ -7,7 +7,10 @@ import type { FinalRecord, FinalState, FinalVersion } from './ledger.ts';
 export interface ServerState {
   readonly rows: readonly string[];
   readonly versions: readonly string[];
-  /** Only open records. Which superseded ones a node has depends on the order in which changes arrived. */
+  /**
+   * Only the open conflict records. The superseded records may differ between nodes, because they depend on the order
+   * in which changes arrived.
+   */
   readonly records: readonly string[];
   readonly parked: number;
   readonly deadLetters: number;
@@ -85,7 +88,7 @@ export const readFinal = (server: TestNode, collection: string): Promise<FinalSt
     };
   });
 
-/** Returns a few lines that only one of the two has. */
+/** Returns up to 12 lines that are in only one of the two lists. */
 export function difference(a: readonly string[], b: readonly string[]): string[] {
   const left = new Set(a);
   const right = new Set(b);
@@ -101,7 +104,7 @@ export function difference(a: readonly string[], b: readonly string[]): string[]
 export async function convergedServers(servers: readonly TestNode[], collection: string): Promise<void> {
   const areEqual = async () => {
     const states = await Promise.allSettled(servers.map((server) => readState(server, collection)));
-    // A read that fails ends the wait.
+    // If reading a node fails, stop waiting. The error is thrown below.
     const failed = states.find((state) => state.status === 'rejected');
     if (failed !== undefined) return failed;
     const differences = compare(states.flatMap((state) => (state.status === 'fulfilled' ? state.value : [])));

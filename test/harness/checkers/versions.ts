@@ -15,7 +15,7 @@ export interface Shown {
   readonly clock: Readonly<Record<string, string>>;
 }
 
-/** A repeated request gets only the dot of its write, if that has been replaced since. */
+/** The version in the response to a write. A retried request gets only the dot if its write was replaced since. */
 export type Answered = Shown | { readonly text: string; readonly hlc: null; readonly clock: null };
 
 export type Level = 'one' | 'quorum' | 'all';
@@ -39,7 +39,7 @@ export interface ReadEvent {
   readonly ended: number;
   /** Null if the read returned nothing. */
   readonly version: Shown | null;
-  /** The write whose token the read had. */
+  /** The write whose read-your-writes token was sent with this read, if any. */
   readonly token: WriteEvent | null;
 }
 
@@ -62,7 +62,7 @@ function compare(a: Shown, b: Shown): number {
   return counter === than ? 0 : counter < than ? -1 : 1;
 }
 
-/** Whether `shown` does not go back behind `earlier`. */
+/** Whether `shown` has seen `earlier`, or is concurrent with it and wins. */
 const reaches = (shown: Shown, earlier: Shown): boolean =>
   hasSeen(shown, earlier.text) || (!hasSeen(earlier, shown.text) && compare(shown, earlier) > 0);
 
@@ -108,7 +108,10 @@ function showsNoLess(read: ReadEvent, write: WriteEvent, writes: readonly WriteE
   return hasSeen(read.version, write.version.text) || !isBefore(read.version, write, writes);
 }
 
-/** For a write of which only the dot is known: it wins against earlier writes of its node, and by its level. */
+/**
+ * Whether `shown` is older than a write of which only the dot is known. This is true if both are from the same node, or
+ * if both were written at QUORUM or ALL and `shown` was acknowledged before the write began.
+ */
 const isBefore = (shown: Shown, write: WriteEvent, writes: readonly WriteEvent[]): boolean =>
   dotOf(shown.text)[0] === dotOf(write.version!.text)[0] ||
   (isStrong(write) &&

@@ -16,7 +16,7 @@ export const sessionsEnded: Fault<'server'> = async ({ server }) => {
   return () => undefined;
 };
 
-/** Drops a slot of the change log, unless the node has none at the moment. Returns whether it has. */
+/** Drops a random slot of the change log. Returns false if the node has no such slot at the moment. */
 export async function dropSlot(node: TestNode, choice: Choice): Promise<boolean> {
   const sql = `select slot_name as slot from pg_replication_slots
     where database = current_database() and not temporary and slot_name !~ '${archiveSlotPattern}' order by 1`;
@@ -25,12 +25,14 @@ export async function dropSlot(node: TestNode, choice: Choice): Promise<boolean>
   const where = `from pg_replication_slots where slot_name = '${choice.of(slots).slot}'`;
   const drop = `select pg_terminate_backend(active_pid, 2000) ${where};
     select pg_drop_replication_slot(slot_name) ${where}`;
-  // The reader may have connected again first.
+  // Retry on object_in_use (55006), because the reader of the slot may reconnect before the drop.
   await surely('the slot is dropped', () => query(node, drop), '55006');
   return true;
 }
 
-/** The fault ends when a resync has been reported, and all edges are ready again. */
+/**
+ * Makes a fault from damage that forces a resync. The fault ends when a resync was reported and all edges are ready.
+ */
 const withResync =
   (damage: (target: Target) => Promise<unknown>): Fault =>
   async (target) => {
@@ -62,7 +64,10 @@ export const publicationRemade = withResync(({ server }) => {
   return surely('the publication is made again', () => query(server, sql));
 });
 
-/** Gives the node a synchronous standby. At its end, the fault kills the node, and the standby takes its address. */
+/**
+ * Gives the node a synchronous standby. When the fault ends, the node is killed, and the standby is promoted at the
+ * same address.
+ */
 export const failsOverAtEnd: Fault<'server'> = async ({ server }) => {
   const asSuper = <R extends object>(sql: string) => query<R>({ url: server.superUrl }, sql);
   const before = await identityOf(server);
@@ -93,14 +98,17 @@ export const failsOverAtEnd: Fault<'server'> = async ({ server }) => {
   };
 };
 
-/** Freezes the WAL sender from one node to another. Both must still have their first numbers. */
+/**
+ * Freezes the WAL sender from one node to another. Both nodes must still have their initial node numbers, because the
+ * slot is found by these.
+ */
 export async function stopLog(from: TestServer, to: TestServer): Promise<void> {
   const edge = [from, to].map(({ name }) => name.slice(1)).join('_');
   const { pid } = await eventually('the change log is read', async () => {
     const sql = `select active_pid as pid from pg_replication_slots where active and slot_name ~ '_${edge}$'`;
     return (await query<{ pid: number }>(from, sql))[0];
   });
-  // A process that waits for WAL holds no lock that others need.
+  // Freeze the WAL sender only while it waits for WAL. Then it holds no lock that other processes need.
   await eventually('it is frozen while it waits', async () => {
     process.kill(pid, 'SIGSTOP');
     const sql = `select from pg_stat_activity where pid = $1 and wait_event ~* '^WalSenderWaitForWal$'`;

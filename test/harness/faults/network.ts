@@ -6,7 +6,10 @@ import type { Cluster } from '../cluster.ts';
 import type { Fault, Heal } from '../run.ts';
 import { freeze } from './processes.ts';
 
-/** Links from one program to each node, and the addresses of the nodes through them. They end with the cluster. */
+/**
+ * Creates a proxy to each node, for use by one program. Returns the proxies, and the node addresses that lead through
+ * them. The proxies end with the cluster.
+ */
 export async function ownLinks(cluster: Cluster, { hidesClose = false } = {}) {
   const links: FaultProxy[] = [];
   for (const { url } of cluster.members)
@@ -17,7 +20,7 @@ export async function ownLinks(cluster: Cluster, { hidesClose = false } = {}) {
   };
 }
 
-/** Returns a function that gives the links the delays that they have now. */
+/** Saves the settings of the links, and returns a function that restores them. */
 function remember(links: readonly FaultProxy[]): Heal {
   const before = links.map(({ toServer, toClient }) => [{ ...toServer }, { ...toClient }]);
   return () =>
@@ -33,13 +36,13 @@ function refuse(link: FaultProxy): void {
   link.reset();
 }
 
-/** Makes these links silent. */
+/** Makes these links drop all data without an error, until the returned function is called. */
 export function partition(links: readonly FaultProxy[]): Heal {
   const restore = remember(links);
   for (const link of links) link.blackHole();
   return () => {
     restore();
-    // The proxy cannot send lost data again, as TCP would.
+    // Reset the connections, because the proxy cannot retransmit the dropped data, as TCP would.
     for (const link of links) link.reset();
   };
 }
@@ -48,14 +51,18 @@ export const regionCutOff: Fault = ({ run, cluster, place }) => {
   const region = cluster.regionOf(place);
   const at = [...new Set(cluster.places.map((one) => cluster.regionOf(one)))].indexOf(region);
   const heals = [partition(cluster.regions.linksOf(region))];
-  // Brokers reach each other directly. For the others, a frozen one is the same as one that is cut off.
+  // Brokers connect to each other without proxies. So freeze the broker of this region: to the other brokers, that
+  // looks like a partition.
   if (cluster.ownBrokers.length > 1) heals.push(freeze(cluster.ownBrokers[at]!));
   const gateway = cluster.gateways[at];
   if (gateway !== undefined) run.avoided.add(gateway);
   return () => [heals.map((heal) => heal()), run.avoided.delete(gateway!)];
 };
 
-/** The programs of this region lose two nodes of other regions. The programs beside those still reach its nodes. */
+/**
+ * An asymmetric partition. The programs of this region cannot reach two nodes in other regions, but the programs in
+ * those regions still reach the nodes of this region.
+ */
 export const twoNodesLostOneWay: Fault<'cluster' | 'place' | 'choice'> = ({ cluster, place, choice }) => {
   const region = cluster.regionOf(place);
   const others = cluster.places.filter((one) => cluster.regionOf(one) !== region);
@@ -89,7 +96,10 @@ const afflictions: readonly ((link: FaultProxy, choice: Choice) => unknown)[] = 
   ({ toServer }) => (toServer.cutWithin = (piece) => piece.includes('commit')),
 ];
 
-/** Data arrives late, slowly, in part or not at all. The fault does not end before each link has had each of these. */
+/**
+ * Makes the links delay, throttle, cut and refuse connections, in rotation. The fault does not end before each link has
+ * had each of these problems.
+ */
 export function afflict(links: readonly FaultProxy[], choice: Choice): Heal {
   const restore = remember(links);
   let round = 0;

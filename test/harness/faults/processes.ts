@@ -31,7 +31,7 @@ export const replicatorKilled: Fault<'replicator'> = async ({ replicator }) => {
 
 export const replicatorFrozen: Fault<'replicator'> = ({ replicator }) => freeze(replicator);
 
-/** Faults hit the last gateway. A restart of all would hide a leak of memory. */
+/** Freezes the last gateway. Only that gateway is ever frozen or killed, because restarts would hide a memory leak. */
 export const gatewayFrozen: Fault<'run' | 'cluster'> = ({ run, cluster }) => {
   const gateway = cluster.gateways.at(-1)!;
   const thaw = freeze(gateway);
@@ -41,7 +41,7 @@ export const gatewayFrozen: Fault<'run' | 'cluster'> = ({ run, cluster }) => {
 
 export const coordinatorPoints = failpoints.filter((point) => point.startsWith('transaction-'));
 
-/** Kills the gateway at any moment, and starts it so that it dies again in a commit with two phases. */
+/** Kills the last gateway, and restarts it with a failpoint, so that it dies again during a two-phase commit. */
 export const coordinatorDies: Fault<'cluster' | 'choice'> = async ({ cluster, choice }) => {
   const gateway = cluster.gateways.at(-1)!;
   await gateway.dies(choice.of(coordinatorPoints.filter((point) => point !== 'transaction-committed')));

@@ -1,4 +1,7 @@
-/** Changes of the topology. A fault starts its job, and ends when the job is done. So other faults can meet the job. */
+/**
+ * Faults that change the topology. Each starts a job, and ends when that job is done. So other faults can happen while
+ * the job runs.
+ */
 import { rmSync } from 'node:fs';
 import { expect } from '@jest/globals';
 import { eventually } from '#testing/wait.ts';
@@ -6,10 +9,13 @@ import type { PgquorumClient, StartedJob } from '../../../libs/client/index.ts';
 import { surely, type Fault, type Layout, type Run } from '../run.ts';
 import { copyFolder, identityOf } from '../../identity/copies.ts';
 
-/** A resize is the work of several jobs, each of which may take the usual time. */
+/** A longer time limit for a resize. It does the work of several jobs, and each of them may need the default limit. */
 export const resizeWait = { withinMs: 900_000, everyMs: 1000 };
 
-/** Starts a job, unless a try whose answer was lost has done so. Returns a function that waits until it is done. */
+/**
+ * Starts a job, with retries. A retry first checks whether an earlier attempt has started the job, because the response
+ * may have been lost. Returns a function that waits until the job is done.
+ */
 export async function startJob(run: Run, kind: string, start: (api: PgquorumClient) => Promise<StartedJob>) {
   const api = run.cluster.client();
   const list = async () => (await api.jobs.list({ kind })).items.map(({ id }) => id);
@@ -48,8 +54,8 @@ export const nodeLeaves: Fault = async ({ run, cluster, place, server, replicato
 };
 
 /**
- * The node goes back to a base backup. It is first stopped in order, which sends its last writes: those at ONE would
- * otherwise be lost with it.
+ * Restores the node from a base backup. The node is first shut down cleanly, so that it sends its last writes.
+ * Otherwise writes that were acknowledged at ONE would be lost.
  */
 export const nodeRestored =
   (backup: string): Fault<'server'> =>
@@ -65,7 +71,10 @@ export const nodeRestored =
       );
   };
 
-/** The server dies with its disk, while its last commits are on their way. An operator removes it as lost. */
+/**
+ * Kills the server and deletes its data while its last commits are still being replicated. When the fault ends, the
+ * node is removed as lost, as an operator would do.
+ */
 export const diskDestroyed: Fault = async ({ run, cluster, place, server, replicator }) => {
   await Promise.all([server.kill9(), replicator.kill()]);
   rmSync(server.dataDir, { recursive: true, maxRetries: 5 });
@@ -84,7 +93,7 @@ export const diskDestroyed: Fault = async ({ run, cluster, place, server, replic
   };
 };
 
-/** Moves a shard away from the node, to one that lacks it. */
+/** Moves a shard from this node to a node that has no replica of it. */
 export const shardMoves =
   (layout: Layout): Fault =>
   async ({ run, cluster, server }) => {
@@ -96,7 +105,7 @@ export const shardMoves =
     return startJob(run, 'move-shard', (api) => api.cluster.moveShard(collection, shard, { from, to }));
   };
 
-/** Hands the shards of the leased collection that the node holds to that node. */
+/** Makes this node the writer of all shards of the leased collection of which it has a replica. */
 export const writersHandedOver: Fault = async ({ run, cluster, server }) => {
   const [collection, transfer] = [await run.collection('leased'), { to: server.name, timeoutMs: 60_000 }];
   await surely('the writers change', () => cluster.client().cluster.transferWriters(collection, transfer));

@@ -1,6 +1,6 @@
 /**
- * An application that writes its tables by SQL on every node, and migrates them on the first. The migrations are those
- * of the fuzzer of schema changes. The table t0 is never dropped, so it has rows from the whole run.
+ * An application that writes to its tables by SQL on every node, and runs its migrations on the first node. The
+ * migrations come from the fuzzer of schema changes. The table t0 is never dropped, so it has rows from the whole run.
  */
 import { expect } from '@jest/globals';
 import { sqlStateOf } from '#core/postgres/sqlstate.ts';
@@ -36,7 +36,10 @@ export const application: Workload = async (run) => {
   );
   const choice = run.choice.fork('migrations');
   await on(0, createTable({ choice, at: 0 }));
-  /** For each table and key: the last acknowledged `n`, and those of later writes without an answer. Null is no row. */
+  /**
+   * For each table and key, the values that `n` may have: that of the last acknowledged write, and those of later
+   * writes with an unknown outcome. Null means no row.
+   */
   const written = new Map<string, Map<number, (number | null)[]>>();
   const dropped = new Set<string>();
   let [turn, names] = [0, 0];
@@ -73,7 +76,7 @@ export const application: Workload = async (run) => {
     if (sql.startsWith('create table t') && tables.length >= tablesMax) return change(statements);
     if (sql.startsWith('drop table')) dropped.add(stemOf(table.name));
     run.say(`migration: ${sql.replaceAll(/\s+/g, ' ').slice(0, 100)}`);
-    // The schema node takes writes during a migration. Without the lock, the copy would lack some.
+    // This migration copies the table. Its node accepts writes meanwhile, so without the lock the copy would miss some.
     await on(0, sql.startsWith('create table x') ? `lock table ${table.name}; ${sql}` : sql);
   }
 
@@ -115,7 +118,7 @@ export const application: Workload = async (run) => {
         expect({ name, lost: lost.slice(0, 20), once }).toEqual({ name, lost: [], once: [{ once: true }] });
       }
       const dumps = await Promise.all(cluster.members.map(({ superUrl }) => objectsOf(superUrl)));
-      // Only Postgres 18 has names for these constraints.
+      // Ignore the names of NOT NULL constraints, because only Postgres 18 has them.
       const [first, ...others] = dumps.map((dump) => dump.replaceAll(/CONSTRAINT \w+ NOT NULL/g, 'NOT NULL'));
       for (const dump of others) expect(dump).toBe(first);
     },

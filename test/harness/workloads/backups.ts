@@ -1,6 +1,6 @@
 /**
- * Scheduled backups with their archive. The schedule begins with the fault of this workload. At the end, a restore must
- * have exactly the rows of the nodes.
+ * Scheduled backups with their archive. The schedule starts when the fault of this workload is first injected. At the
+ * end, a restore must have exactly the rows of the nodes.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { expect } from '@jest/globals';
@@ -66,7 +66,10 @@ export const backups: Workload = async (run) => {
       { everyMs: 1000 },
     );
 
-  /** The backup that was made while this note was parked. It is restored at the end, when the machine is idle. */
+  /**
+   * The backup that was made while the write of a note was parked: the id of the note, and the restores to try. The
+   * restores run at the end, when the machine is idle.
+   */
   let saved: { readonly id: string; readonly requests: readonly RestoreRequest[] } | undefined;
 
   const parkedDuringBackup: Fault = async ({ place }) => {
@@ -78,7 +81,7 @@ export const backups: Workload = async (run) => {
     await upsert(api, notes, { id, embedding: null }, patient);
     const parkedSql = `select from pgquorum.parked where collection = '${notes}'`;
     await eventually('the note is parked', async () => (await cluster.query(place, parkedSql)).length > 0);
-    // A restore may lack the writes of its last second without a warning.
+    // Wait, because a point-in-time restore may miss the writes of its last second without a warning.
     await sleep(2000);
     const moment = new Date();
     const done = await startJob(run, 'backup', () => api.backups.create({ collections }));
@@ -90,7 +93,7 @@ export const backups: Workload = async (run) => {
     };
   };
 
-  /** The restore must have the note, or say that it may lack something. And it must have no half of a transfer. */
+  /** The restore must contain the note, or warn that it may be incomplete. It must contain no partial transfer. */
   async function checkSaved(request: RestoreRequest): Promise<void> {
     const { node, complete, warnings } = await restored({ ...request, collections });
     if (complete) expect(await query(node, `select id from ${notes}`)).toContainEqual({ id: saved!.id });

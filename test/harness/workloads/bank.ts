@@ -1,6 +1,7 @@
 /**
  * Transfers between a few accounts, in transactions with locking reads. Each attempt also writes an entry with its own
- * id into a ledger. So each balance follows from the ledger, and the ledger from what the clients were told.
+ * id into a ledger. At the end, the balances must match the ledger, and the ledger must match the outcomes that the
+ * clients have received.
  */
 import { expect } from '@jest/globals';
 import type { Transaction } from '../../../libs/client/index.ts';
@@ -18,7 +19,10 @@ export interface BankOptions {
   readonly ledger: Layout;
   readonly level?: Level;
   readonly clients?: number;
-  /** Also checks snapshots of both collections on each node. These are whole only while one node runs all transfers. */
+  /**
+   * Also checks the balances against the ledger in snapshots of each node. A snapshot is consistent only while one node
+   * runs all transfers.
+   */
   readonly snapshots?: boolean;
 }
 
@@ -33,7 +37,7 @@ async function read<T>(transaction: Transaction, collection: string, keys: reado
   return found;
 }
 
-/** Its kind of work is "transfers in <layout of the accounts> at <level>". */
+/** Returns the workload. Its work is counted under the name "transfers in <layout of the accounts> at <level>". */
 export const bank =
   ({ level = 'quorum', clients = 2, snapshots = false, ...layouts }: BankOptions): Workload =>
   async (run) => {

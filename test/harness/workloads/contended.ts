@@ -9,7 +9,7 @@ import { readFinal } from '../checkers/states.ts';
 import { RandomWriter, type WriterOptions } from './writer.ts';
 import { surely, type Run, type Workload } from '../run.ts';
 
-/** A vector of this size is stored outside its row, so the WAL leaves it out if an update does not change it. */
+/** A vector of this size is stored out of line (TOAST), so the WAL omits it if an update does not change it. */
 const dimension = 600;
 
 /** Attaches a table of the schema `store`, and returns a function that waits until all nodes have its rows. */
@@ -43,7 +43,7 @@ export const contended =
     const attached = await attach(run, 'legacy');
 
     const [choice, numbers] = [run.choice.fork('contended'), new Map<string, number>()];
-    // A new node has its number some seconds before it takes a write.
+    // Reads the node numbers. A joining node has its number some seconds before it accepts its first write.
     const readNumbers = async (): Promise<void> => {
       const sql = 'select name, number from pgquorum.member where not spare and not retired';
       for (const { name, number } of await cluster.query<{ name: string; number: number }>(0, sql))
@@ -66,7 +66,7 @@ export const contended =
         servers: places.map((place) => cluster.nodes[place]!),
         random: () => choice.below(2 ** 30) / 2 ** 30,
         gateway: () => choice.of(cluster.gateways).url,
-        // A purged tombstone cannot account for the writes that it had seen.
+        // No deletes if tombstones are purged. The final check needs the tombstone to account for earlier writes.
         deletes: run.options.purges !== true,
         ...more,
       });
@@ -84,7 +84,7 @@ export const contended =
     const isActive = async (place: number): Promise<boolean> =>
       run.initialNodes.includes(place) ||
       (await cluster.query(place, 'select from pgquorum.node where joining_since is null').catch(() => []))
-        .length > 0; // it has left
+        .length > 0; // the query fails if the node has left
 
     return {
       steps: {

@@ -7,7 +7,7 @@ import { problemsOf, type Answered, type Event, type Shown, type WriteEvent } fr
 import { hasCode, patient, type Client, type Workload } from '../run.ts';
 import { upsert } from './keys.ts';
 
-/** The checkers compare all steps of a key with each other. So the keys change after so many steps. */
+/** The clients switch to new keys after this many steps, because the checkers compare all steps of a key pairwise. */
 const stepsPerKeys = 400;
 
 const unlessMissing = (cause: unknown): null => {
@@ -15,7 +15,7 @@ const unlessMissing = (cause: unknown): null => {
   return null;
 };
 
-/** Requests at QUORUM that are repeated until they have an answer. Each sixth write loses its first answer. */
+/** Requests at QUORUM that are retried until they get a response. Every sixth write loses its first response. */
 export const orderedWrites: Workload = async (run) => {
   const [rows, counted] = [await run.collection('everywhere'), await run.collection('counted')];
   await upsert(
@@ -48,7 +48,7 @@ export const orderedWrites: Workload = async (run) => {
       await send(new PgquorumClient({ url: 'http://balancer', fetch: lossy }), { last: name, [name]: true });
     } catch (cause) {
       if (!hasCode(cause, 'vector_not_found', 'version_mismatch')) throw cause;
-      // A refusal of a retry says nothing about the tries before it.
+      // If a retry is refused, an earlier attempt may still have taken effect.
       isRefused = tries === 1;
       if (isRefused && hasCode(cause, 'vector_not_found'))
         history.push({ kind: 'read', key, began, ended: performance.now(), last: null, earlier: [] });
@@ -128,7 +128,10 @@ export const versionedWrites: Workload = async (run) => {
   const others = [run.client(), run.client()];
   const tokens: { readonly write: WriteEvent; readonly token: string }[] = [];
   const keyOf = (at: number): string => `versioned ${Math.floor(history.length / stepsPerKeys)}.${at}`;
-  /** Only this key is deleted, and it is never written at ONE. Such a write may lose to an earlier delete. */
+  /**
+   * Only one of the keys is ever deleted. It is never written at ONE, because such a write may lose to an earlier
+   * delete.
+   */
   const isDeleted = (key: string): boolean => key.endsWith('.0');
 
   async function write({ api, choice }: Client): Promise<boolean> {

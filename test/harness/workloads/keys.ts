@@ -15,11 +15,14 @@ import type { Level } from './transactions.ts';
 interface Row {
   readonly collection: string;
   readonly id: string;
-  /** The marker of the last acknowledged write, and those of later ones without an answer. Null means no row. */
+  /**
+   * The markers that the row may have: that of the last acknowledged write, and those of later writes with an unknown
+   * outcome. A marker is a number that identifies a write. Null means no row.
+   */
   markers: (number | null)[];
 }
 
-/** Throws the error of the item, if it has one. */
+/** Upserts one item. Throws if the response has an error for the item. */
 export async function upsert(
   api: PgquorumClient,
   collection: string,
@@ -49,7 +52,10 @@ export const keys: Workload = async (run) => {
       for (const result of results) if ('error' in result) throw new PgquorumError(result.error);
     });
   const rows: Row[] = [];
-  /** Rows whose last write was acknowledged at quorum or all, and that nobody is using. Later writes must win. */
+  /**
+   * Rows whose last write was acknowledged at QUORUM or ALL, and that no client is using now. The next write to such a
+   * row must win.
+   */
   const ordered: Row[] = [];
   let [markers, newestEpoch] = [0, 0n];
 
@@ -76,7 +82,7 @@ export const keys: Workload = async (run) => {
     return true;
   }
 
-  /** Writes under the lease. Then it behaves badly, and writes under the lease of an earlier holder. */
+  /** Acquires the lease. Then writes with the epoch of an earlier holder, which must be refused, and with its own. */
   async function underLease(client: Client): Promise<boolean> {
     const [resource, before] = ['keys', newestEpoch];
     const isAccepted = (epoch: string) =>

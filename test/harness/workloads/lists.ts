@@ -17,7 +17,7 @@ export interface ListsOptions {
   readonly model?: Model;
   readonly clients?: number;
   readonly pauseMs?: number;
-  /** Gets the events, for a test that checks them itself. */
+  /** Receives the events of the history, for a test that checks them itself. */
   readonly history?: HistoryEvent[];
 }
 
@@ -49,7 +49,7 @@ export const lists =
     }
 
     function attemptOf(steps: readonly Step[]): Attempt {
-      // A process whose outcome is unknown must not be used again, so each attempt is a process.
+      // In adya's history, a process must not continue after an unknown outcome. So each attempt is a new process.
       const process = attempts++;
       const done: Step[] = [];
       let hasEnded = false;
@@ -59,7 +59,7 @@ export const lists =
           for (const step of steps) done.push(await runStep(transaction, step));
         },
         ended: (outcome) => {
-          // The checker finds out by itself what has become of an unknown outcome.
+          // Record only the first outcome. If it is unknown, adya infers the real outcome from the history.
           if (hasEnded) return;
           hasEnded = true;
           const type = ({ committed: 'ok', refused: 'fail', unknown: 'info' } as const)[outcome];
@@ -77,7 +77,8 @@ export const lists =
               const key = firstInUse() + choice.below(listsInUse);
               return choice.chance(50) ? ['r', key, null] : ['append', key, ++numbers];
             });
-            // Most transactions lock in the order of the keys, or they would do little but wait in deadlocks.
+            // Most transactions lock their keys in ascending order. Otherwise they would spend most of their time in
+            // deadlocks.
             return attemptOf(choice.chance(10) ? steps : steps.toSorted((a, b) => a[1] - b[1]));
           }),
       },

@@ -1,6 +1,6 @@
 /**
  * The TPC-B script of pgbench, unchanged, on all nodes at once. At scale 1 all transactions update the same branch. The
- * balances are counters. The history gets a primary key, without which no table is replicated.
+ * balances are counter columns. pgbench_history gets a primary key, because pgquorum replicates no table without one.
  */
 import { expect } from '@jest/globals';
 import { run as runProgram } from '#embedded/process.ts';
@@ -58,7 +58,7 @@ export const pgbench: Workload = async (run) => {
       const { history, transactions } = sums[0]!;
       const equal = { accounts: history, tellers: history, branches: history, history, transactions };
       expect(sums).toEqual(cluster.places.map(() => equal));
-      // A transaction may have committed as its server was killed.
+      // There may be more transactions than pgbench has counted: one may commit just as its server is killed.
       expect(transactions).toBeGreaterThanOrEqual(committed);
       expect((await cluster.everywhere('select collection, key from pgquorum.conflict')).flat()).toEqual([]);
     },

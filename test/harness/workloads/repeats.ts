@@ -1,6 +1,6 @@
 /**
  * Requests with an idempotency key. Each is sent until it is acknowledged, and may be sent again much later, during
- * another fault. It must take effect exactly once. A counter is also changed by SQL, which has no keys.
+ * another fault. It must take effect exactly once. One counter is changed by SQL instead, without idempotency keys.
  */
 import { expect } from '@jest/globals';
 import type { PgquorumClient, WriteOptions } from '../../../libs/client/index.ts';
@@ -9,7 +9,7 @@ import { upsert } from './keys.ts';
 
 type Request = (api: PgquorumClient, options: WriteOptions) => Promise<unknown>;
 
-/** The long run keeps the records of requests for ten minutes. */
+/** Only requests younger than this are repeated. The soak test keeps the records of requests for just ten minutes. */
 const repeatedWithinMs = 240_000;
 
 export const repeats: Workload = async (run) => {
@@ -26,7 +26,7 @@ export const repeats: Workload = async (run) => {
     );
   const sent: { readonly request: Request; readonly options: WriteOptions; readonly atMs: number }[] = [];
   const expected = { views: 0, deposits: 0, tags: new Set<string>(), rewritten: [] as string[] };
-  /** The changes by SQL that were acknowledged, and those without an answer. */
+  /** The range in which the counter `stock` must end. Changes by SQL with an unknown outcome widen the range. */
   const stock = { least: 0, most: 0 };
   let keys = 0;
 
@@ -67,7 +67,7 @@ export const repeats: Workload = async (run) => {
           ),
         );
       },
-      // A repeat must not delete the row that begins to match afterwards.
+      // A new row matches the filter after the delete. A repeat of the request must not delete that row.
       'deletes by filter': async (client) => {
         const metadata = { document: (keys += 1) };
         const write = (id: string) =>

@@ -12,7 +12,7 @@ import { patient, surely, type Client, type Workload } from '../run.ts';
 import { upsert } from './keys.ts';
 
 const dimension = 8;
-/** Each of three nodes holds two thirds of them. */
+/** The number of rows. With three nodes, each holds two thirds of them. */
 const rows = 900;
 const rewritten = 40;
 
@@ -48,7 +48,10 @@ export const searches: Workload = async (run) => {
     return true;
   }
 
-  /** Other rows are linked while the transaction is open. The newest rows of a node include replicated ones. */
+  /**
+   * Inserts a row by SQL, and searches for it after the commit. The index may link other rows into its graph while the
+   * transaction is open. Also searches for the newest rows of the node, which include replicated rows.
+   */
   const bySql = ({ choice }: Client): Promise<boolean> =>
     withClient(cluster.nodes[choice.of(initialNodes)]!, async (session) => {
       const id = `new ${written++}`;

@@ -4,10 +4,10 @@
  */
 export const accountsPerNode = 12;
 const opening = 1000;
-/** A vector of this size is stored outside its row, so the WAL leaves it out if an update does not change it. */
+/** A vector of this size is stored out of line (TOAST), so the WAL omits it if an update does not change it. */
 const dimension = 768;
 
-/** Parents come before their children. */
+/** Referenced tables come before the tables that reference them. */
 export const tables = ['accounts', 'transfers', 'orders', 'lines'] as const;
 
 export const createTables = `

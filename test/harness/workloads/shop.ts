@@ -1,6 +1,7 @@
 /**
- * Transactions by SQL on each node (shop-schema.ts). Readers check that each snapshot of each node has them whole and
- * in order. Users lock rows of other nodes, so that transactions are parked.
+ * Runs the transactions of shop-schema.ts by SQL on each node. Readers check that every snapshot on every node shows
+ * the transactions completely and in order. Other sessions lock rows that another node writes, so that replicated
+ * transactions are parked.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { expect } from '@jest/globals';
@@ -28,7 +29,10 @@ export const shop: Workload = async (run) => {
   for (const home of homes) await query(nodes[home]!, 'select open_accounts($1)', [home]);
 
   const acknowledged = new Map<number, number>();
-  /** After rows were copied: writers with one transfer each, and the nodes that have applied all up to them. */
+  /**
+   * A barrier after a resync. Each node commits one transfer under a new writer id (`writers`). `passed` has the nodes
+   * that have applied all these transfers, so that their snapshots are consistent again.
+   */
   let barrier: { readonly writers: Promise<number[]>; readonly passed: Set<number> } | null = null;
   let [nextWriter, wasCopied] = [1_000_000, false];
 
@@ -53,7 +57,9 @@ export const shop: Workload = async (run) => {
     return true;
   }
 
-  /** Returns null while the node may have copied rows that are ahead of its change logs. */
+  /**
+   * Reads and checks a snapshot. Returns null while a resync may have copied rows that are ahead of the change logs.
+   */
   async function read(place: number, client: Client): Promise<schema.Snapshot | null> {
     const snapshot = (await query<schema.Snapshot>(nodes[place]!, schema.readSnapshot))[0]!;
     if (run.isCopying) {
@@ -74,7 +80,7 @@ export const shop: Workload = async (run) => {
     return snapshot;
   }
 
-  /** Locks rows of another node until a transaction is parked, and reads a snapshot beside that. */
+  /** Locks rows that another node writes, until a replicated transaction is parked. Then reads a snapshot. */
   async function lock(client: Client): Promise<boolean> {
     const { choice } = client;
     const [place, home] = choice.some(homes, 2) as [number, number];
@@ -88,7 +94,7 @@ export const shop: Workload = async (run) => {
           return ((await read(place, client))?.parked ?? 0) > 0;
       return false;
     });
-    // The nodes must also be read while they apply changes in the usual way.
+    // Pause, so that other clients also read snapshots while nothing is parked.
     if (isParked) await sleep(2000);
     return isParked;
   }

@@ -1,7 +1,7 @@
 /**
- * Plain SQL on every node: a transaction adds to a counter that all nodes share, sets its node's column of that row,
- * and inserts a receipt. Then its session waits for a majority. The counters must equal the receipts, no column may
- * conflict, and no receipt may be missing whose call has returned.
+ * Plain SQL on every node. A transaction adds to a counter that all nodes share, sets its node's column in the same
+ * row, and inserts a receipt. Then its session calls `await_replicas` to wait for a majority. The counters must equal
+ * the sums of the receipts, and no column may conflict. If `await_replicas` has returned, the receipt must not be lost.
  */
 import { expect } from '@jest/globals';
 import { sqlStateOf } from '#core/postgres/sqlstate.ts';
@@ -14,7 +14,7 @@ const tablesSql = `create schema if not exists store;
     long text);
   create table store.receipt (id text primary key, tally int not null, amount numeric not null)`;
 
-/** The WAL leaves the long value out of each update. */
+/** The column `long` is stored out of line (TOAST), so the WAL omits it from each update. */
 const rowsSql = `insert into store.tally (id, long)
   select id, string_agg(md5(id || ' ' || n), '') from generate_series(0, 1) id, generate_series(1, 200) n group by id`;
 

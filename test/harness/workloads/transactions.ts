@@ -10,13 +10,16 @@ export type Outcome = 'committed' | 'refused' | 'unknown';
 /** One call of the function that `client.transaction` runs. */
 export interface Attempt {
   run(transaction: Transaction): Promise<void>;
-  /** Called once, and for an unknown outcome again when a repeated commit has told it. */
+  /** Receives the outcome. After `unknown`, it is called again when a retry of the commit has revealed the outcome. */
   ended(outcome: Outcome): void;
 }
 
 class ChangeOfMind extends Error {}
 
-/** Gives the replicators time to end a transaction in doubt. Its outcome is known for ten minutes only. */
+/**
+ * How long to wait before asking for an unknown outcome. The replicators need time to settle a transaction in doubt,
+ * but they remember its outcome for ten minutes only.
+ */
 const askAfterMs = 60_000;
 
 export class Transactions {
@@ -27,7 +30,10 @@ export class Transactions {
     this.#consistency = consistency;
   }
 
-  /** Returns whether it has committed. Some transactions are rolled back, and some keep their locks for a moment. */
+  /**
+   * Runs one transaction, and returns whether it has committed. At random, a transaction is rolled back, or keeps its
+   * locks a little longer.
+   */
   async one({ api, choice }: Client, next: () => Attempt): Promise<boolean> {
     for (const [id, { atMs }] of this.#unknown)
       if (performance.now() - atMs > askAfterMs) await this.#ask(api, id);
@@ -37,7 +43,7 @@ export class Transactions {
         this.#unknown.set(last!.id, { attempt: last!.attempt, atMs: performance.now() });
       last?.attempt.ended(outcome);
     };
-    // Some callers give up at once, so that they do not learn the outcome if their gateway dies.
+    // Half of the calls do not retry, so that the outcome stays unknown if their gateway dies.
     const options = { consistency: this.#consistency, retryForMs: choice.of([0, 5000]) };
     try {
       await api.transaction(async (transaction) => {
@@ -68,7 +74,7 @@ export class Transactions {
     const outcome = await api.transactions.commit(id, options).then(
       (): Outcome => 'committed',
       (cause: unknown): Outcome | null => {
-        // Only the node of a commit with one phase knows its outcome.
+        // After a one-phase commit, only its node knows the outcome. If that node is gone, the outcome stays unknown.
         if (cause instanceof PgquorumError && cause.detail.includes('removed or replaced')) return 'unknown';
         if (!isExplained(cause)) throw cause;
         return hasCode(cause, 'transaction_aborted') ? 'refused' : null;

@@ -17,11 +17,11 @@ export interface WriterOptions {
   readonly gateway: string | (() => string) | null;
   /** The prefix of all keys. Writers with different prefixes never write the same key. */
   readonly prefix?: string;
-  /** Whether it uses `truncate`, which also affects the keys of other writers. */
+  /** Whether the writer uses `truncate`, which also affects the keys of other writers. */
   readonly truncates?: boolean;
   /** False: no row is deleted in any way. */
   readonly deletes?: boolean;
-  /** Whether nodes may be removed meanwhile. They refuse writes then, and later are plain databases. */
+  /** Whether nodes may be removed during the run. Such a node first refuses writes, and later is a plain database. */
   readonly leaves?: boolean;
   /** Maps node names to numbers, because HTTP responses have names and dots have numbers. */
   readonly numbers: ReadonlyMap<string, number>;
@@ -39,8 +39,8 @@ interface Statement {
 const expected = new Set(['40001', '40P01', '23505', '25006', '55P03', '57014']);
 
 /**
- * Whether `fetch` failed because the connection was lost before or during the response. Its errors are not instances of
- * the test's own Error class.
+ * Whether `fetch` failed because the connection was lost before or during the response. This checks the message,
+ * because under Jest the errors of `fetch` are not instances of the test's Error class.
  */
 export const isLost = (error: unknown): boolean =>
   ['fetch failed', 'terminated'].includes((error as Error).message);
@@ -93,8 +93,8 @@ export class RandomWriter {
   }
 
   /**
-   * Large enough to be stored out of line, and unique. Most of it is reused, because creating it each time would take
-   * most of the test's time.
+   * Returns a unique vector that is large enough to be stored out of line. Only its first two elements are new, because
+   * generating all of them each time would take most of the test's time.
    */
   #vector(): string {
     const { random, dimension } = this.#options;

@@ -1,6 +1,7 @@
 /**
- * A program that waits in line for one lease, and counts while it has the lease. It behaves badly on purpose: it
- * ignores the loss of the lease. It goes on until it is refused after the test has told it of a newer holder.
+ * A program that waits in the queue for one lease, and increments counters while it has the lease. It behaves badly on
+ * purpose: it ignores the loss of the lease. It stops writing only when the test has reported a newer holder to it, and
+ * a write is then refused.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import pg from 'pg';
@@ -17,7 +18,7 @@ export interface HolderOptions {
   readonly cluster: string;
   readonly resource: string;
   readonly ttlMs: number;
-  /** Only the lease uses these addresses. So a holder that is cut off can still write. */
+  /** The addresses for the lease alone. Writes use `nodes`, so a holder whose lease is cut off can still write. */
   readonly leaseNodes: readonly NodeAddress[];
   readonly nodes: readonly NodeAddress[];
   /** The address of the collection `counters` at a gateway. */
@@ -33,14 +34,14 @@ export interface Grant {
 
 export interface Write {
   readonly kind: 'write';
-  /** `gateway`, or the node for SQL. Each has its own counter. */
+  /** `gateway`, or the name of the node for a write by SQL. Each of them has its own counter row. */
   readonly through: string;
   readonly epoch: number;
   readonly beganMs: number;
   readonly endedMs: number;
   readonly outcome: 'acknowledged' | 'refused' | 'failed';
   readonly count?: number;
-  /** For SQL: the epoch that the node had when the transaction began. Null if the resource was free. */
+  /** For SQL: the lease epoch that the node knew when the transaction began. Null if the resource was free. */
   readonly known?: number | null;
 }
 
@@ -77,7 +78,7 @@ function failure(status: number, body: object): Outcome {
 
 const pools = options.nodes.map(({ name, url }) => {
   const pool = new pg.Pool({ connectionString: url, max: 1 });
-  // The next statement fails, or opens a new connection.
+  // Ignores connection errors: the next statement fails, or opens a new connection.
   pool.on('error', () => undefined).on('connect', (client) => client.on('error', () => undefined));
   return { name, pool };
 });
@@ -100,7 +101,7 @@ async function bySql(epoch: number, { name, pool }: (typeof pools)[number]): Pro
   }
 }
 
-/** Writes until an attempt is refused that began after the news of the next holder. */
+/** Repeats `write` until an attempt is refused that began after this process had learned of a newer holder. */
 async function count(through: string, epoch: number, write: () => Promise<Outcome>, everyMs: number) {
   for (; ; await sleep(everyMs)) {
     const isOld = newestEpoch > epoch;

@@ -1,6 +1,6 @@
 /**
  * Clients that write one leased collection, through the gateway and by SQL. Each key has one client, and each write has
- * a higher count than the one before it. So it is known what a row may have.
+ * a higher count than the one before it. So the test knows which counts a row may have.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { expect } from '@jest/globals';
@@ -16,7 +16,7 @@ import { nowMs } from './times.ts';
 interface Write {
   readonly count: number;
   readonly kind: 'upsert' | 'patch' | 'delete';
-  /** Infinity if it was not acknowledged. */
+  /** Infinity if the write was not acknowledged. */
   acknowledgedAtMs: number;
 }
 
@@ -67,7 +67,7 @@ export class Load implements AsyncDisposable {
     return longestMs;
   }
 
-  /** Expects that the shards that are open on this node have all that was acknowledged at QUORUM. Returns them. */
+  /** Checks that the shards that this node may write have all writes acknowledged at QUORUM. Returns these shards. */
   async checkOpen(node: TestNode): Promise<number[]> {
     const atMs = nowMs();
     const rows = await query<{ shard: number; counts: Record<string, number | null> | null }>(
@@ -84,7 +84,7 @@ export class Load implements AsyncDisposable {
     return rows.map(({ shard }) => shard);
   }
 
-  /** Call this after the clients have stopped and the change logs have arrived. */
+  /** Checks the final rows of a node. The clients must have stopped, and all changes must have been replicated. */
   async checkFinal(node: TestNode, isHeld: (id: string) => boolean = () => true): Promise<void> {
     const rows = await query<{ id: string; count: number }>(
       node,
@@ -93,7 +93,7 @@ export class Load implements AsyncDisposable {
     const counts = new Map(rows.map(({ id, count }) => [id, count]));
     for (const id of [...this.#atQuorum.keys()].filter(isHeld))
       this.#expectSince(nowMs(), { node: node.name, id, count: counts.get(id) ?? null });
-    // A commit by SQL is on one node only. If that node was no longer the writer, the write may have lost.
+    // A write by SQL commits on one node only. If that node was no longer the writer, the write may lose a conflict.
     const losers = await losersOn(node, this.#collection);
     for (const [id, writes] of [...this.#bySql].filter(([key]) => isHeld(key))) {
       const kept = [counts.get(id) ?? 0, ...losers.flatMap(({ key, count }) => (key === id ? count : []))];
@@ -111,7 +111,7 @@ export class Load implements AsyncDisposable {
     return this.stop();
   }
 
-  /** The row must show the last write that was acknowledged by then, or a later one. */
+  /** The row must show the last write that was acknowledged before `atMs`, or a later write. */
   #expectSince(atMs: number, row: { node: string; id: string; count: number | null }): void {
     const writes = this.#atQuorum.get(row.id)!;
     const last = writes.findLastIndex(({ acknowledgedAtMs }) => acknowledgedAtMs < atMs);
@@ -173,7 +173,7 @@ export class Load implements AsyncDisposable {
   }
 }
 
-/** The node is not the writer, has just given the shard away, has just started, or is being removed. */
+/** SQLSTATEs of a node that is not the writer, has just handed the shard over, has just started, or is leaving. */
 const refusals: readonly (string | null)[] = ['PQ022', 'PQ021', 'PQ042', 'PQ013'];
 
 export const losersOn = (node: TestNode, collection: string) =>

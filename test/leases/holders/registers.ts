@@ -19,7 +19,7 @@ export class Registers implements AsyncDisposable {
   readonly #collection: string;
   readonly #gateways: readonly TestGateway[];
   readonly #histories = new Map<string, Operation[]>(this.ids.map((id) => [id, []]));
-  /** For each row, the texts of its versions. The place of a text is its value in the history. */
+  /** For each row, the texts of its versions. The history uses the index of a text as the register's value. */
   readonly #versions = new Map<string, string[]>();
   /** The version of each row at the last pause. */
   readonly #current = new Map<string, string>();
@@ -32,7 +32,7 @@ export class Registers implements AsyncDisposable {
     this.#gateways = gateways;
   }
 
-  /** The rows must exist. */
+  /** Starts the clients. The rows must already exist. */
   async start(): Promise<void> {
     await this.pause();
     for (const [id, version] of this.#current) this.#versions.set(id, [version]);
@@ -53,14 +53,14 @@ export class Registers implements AsyncDisposable {
     await Promise.race([writing, this.#clients]);
   }
 
-  /** Ends the clients after their open requests. */
+  /** Stops the clients when their open requests have finished, and reads the version of each row. */
   async pause(): Promise<void> {
     this.#isOver = true;
     await this.#clients;
     for (const id of this.ids) this.#current.set(id, await this.#read(this.#gateways[0]!, id));
   }
 
-  /** Starts one client for each row on each of these gateways. It expects the version of the last pause. */
+  /** Starts a client for each row on each of these gateways. It begins with the version read at the last pause. */
   resume(gateways = this.#gateways): void {
     this.#isOver = false;
     const clients = gateways.flatMap((gateway) => this.ids.map((id) => this.#client(gateway, id)));

@@ -1,5 +1,6 @@
 /**
- * Asks Porcupine, a checker that others wrote, whether histories fit a single register that begins with 0. Needs Go.
+ * Checks with Porcupine, a third-party checker, whether histories are linearizable for a single register whose first
+ * value is 0. Needs Go.
  */
 import { execFile, spawnSync } from 'node:child_process';
 import { cpSync, mkdtempSync, rmSync } from 'node:fs';
@@ -9,11 +10,11 @@ import { promisify } from 'node:util';
 
 export interface Operation {
   readonly client: number;
-  /** Null for a read, and for a compare-and-set that was refused. */
+  /** The value that was written. Null for a read, and for a compare-and-set that was refused. */
   readonly write: number | null;
   /** What the register held before. Null if that is not known. */
   readonly found: number | null;
-  /** What it did not hold. */
+  /** For a refused compare-and-set: the expected value, which the register did not hold. */
   readonly missed?: number;
   readonly call: number;
   readonly return: number;

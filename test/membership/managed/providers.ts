@@ -13,7 +13,7 @@ import { startServers, type TestServer } from '#testing/servers.pg.ts';
 import { psql } from '../../cli/administrator.ts';
 
 interface Rights {
-  /** The role of the provider of which the administrator is a member. Null: the administrator is a superuser. */
+  /** The provider's role that the administrator is a member of. Null if the administrator is a superuser. */
   readonly group: string | null;
   /** The rights of the group. It cannot grant these to others. */
   readonly may?: readonly ('replica role' | 'origins' | 'event triggers')[];
@@ -22,7 +22,7 @@ interface Rights {
   /** pgquorum logs in as the administrator, and the provider has created the database. */
   readonly oneRole?: true;
   readonly settings?: Readonly<Record<string, string>>;
-  /** Objects in each database. */
+  /** SQL that creates the provider's objects in each database. */
   readonly objects?: string;
 }
 
@@ -85,7 +85,7 @@ export class ManagedServer implements AsyncDisposable {
     const { settings }: Rights = rights[provider];
     const servers = await startServers({
       count: 1,
-      // Both versions occur.
+      // The providers alternate between Postgres 18 and 16, so that both are tested.
       major: providerNames.indexOf(provider) % 2 === 0 ? 18 : 16,
       fsync: true,
       originPrivileges: false,

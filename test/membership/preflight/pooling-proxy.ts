@@ -73,7 +73,7 @@ export class PoolingProxy implements AsyncDisposable {
     let mine: ServerSession | null = null;
     const onAnswer = (data: Buffer): void => {
       socket.write(data);
-      // The last message of a response says whether a transaction is open.
+      // Releases the server session if the response ends with ReadyForQuery and no transaction is open.
       if (
         data.length >= 6 &&
         data.readUInt32BE(data.length - 5) === 5 &&

@@ -1,6 +1,6 @@
 /**
  * A node with one table whose columns merge. Local writes and apply are production code. The table has a counter, two
- * columns that a constraint ties, a plain one, and a long one that the log leaves out if it is unchanged.
+ * columns that a constraint ties together, a plain column, and a long column that the log omits if it is unchanged.
  */
 import { numericBytes, numericText } from '#core/changelog/encoding/json-value.ts';
 import type { DataChange, RowDelta, TableImage, WriteChange } from '#core/model/changes/change.ts';
@@ -55,7 +55,7 @@ export class MergingNode {
   sequence = 0;
   stored: Stored | null = null;
   records = new Map<string, ConflictRecord>();
-  /** The transactions that it has published. */
+  /** The transactions that this node has published. */
   log: DataChange[][] = [];
   merges = 0;
   readonly #merging: Merging;
@@ -115,7 +115,7 @@ export class MergingNode {
     return { ...whole, row: null, delta: { table, values: [...valuesOf(row).slice(0, -1), undefined] } };
   }
 
-  /** As a resync, a repair or a fetch reads it. */
+  /** The whole state of the row, as a resync, a repair or a fetch reads it. */
   whole(): WriteChange {
     const { version, seen, row } = this.stored!;
     return {

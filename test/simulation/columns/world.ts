@@ -1,9 +1,10 @@
 /**
- * Plays one history of a row whose columns merge, and checks its end. Nodes insert, update and delete with wrong
- * clocks. Edges deliver late, in batches and twice. States are repaired, and nodes are restored from older copies.
+ * Plays one history of a row whose columns merge, and checks the final state. Nodes insert, update and delete with
+ * wrong clocks. Edges deliver late, in batches and twice. States are repaired, and nodes are restored from older
+ * copies.
  *
- * Each increment is another power of two, and each start value is above them all. So the final counter shows which
- * increments it has counted, and that it has counted none twice.
+ * Each increment is a different power of two, and each start value is greater than all of them. So the bits of the
+ * final counter show which increments were counted, and that none was counted twice.
  */
 import { conflictChange } from '#core/model/changes/conflict-record.ts';
 import { covers, type Clock } from '#core/model/clocks/clock.ts';
@@ -19,7 +20,7 @@ interface UserWrite {
   readonly dot: Dot;
   readonly clock: Clock;
   readonly row: Row | null;
-  /** All columns for an insert and a delete. */
+  /** The columns that the write sets. An insert or a delete sets all columns. */
   readonly set: readonly Column[];
   readonly amount: bigint;
 }
@@ -50,7 +51,7 @@ export class MergingWorld {
     this.#skewsMs = this.#nodes.map(() => (random.below(3) === 0 ? random.below(2000) - 1000 : 0));
   }
 
-  /** Returns what is wrong at the end. */
+  /** Plays the history, and returns the violations that are found at its end. */
   run(): string[] {
     const random = this.#random;
     const any = (): MergingNode => this.#nodes[random.below(this.#nodes.length)]!;
@@ -113,7 +114,10 @@ export class MergingWorld {
     this.trace.push(`${from.number} is copied to ${to.number}: ${this.#shown(to)}`);
   }
 
-  /** The node takes a new number, and may write before the resync brings back what the others still have. */
+  /**
+   * Restores a node from its older copy. The node gets a new number, and may write before a resync brings back the
+   * changes that the other nodes still have.
+   */
   #restore(node: MergingNode): void {
     const copy = this.#copies.get(node);
     if (copy === undefined) return;
@@ -148,7 +152,10 @@ export class MergingWorld {
     return states.size === 1 ? [] : [`the nodes differ: ${[...states].join(' and ')}`];
   }
 
-  /** A write that does not show must have been replaced by a user who saw it, or be part of a conflict record. */
+  /**
+   * Finds lost writes. If the final row does not show a write, then a later write that had seen it must have replaced
+   * it, or it must be in a conflict record.
+   */
   #losses(): string[] {
     const row = this.#nodes[0]!.stored?.row ?? null;
     const records = this.#nodes.flatMap((node) => [...node.records.values()]);

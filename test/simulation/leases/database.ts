@@ -1,6 +1,7 @@
 /**
- * The database of one node, as migrations/000012_leases.sql and leases/network.pg.ts use it: its tables, the advisory
- * locks of sessions, and the turn of fences.
+ * A model of the database of one node, as migrations/000012_leases.sql and leases/network.pg.ts use it. It has the
+ * tables, the advisory locks of sessions, and the advisory lock that orders fenced commits and changes of holder. The
+ * code calls that last lock the "turn".
  */
 import { lastNodeChange, noTopology, presentNodes, type Topology } from '#core/cluster/topology/topology.ts';
 import { blank, Disk } from '#core/raft/core/simulation/disk.testing.ts';
@@ -12,14 +13,14 @@ import type { World } from './world.ts';
 
 /** The server's end of a connection. */
 export interface Backend {
-  /** The session whose lock it holds. */
+  /** The id of the lease session whose advisory lock this backend holds exclusively. */
   holds: string | null;
-  /** The sessions whose locks it shares, once for each time that it took them. */
+  /** The ids of the lease sessions whose locks this backend holds in shared mode, once for each acquisition. */
   readonly shares: string[];
   end(options: { readonly isReported: boolean }): void;
 }
 
-/** The nodes to which leases keep a link. */
+/** The nodes to which the lease code keeps connections: all that are not lost. */
 export const leaseNodes = (topology: Topology) =>
   presentNodes(topology).filter(({ change }) => change !== 'lost');
 
@@ -34,19 +35,19 @@ export class Database {
   leader: number | null = null;
   isCurrent = false;
   isUp = true;
-  /** Its server has started since its Raft member took part. */
+  /** The server has restarted since its Raft member last took part in the group, so it may have lost writes. */
   mayHaveLost = false;
-  /** It was restored, and its Raft member has not taken part since. */
+  /** The database was restored from a backup, and its Raft member has not taken part in the group since. */
   isRestored = false;
-  /** It is down for longer than the others wait for it. */
+  /** The server is down for longer than the other Raft members wait for it. */
   isAway = false;
   member: Member | undefined;
-  /** Until then its member writes nothing to the tables. */
+  /** Until this time, the Raft member of this node writes nothing to the tables. */
   stalledUntilMs = 0;
   readonly backends = new Set<Backend>();
   readonly #world: World;
   readonly #backups: ({ readonly written: Disk['written'] } & Pick<Database, 'topology' | 'leases'>)[] = [];
-  /** Counts the stops of the server. They end its transactions. */
+  /** Counts the stops of the server. A stop aborts all open transactions. */
   #stops = 0;
   #sharingTurn = 0;
   #wantsTurn: (() => void) | undefined;
@@ -92,7 +93,9 @@ export class Database {
     if (topology.index > this.topology.index) this.topology = topology;
   }
 
-  /** If a lease ends, this waits for the turn. */
+  /**
+   * Stores a new state of the leases. If that ends a lease, it first waits for the advisory lock that commits share.
+   */
   storeLeases(state: LeaseState, done: () => void): void {
     if (state.index <= this.leases.index) return done();
     const store = (): void => {
@@ -107,8 +110,8 @@ export class Database {
   }
 
   /**
-   * A transaction that calls pgquorum.fence. It stays open for `openMs`. Its commit is always faster than the second
-   * for which a change of holder waits.
+   * Runs a transaction that calls pgquorum.fence, and stays open for `openMs`. A real change of holder waits up to one
+   * second for running commits. Commits in this model are always faster than that.
    */
   transact(fence: Fence, openMs: number, ended: (isCommitted: boolean) => void): void {
     const { time, random, laws } = this.#world;
@@ -136,7 +139,7 @@ export class Database {
     this.#passTurn();
   }
 
-  /** The connection of the member has ended. */
+  /** Releases the member's advisory lock, or cancels its wait for the lock. Commits that were queued then continue. */
   leaveTurn(): void {
     this.#wantsTurn = undefined;
     for (const commit of this.#behindTurn.splice(0)) commit();
@@ -160,7 +163,10 @@ export class Database {
     if (this.#backups.length > backupsMax) this.#backups.shift();
   }
 
-  /** Goes back by so many backups, or as far as it can. A standby that takes over is the newest backup. */
+  /**
+   * Restores the backup that is `count` backups old, or the oldest one. A failover to a standby is modeled as a restore
+   * of the newest backup.
+   */
   restore(count: number): void {
     const [backup] = this.#backups.splice(-count);
     if (backup === undefined) return;

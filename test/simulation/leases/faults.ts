@@ -1,4 +1,4 @@
-/** What goes wrong. Each fault ends by itself, and tells the laws whom it troubles. */
+/** The faults of the lease simulation. Each ends by itself, and reports to laws.ts which processes it affects. */
 import type { Database } from './database.ts';
 import { resumeAfterMs } from './member.ts';
 import type { Process } from './time.ts';
@@ -7,7 +7,7 @@ import type { World } from './world.ts';
 export const faultMsMax = 8000;
 const lengthOf = (world: World): number => world.random.between(100, world.pick([1000, 3000, faultMsMax]));
 
-/** Mostly one that holds a lease. */
+/** Chooses the process that a fault hits. Usually that is a process that holds a lease. */
 function victimOf(world: World): Process {
   const all = [...world.holders, ...world.gateways].map(({ process }) => process);
   const leases = [...world.laws.decided.leases.leases.values()];
@@ -32,7 +32,7 @@ function stopServer(world: World, database: Database, meanwhile?: () => void): v
   const takesPart = database.member !== undefined && !database.mayHaveLost;
   database.stop({ isReported: world.random.chance(50) });
   meanwhile?.();
-  // Its replicator goes on, and finds its last write.
+  // Sometimes the replicator survives the restart and finds its last write, so it knows that nothing was lost.
   if (takesPart && meanwhile === undefined && world.random.chance(30)) database.mayHaveLost = false;
   world.time.after(downMs, () => world.startServer(database));
   world.time.after(downMs + world.random.below(world.pick([100, 4000])), () => world.startMember(database));
@@ -56,13 +56,14 @@ function restartDuringOutage(world: World): void {
 }
 
 /**
- * Raft allows one node at a time to lose writes (raft/core/recovery.ts). A loss while a voter stays away is the
- * exception to G6. The simulation of the Raft core has it.
+ * Restores a node from a backup, unless another node is away or may have lost writes. Raft allows only one node at a
+ * time to lose writes (raft/core/recovery.ts). A loss while a voter stays away is the exception to guarantee G6, and
+ * the simulation of the Raft core covers that case.
  */
 function loseWrites(world: World, backups: number): void {
   if (world.hasAbsence) return;
   if (world.nodes.some(({ mayHaveLost, disk }) => mayHaveLost || !disk.isComplete)) return;
-  // The node that has most has most to lose.
+  // Choose a node with the newest leases, because it loses the most.
   const newest = Math.max(...world.nodes.map(({ leases }) => leases.index));
   const database = world.pick(world.nodes.filter(({ leases }) => leases.index === newest));
   stopServer(world, database, () => database.restore(backups));

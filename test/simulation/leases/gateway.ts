@@ -25,7 +25,7 @@ export class Gateway {
     this.#fencingFor = world.mistake.fencing?.(this.leases.reader, network) ?? (() => fencing);
   }
 
-  /** A request of a client. Returns undefined after an error, or if no answer comes in time. */
+  /** Sends the request of a client to this gateway. Returns undefined after an error, or if no answer comes in time. */
   call<T>(client: Process, withinMs: number, work: () => Promise<T>): Promise<T | undefined> {
     const { routes } = this.#world;
     const { promise, resolve } = Promise.withResolvers<T | undefined>();

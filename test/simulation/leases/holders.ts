@@ -1,6 +1,6 @@
 /**
- * Programs that want leases. Some have a session of their own, and some renew through gateways. They are careless:
- * they go on writing under epochs that they have lost.
+ * Simulated programs that acquire leases. Some have their own session, and some renew through gateways. They misbehave
+ * on purpose: they keep writing with the epochs of leases that they have lost.
  */
 import type { Fence } from '#core/cluster/topology/lease-names.ts';
 import { LeaseStore } from '#core/cluster/leases/store.ts';
@@ -18,7 +18,7 @@ export abstract class Holder {
   isWorking = true;
   protected readonly world: World;
   protected readonly ttlMs: number;
-  /** Its last leases, the newest first. */
+  /** The last leases of this holder, the newest first. */
   #fences: Fence[] = [];
 
   constructor(world: World, kind: string) {
@@ -27,7 +27,7 @@ export abstract class Holder {
     this.ttlMs = world.pick([1000, sessionTtlMsMax]);
   }
 
-  /** Takes leases and writes until the world is calm. */
+  /** Acquires leases and writes, until the simulation stops injecting faults. */
   work(): this {
     const { world, process } = this;
     process.start(async () => {
@@ -49,7 +49,7 @@ export abstract class Holder {
     return this;
   }
 
-  /** Returns whether it has got the lease, and had it all the time. */
+  /** Acquires the lease and holds it for `forMs`. Returns whether it was granted and not lost during that time. */
   abstract use(
     resource: string,
     times: { readonly waitMs: number; readonly forMs: number },
@@ -61,7 +61,7 @@ export abstract class Holder {
     this.#fences = [fence, ...this.#fences].slice(0, fencesMax);
   }
 
-  /** A holder that waits for the lease, if this one wants to hand it over. */
+  /** Decides at random whether to hand the lease over. If so, returns a holder that waits for it. */
   protected successor(resource: string): string | undefined {
     const { laws, random } = this.world;
     return random.chance(40) ? laws.decided.leases.leases.get(resource)?.waiting.at(-1)?.holder : undefined;
@@ -98,7 +98,7 @@ export class SessionHolder extends Holder {
   async use(resource: string, { waitMs, forMs }: { waitMs: number; forMs: number }): Promise<boolean> {
     const { world, process } = this;
     const outcome = await unlessUnavailable(this.#store.acquire(resource, { waitMs }));
-    // An operator ends the lease of somebody else.
+    // Sometimes release the lease of another holder, as an operator would.
     if (outcome?.kind === 'held' && !world.isCalm && world.random.chance(15))
       await unlessUnavailable(this.#store.release(resource, outcome.by.epoch));
     if (outcome?.kind !== 'granted') return false;
@@ -131,7 +131,7 @@ export class RenewingHolder extends Holder {
     const options = { holder: process.name, ttlMs, waitMs, request: `${(this.#requests += 1)}` };
     const acquire = () => call(waitMs + answeredWithinMs, (leases) => leases.acquire(resource, options));
     let outcome = await acquire();
-    // The answer may get lost on its way.
+    // Retry if there was no answer. Sometimes retry anyway, as if the answer had been lost.
     if (outcome === undefined || world.random.chance(10)) outcome = await acquire();
     if (outcome?.kind !== 'granted') return false;
     const { epoch } = outcome.lease;
@@ -143,7 +143,7 @@ export class RenewingHolder extends Holder {
     }
     const to = this.successor(resource);
     if (to !== undefined) await call(answeredWithinMs, (leases) => leases.transfer(resource, epoch, to));
-    // Otherwise it only stops renewing.
+    // In the remaining cases, the holder just stops renewing and lets the lease expire.
     else if (world.random.chance(70))
       await call(answeredWithinMs, (leases) => leases.release(resource, epoch));
     return true;

@@ -16,13 +16,13 @@ export type Law =
   | 'handed on'
   /** A read that begins after a grant does not return an earlier holder. */
   | 'fresh reads'
-  /** Nothing commits under an epoch on a node that has ended it. */
+  /** No transaction commits with an epoch on a node that has already ended that epoch. */
   | 'turn'
-  /** All nodes decide the same. The epochs of a resource grow, and each has one holder. */
+  /** All nodes decide the same. The epochs of a resource increase, and each epoch has one holder. */
   | 'epochs'
-  /** A holder stops believing in a lease that has ended. */
+  /** A holder notices in time that its lease has ended. */
   | 'belief'
-  /** A living holder that reaches most nodes keeps its leases. */
+  /** A live holder that reaches a majority of the nodes keeps its leases. */
   | 'kept'
   /** After the faults, every call returns, a waiter gets the lease, and no lease stays with a dead process. */
   | 'progress';
@@ -37,7 +37,7 @@ export interface Write extends Fence {
 interface Session {
   readonly process: Process;
   readonly begunAtMs: number;
-  /** A server has freed one of its locks before the TTL was over. */
+  /** A server has released one of the advisory locks of this session before the TTL was over. */
   hasLostLock: boolean;
 }
 
@@ -48,22 +48,28 @@ interface Belief {
 }
 
 export const sessionTtlMsMax = 2000;
-/** After a fault, a process may need this long to have its lock again: it must notice, and old locks must expire. */
+/**
+ * After a fault, a process may need this long to get its session lock again. It must notice the loss, and the lock of
+ * its old connection must expire.
+ */
 const recoveredWithinMs = answerWithinMs + sessionTtlMsMax;
 
 export class Laws {
-  /** The newest that any member has applied. */
+  /** The newest state that any Raft member has applied. */
   decided = { index: 0, topology: noTopology, leases: noLeases };
   readonly #world: World;
   readonly #states = new Map<number, LeaseState>();
   readonly #holders = new Map<number, Map<string, string>>();
-  /** Resource -> the highest epoch that a holder was told. */
+  /** Maps each resource to the highest epoch whose grant a holder has received. */
   readonly #granted = new Map<string, number>();
   readonly #sessions = new Map<string, Session>();
   #beliefs: Belief[] = [];
-  /** Process -> node -> until when the process may lack its lock there. Null stands for processes that start later. */
+  /**
+   * For each process and node, the time until which the process may lack its session lock on that node. The key null
+   * stands for processes that start later.
+   */
   readonly #troubles = new Map<Process | null, Map<string, number>>();
-  /** Sessions that began before this time may be lost. */
+  /** For each process: a fault excuses the loss of its sessions that began before this time. */
   readonly #excusedUntilMs = new Map<Process | null, number>();
   #haveNodesChanged = false;
 
@@ -86,13 +92,13 @@ export class Laws {
     this.#sessions.get(session)!.hasLostLock = true;
   }
 
-  /** A fault is between the process and this node for some time. */
+  /** Records that a fault separates the process from this node for `forMs`. */
   trouble(process: Process | null, node: string, forMs: number): void {
     const { nowMs } = this.#world.time;
     const troubles = this.#troubles.get(process) ?? new Map<string, number>();
     this.#troubles.set(process, troubles);
     troubles.set(node, Math.max(troubles.get(node) ?? 0, nowMs + forMs + recoveredWithinMs));
-    // The voters may change while the faults last.
+    // Count only the voters that are not joining or leaving, because the voters may change during the fault.
     const { topology } = this.decided;
     const lasting = leaseVoters(topology).filter(({ change }) => change === null);
     const half = Math.ceil(lasting.length / 2);
@@ -100,7 +106,7 @@ export class Laws {
     if (untilMs > nowMs) this.#excusedUntilMs.set(process, untilMs);
   }
 
-  /** A new process meets the faults of the nodes that last. */
+  /** Records that the current faults of the nodes also affect a new process. */
   inherit(process: Process): void {
     this.#troubles.set(process, new Map(this.#troubles.get(null)));
     this.#excusedUntilMs.set(process, this.#excusedUntilMs.get(null) ?? -1);
@@ -136,7 +142,7 @@ export class Laws {
       if (!leases.sessions.has(lease.session)) this.#endedWithSession(lease);
   }
 
-  /** A holder is told that it has a lease. */
+  /** Called when a holder receives the grant of a lease. */
   granted({ resource, epoch }: Fence, holder: string): void {
     this.#world.note('grant', `${resource} ${epoch} to ${holder}`);
     const decided = this.#holders.get(epoch)?.get(resource);
@@ -154,7 +160,7 @@ export class Laws {
     this.#beliefs.push(belief);
   }
 
-  /** Whether a later holder has been told that it has the lease. */
+  /** Whether a later holder has already received the grant of this lease. */
   isLate({ resource, epoch }: Fence): boolean {
     return (this.#granted.get(resource) ?? 0) > epoch;
   }
@@ -183,8 +189,8 @@ export class Laws {
   }
 
   /**
-   * If the servers have freed locks only after the TTL, the holder has stopped believing before its session is ended.
-   * That needs everybody to count the same nodes.
+   * Checks a lease that has ended with its session. If the servers have released its locks only after the TTL, the
+   * holder must already have noticed the loss. This is guaranteed only if the set of voters has not changed.
    */
   #endedWithSession({ resource, epoch, session }: Lease): void {
     const { process, begunAtMs, hasLostLock } = this.#sessions.get(session)!;
@@ -208,8 +214,8 @@ export class Laws {
   }
 
   /**
-   * However the lease has ended, its holder knows one TTL after the next grant. If most nodes answer slowly or not at
-   * all, it may need three rounds of one TTL each.
+   * Checks that a holder notices the end of its lease at most one TTL after the next grant, however the lease has
+   * ended. If most nodes answer slowly or not at all, the holder may need three TTLs.
    */
   #mustLearn({ process, lease, ttlMs }: Belief): void {
     const { time } = this.#world;

@@ -33,10 +33,13 @@ export class Member {
   /** What is still to be written to the tables, in order. */
   readonly #writes: ((done: () => void) => void)[] = [];
   readonly #heardAtMs = new Map<number, number>();
-  /** The read index at which the node is current. */
+  /** The Raft read index. The node counts as current once it has applied the log up to this index. */
   #currentAt = Infinity;
   #ticks = 0;
-  /** Since when it could resume unconfirmed. */
+  /**
+   * Since when this recovering member has had answers from a majority. After `resumeAfterMs` it resumes without the
+   * missing answers.
+   */
   #majoritySinceMs: number | undefined;
 
   constructor(world: World, database: Database) {
@@ -242,7 +245,7 @@ export class Member {
     const world = this.#world;
     const network = {
       ...world.networkOf(this.#process),
-      // A replicator follows the nodes also while it has no use for leases.
+      // A replicator always knows the current nodes, even while it uses no leases.
       get seeds() {
         return world.nodes.map(({ name }) => name);
       },

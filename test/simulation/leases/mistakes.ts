@@ -26,7 +26,7 @@ class Unconfirmed extends Fencing {
   }
 }
 
-/** Each has the faults that bring it out soonest, and the laws that it breaks. */
+/** Each mistake lists the faults that reveal it soonest, and the laws that it breaks. */
 export const mistakes: Record<string, Setting & { readonly breaks: readonly Law[] }> = {
   'a majority of the replicas is asked instead of all nodes': {
     breaks: ['fenced', 'handed on'],
@@ -86,7 +86,7 @@ export const mistakes: Record<string, Setting & { readonly breaks: readonly Law[
   'a holder does not notice that its session has expired': {
     breaks: ['belief'],
     faults: ['cut routes'],
-    // Its clock runs at a tenth of the speed.
+    // The clock of the holder runs at a tenth of the real speed.
     network: (network) => ({
       ...network,
       timers: { ...network.timers, now: () => network.timers.now() / 10 },

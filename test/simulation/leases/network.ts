@@ -1,4 +1,4 @@
-/** The port of leases (leases/port.ts) in memory. A connection behaves like one to Postgres over TCP. */
+/** An in-memory implementation of leases/port.ts. A connection behaves like a TCP connection to Postgres. */
 import type { LeaseLink, LeaseNetwork, Question, Report } from '#core/cluster/leases/port.ts';
 import type { LeaseCommand, SessionState } from '#core/cluster/topology/lease-state.ts';
 import { isPgquorumError, PgquorumError } from '#core/platform/errors/error.ts';
@@ -33,7 +33,7 @@ interface Route {
   slow: { readonly untilMs: number; readonly byMs: number };
 }
 
-/** The ways between processes and nodes. Each direction is a route of its own. */
+/** The network routes between processes and nodes. Each direction is a separate route. */
 export class Routes {
   readonly #time: Time;
   readonly #random: Prng;
@@ -55,7 +55,7 @@ export class Routes {
     return this.#routes.get(name)!;
   }
 
-  /** When something arrives that is sent now. TCP sends it again until the route is back. */
+  /** Returns when a message arrives that is sent now. If the route is cut, TCP retransmits until it is back. */
   arrivalMs({ usualMs, cutUntilMs, slow }: Route): number {
     const { nowMs } = this.#time;
     return (
@@ -67,7 +67,7 @@ export class Routes {
     this.#time.at(this.arrivalMs(this.of(from, to)), arrive);
   }
 
-  /** Returns a function that sends things which arrive in their order. */
+  /** Returns a function that sends messages on this route. They arrive in the order in which they were sent. */
   stream(from: string, to: string): (arrive: () => void) => void {
     const route = this.of(from, to);
     let lastMs = 0;
@@ -88,7 +88,7 @@ export class Connection implements LeaseLink, Backend {
   #isClosed = false;
   #idleMs = Infinity;
   #cancelIdle: (() => void) | undefined;
-  /** After the server's end is gone: whether its machine answers with a reset. */
+  /** Whether the server's machine answers with a TCP reset after the backend has ended. */
   #resets = true;
 
   constructor(world: World, process: Process, database: Database) {
@@ -142,7 +142,10 @@ export class Connection implements LeaseLink, Backend {
     return Promise.resolve();
   }
 
-  /** Ends the client's end. If the server is not told, it keeps the locks until its idle timeout. */
+  /**
+   * Closes the client side of the connection. Without `isReported`, the server does not notice, and keeps the locks
+   * until its idle timeout.
+   */
   endClient({ isReported }: { readonly isReported: boolean }): void {
     if (this.#isClosed) return;
     this.#isClosed = true;
@@ -154,7 +157,7 @@ export class Connection implements LeaseLink, Backend {
     });
   }
 
-  /** A fault ends the server's end. */
+  /** Closes the server side of the connection, because of a fault. */
   end({ isReported }: { readonly isReported: boolean }): void {
     if (this.holds !== null) this.#world.laws.lockTakenAway(this.holds);
     this.#resets = isReported || this.#world.random.chance(50);
@@ -191,7 +194,7 @@ export class Connection implements LeaseLink, Backend {
   }
 }
 
-/** Like PostgresLeaseNetwork, it remembers the nodes of the newest topology that it has seen. */
+/** Like PostgresLeaseNetwork, this network remembers the nodes of the newest topology that it has seen. */
 export function memoryNetwork(world: World, process: Process): LeaseNetwork {
   let known = { index: 0, names: world.nodes.map(({ name }) => name) };
   const network: LeaseNetwork = {

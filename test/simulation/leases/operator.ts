@@ -67,7 +67,7 @@ export class Operator {
     return this.#world.pick(nodes.filter((node) => !votes(node) || nodes.filter(votes).length > votersMin));
   }
 
-  /** A node that is declared lost has stopped for good. One that leaves in order goes on answering. */
+  /** Removes a node. A node that is declared lost stops permanently. A node that leaves normally keeps answering. */
   async remove(database: Database, { lost }: { readonly lost: boolean }): Promise<void> {
     const world = this.#world;
     const { name, number } = database;
@@ -100,7 +100,9 @@ export class Operator {
     await this.#spread();
   }
 
-  /** Stores the topology on the nodes that it reaches, ahead of their logs. Returns their numbers. */
+  /**
+   * Stores the topology on all reachable nodes, before their Raft logs deliver it. Returns the numbers of these nodes.
+   */
   async #spread(): Promise<number[]> {
     const topology = this.#topology;
     const having = this.#world.nodes.map(async (database) => {

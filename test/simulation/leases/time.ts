@@ -9,12 +9,12 @@ interface Due {
 
 export class Time {
   nowMs = 0;
-  /** The next one is the last. Those with the same time keep their order. */
+  /** The timers, sorted so that the next one is at the end. Timers with the same time fire in the order of creation. */
   readonly #due: Due[] = [];
   #hasPromises = false;
   #failure: { readonly cause: unknown } | undefined;
 
-  /** Returns a function that cancels it. */
+  /** Schedules `work` for this time. Returns a function that cancels it. */
   at(atMs: number, work: () => void): () => void {
     const due = { atMs: Math.max(atMs, this.nowMs), work };
     let [low, high] = [0, this.#due.length];
@@ -34,12 +34,12 @@ export class Time {
     return this.at(this.nowMs + ms, work);
   }
 
-  /** What waits for promises runs before time goes on. */
+  /** Makes the callbacks of pending promises run before the virtual time advances. */
   settlePromises(): void {
     this.#hasPromises = true;
   }
 
-  /** Ends the history. The code under test could catch an error that is only thrown. */
+  /** Fails the history. Throwing is not enough, because the code under test could catch the error. */
   fail(cause: unknown): void {
     this.#failure ??= { cause };
   }
@@ -62,7 +62,7 @@ export class Time {
   }
 }
 
-/** The clock of a frozen process goes on, but none of its code runs. */
+/** A simulated process. While it is frozen, its clock keeps running, but none of its code runs. */
 export class Process {
   readonly name: string;
   readonly timers: LeaseTimers;
@@ -71,7 +71,7 @@ export class Process {
   #frozenUntilMs = 0;
   readonly #missed: (() => void)[] = [];
 
-  /** `speed` is that of its clock. */
+  /** `speed` is the rate of the clock of this process. 1 is exact. */
   constructor(name: string, time: Time, speed: number) {
     this.name = name;
     this.#time = time;
@@ -100,7 +100,7 @@ export class Process {
     }
   }
 
-  /** An error of `work` fails the history. */
+  /** Starts `work` in this process. If `work` throws, the history fails. */
   start(work: () => Promise<unknown>): void {
     this.run(() => work().catch((cause: unknown) => this.#time.fail(cause)));
   }

@@ -3,7 +3,7 @@
  * sessions, stores, readers, renewals and fencing are the production code. Postgres, the network and the loop around
  * the Raft core are models. laws.ts says what is checked.
  *
- * Each history draws a few kinds of faults and has only those. So it has many of each, and they meet.
+ * Each history chooses a few kinds of faults and injects only those. So each kind occurs often, and faults overlap.
  */
 import { noMembers } from '#core/raft/core/membership.ts';
 import type { Envelope } from '#core/raft/core/recovery.ts';
@@ -34,7 +34,7 @@ const replicationFactor = 3;
 const patienceMs = 60_000;
 
 export interface Setting extends Mistake {
-  /** The kinds of faults. Without it they are drawn. */
+  /** The kinds of faults to inject. By default they are chosen at random. */
   readonly faults?: readonly Fault[];
   /** How many voters and learners initialize the cluster. */
   readonly initialNodes?: readonly [voters: number, learners: number];
@@ -45,7 +45,7 @@ export class World {
   readonly random: Prng;
   readonly mistake: Mistake;
   readonly routes: Routes;
-  /** After so many entries a member stores a snapshot. */
+  /** A Raft member stores a snapshot after this many log entries. */
   readonly snapshotEvery: number;
   readonly laws = new Laws(this);
   readonly processes = new Set<Process>();
@@ -93,7 +93,7 @@ export class World {
     return leaseNodes(this.laws.decided.topology).map(({ name }) => this.named(name));
   }
 
-  /** Whether a node lacks writes that it had made. */
+  /** Whether a node has lost writes that it had stored. */
   get hasLoss(): boolean {
     return this.nodes.some(({ isRestored, disk }) => isRestored || !disk.isComplete);
   }
@@ -122,7 +122,7 @@ export class World {
     return some[this.random.below(some.length)]!;
   }
 
-  /** Events with a detail are also in the log that a failure shows. */
+  /** Counts an event. An event with a detail is also added to the log that is printed on failure. */
   note(event: string, detail?: string): void {
     this.counts.set(event, (this.counts.get(event) ?? 0) + 1);
     if (detail !== undefined) this.log.push(`${Math.round(this.time.nowMs)} ${event} ${detail}`);
@@ -138,7 +138,7 @@ export class World {
     return [...names, ...names].slice(first, first + replicationFactor);
   }
 
-  /** Its clock is up to 4 % fast or slow. */
+  /** Creates a process whose clock is up to 4 % fast or slow. */
   newProcess(kind: string): Process {
     const process = new Process(
       `${kind} ${(this.#names += 1)}`,
@@ -155,7 +155,7 @@ export class World {
     return this.mistake.network?.(network, this) ?? network;
   }
 
-  /** If its machine fails too, the servers are not told. */
+  /** Kills a process. Without `isReported`, the servers do not notice, as if the machine of the process had failed. */
   kill(process: Process, options: { readonly isReported: boolean }): void {
     process.isDead = true;
     this.processes.delete(process);
@@ -179,7 +179,7 @@ export class World {
     for (const process of [null, ...this.processes]) this.laws.trouble(process, node, forMs);
   }
 
-  /** Sets up the database of the next node. Nobody has a lock on it yet. */
+  /** Sets up the database of a node that is about to join. No process has a session lock on it yet. */
   expectNode(name: string): void {
     const database = this.#newDatabase(name, nextNumber(this.laws.decided.topology));
     this.troubleWith(name, faultMsMax);
@@ -199,7 +199,7 @@ export class World {
     if (database.isUp) database.member ??= new Member(this, database);
   }
 
-  /** Messages of Raft get lost on a route that is cut. */
+  /** Sends Raft messages. A message is lost if its route is cut. */
   post(envelopes: readonly Envelope[]): void {
     const all = [...this.#databases.values()];
     for (const envelope of envelopes) {
@@ -209,7 +209,7 @@ export class World {
     }
   }
 
-  /** A statement on a connection of its own. A server that is down never answers. */
+  /** Runs a statement on a node, over a separate connection. A server that is down never answers. */
   ask<T>(process: Process, node: string, work: (answer: (value: T) => void) => void): Promise<T> {
     return new Promise((resolve) => {
       const answer = (value: T) =>
@@ -272,7 +272,7 @@ export class World {
     const leases = () => this.laws.decided.leases.leases;
     await require('all calls return', () => ![...this.holders, this.operator].some((one) => one.isWorking));
     await require('leases that nobody wants end', () => leases().size === 0);
-    // A client may be unlucky while gateways find out which of their connections are dead.
+    // Retry, because a client may lose its lease while the gateways are still detecting their dead connections.
     const client = new RenewingHolder(this);
     let isKept = false;
     client.process.start(async () => {

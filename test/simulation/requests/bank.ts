@@ -24,7 +24,7 @@ const counters = ['x', 'y'];
 const call = { principal: 'client', consistency: 'quorum', timeoutMs: 8000 } as const;
 
 type Execute = (operation: object) => Promise<OperationResult>;
-/** Sends one try of a transaction. */
+/** Sends one attempt of a transaction. */
 type Send = (coordinator: Coordinator, idempotencyKey: string | undefined) => Promise<CommitAnswer>;
 
 export class Bank implements Workload {
@@ -67,7 +67,7 @@ export class Bank implements Workload {
     await until(() => cluster.replicate(), { everyMs: 100 });
   }
 
-  /** The loop of the replicator beside a node. Its supervisor starts it again if it fails. */
+  /** The recovery loop of the replicator of one node. It is restarted after a failure, as the supervisor would do. */
   async #recover(name: string): Promise<never> {
     const options = { replicas: this.#history.cluster.gateway(name).decisions, isFirst: () => name === 'n1' };
     const onEvent = ({ happened }: { happened: string }): void =>
@@ -174,7 +174,10 @@ export class Bank implements Workload {
     }
   }
 
-  /** The client thinks for a while before it commits, and may repeat a commit without an answer at any gateway. */
+  /**
+   * Sends a transaction one operation at a time. The client pauses before it commits. If the outcome of the commit is
+   * unclear, the client may retry the commit at any gateway.
+   */
   #stepByStep(work: (execute: Execute) => Promise<void>): Send {
     const history = this.#history;
     return async (coordinator, idempotencyKey) => {

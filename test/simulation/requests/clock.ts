@@ -11,7 +11,7 @@ interface Event {
 
 class VirtualClock implements Simulated {
   nowMs = Date.UTC(2030, 0);
-  /** The next one is last. Timers of the same time fire in the order in which they were set. */
+  /** The timers, sorted so that the next one is at the end. Timers with the same time fire in the order of creation. */
   readonly events: Event[] = [];
   readonly #prng: Prng;
 

@@ -1,6 +1,6 @@
 /**
- * Nodes in memory, their change logs, and gateways that run the product's own code for writes, reads and
- * transactions. Everything between them goes through a network that can lose it. Time comes from platform/runtime.ts.
+ * Nodes in memory, their change logs, and gateways that run the production code for writes, reads and transactions. All
+ * their messages go through a simulated network, which can lose them. Time comes from platform/runtime.ts.
  */
 import type { LeaseReader } from '#core/cluster/leases/reader.ts';
 import { Breaker } from '#core/cluster/nodes/breaker.ts';
@@ -47,13 +47,13 @@ const settings: TransactionSettings = {
 };
 
 export class MemoryCluster {
-  /** It does nothing by itself until it is run. */
+  /** The model of the control plane. Its background loop starts only when `run` is called. */
   readonly control: MemoryControl;
   readonly stores: readonly MemoryStore[];
   readonly collections = new Map<string, CollectionRow>();
-  /** `<from> <to>`: nothing gets from one node or gateway to another. */
+  /** The links that drop all messages, as `<from> <to>`. Each end is a node or a gateway. */
   readonly cut = new Set<string>();
-  /** `<origin> <target>`: the change log stands still. */
+  /** The edges whose replication is stalled, as `<origin> <target>`. */
   readonly stalled = new Set<string>();
   readonly down = new Set<string>();
   /** The share of the answers that are replaced by a lost connection. */
@@ -121,7 +121,10 @@ export class MemoryCluster {
     setTimer(deliver, this.latencyMs * (0.5 + random()));
   }
 
-  /** Lets each change log that can do so bring its entries. Returns whether all logs are applied. */
+  /**
+   * Applies pending log entries on each edge that is not blocked. `share` is the probability that an edge applies its
+   * next entry. Returns whether all logs are fully applied.
+   */
   replicate(share = 1): boolean {
     let isDone = true;
     for (const origin of this.stores)
@@ -140,7 +143,7 @@ export class MemoryCluster {
     return isDone;
   }
 
-  /** `zone` is the name of the node beside it. */
+  /** Creates a gateway. `zone` is the name of the node in whose zone it runs. */
   gateway(name: string, zone?: string): Gateway {
     return new Gateway(this, this.#placement, name, zone);
   }
@@ -168,7 +171,7 @@ class SeenNode implements RoutedNode, Link {
     checkKnown: () => Promise.resolve(),
   };
   clock: { readonly roundTripMs: number; readonly offsetMs: number } | null = null;
-  /** As of the last probe. */
+  /** The topology that the node reported in the last probe. */
   topology: NodeTopology;
   readonly #cluster: MemoryCluster;
   readonly #gateway: string;
@@ -316,7 +319,7 @@ export class Gateway implements RoutedNodes<SeenNode> {
       forget: () => undefined,
     };
     const router = new Router({ replicas: this.replicas, placement, directory });
-    // No request here names a lease. leases.slow.test.ts simulates those.
+    // The fencing is a stub, because no request here uses a lease. leases.slow.test.ts simulates leases.
     const replicator = new QuorumReplicator({ router, logger, fencing: new Fencing({} as LeaseReader) });
     this.writer = new Writer({ router, replicator });
     this.reader = new Reader({ router, levels: new LevelReader({ router, replicator }) });
@@ -360,7 +363,7 @@ export class Gateway implements RoutedNodes<SeenNode> {
     return name === this.#zone;
   }
 
-  /** A node that returns is used at once, which is the harder case. */
+  /** Always false: a node that returns is used before it has caught up, which is the harder case for the product. */
   isBehind(): boolean {
     return false;
   }

@@ -3,8 +3,8 @@
  * loop that opens and hands over transaction leases (shards/writers). consensus.slow.test.ts and leases.slow.test.ts
  * simulate the real code of the first two.
  *
- * There is one log. A node can use it only while it reaches a majority, so the others keep outdated leases and
- * decisions. The product's own state machine decides about transactions.
+ * There is one Raft log. A node can use it only while it reaches a majority, so a node that is cut off keeps outdated
+ * leases and decisions. The product's own state machine decides about transactions.
  */
 import { withEdges } from '#core/cluster/topology/edges.ts';
 import { noLeases, type Lease } from '#core/cluster/topology/lease-state.ts';
@@ -30,7 +30,7 @@ import { holderOrder, leaseGroups } from '#core/shards/writers/desired.ts';
 export interface Network {
   readonly latencyMs: number;
   readonly isClosed: boolean;
-  /** Whether both are up, and messages pass in both directions. */
+  /** Whether both ends are up, and messages pass in both directions. */
   connects(one: string, other: string): boolean;
 }
 
@@ -83,7 +83,7 @@ export class MemoryControl {
     return this.#log.topology;
   }
 
-  /** Every node has the collection at once. */
+  /** Creates a collection on all nodes at once. */
   create({ name, epoch, table, definition, map = [] }: CollectionRow): void {
     const decided = { name, epoch, revision: 1, live: { table, definition, map, statements: [] } };
     const collections = withEntry(this.topology.collections, name, decided);
@@ -107,14 +107,14 @@ export class MemoryControl {
       if (!known.has(resource)) void this.#keepLease(resource, order);
   }
 
-  /** As LeaseReader. */
+  /** Models `LeaseReader`: reads the leases from a majority. */
   async readLeases(from: string): Promise<ReadonlyMap<string, Lease>> {
     const { leases } = await this.#askMajority(from);
     await sleep(this.#network.latencyMs);
     return leases;
   }
 
-  /** Lets the nodes follow the log, and finds those that have failed or returned. */
+  /** Applies the log on the nodes, and detects nodes that have failed or returned. */
   async run(): Promise<void> {
     for (const { store } of this.nodes) this.#heardMs.set(store.name, monotonicMs());
     for (; !this.#network.isClosed; await sleep(tickMs))
@@ -169,7 +169,7 @@ export class MemoryControl {
     setTimer(append, 4 * random() * this.#network.latencyMs);
   }
 
-  /** The leases that are needed, with the nodes that may hold each, the best one first. */
+  /** Maps each needed lease to the nodes that may hold it, the preferred node first. */
   #resources(): Map<string, readonly MemoryNode[]> {
     const { topology } = this.#log;
     return new Map(
@@ -218,7 +218,7 @@ export class MemoryControl {
     this.#log = { ...this.#log, index: epoch, leases: withEntry(leases, resource, lease) };
   }
 
-  /** As `openShards`. */
+  /** Models `openShards` of shards/writers/handover.pg.ts. */
   async #open(node: MemoryNode, { resource, epoch }: Lease): Promise<void> {
     node.follow(this.#log);
     try {
@@ -235,7 +235,7 @@ export class MemoryControl {
     }
   }
 
-  /** As `handOver`. */
+  /** Models `handOver` of shards/writers/handover.pg.ts. */
   async #handOver(holder: MemoryNode, { resource, generation }: Lease, target: MemoryNode): Promise<void> {
     const patience = { everyMs: tickMs, withinMs: handOverMs };
     holder.closedGates.add(resource);

@@ -26,7 +26,7 @@ export interface Workload {
   /** Runs before the first fault. */
   prepare(): Promise<unknown>;
   client(number: number): Promise<void>;
-  /** Runs when the faults are over, and adds to the violations. */
+  /** Runs when the faults are over, and adds what it finds to `violations` of the history. */
   check(): Promise<void>;
 }
 
@@ -101,7 +101,7 @@ export class History {
     for (;;) await sleep(this.cluster.replicate(share) ? 50 : 15 + this.cluster.latencyMs);
   }
 
-  /** Two series of faults overlap. */
+  /** Injects random faults until the clients have finished. Two sequences run at once, so that faults overlap. */
   async #disturb(): Promise<void> {
     const series = async (): Promise<void> => {
       while (!this.#isCalm) {
@@ -118,7 +118,7 @@ export class History {
     await Promise.all([series(), series()]);
   }
 
-  /** Each begins a fault, and returns the function that ends it. */
+  /** Each function begins a fault, and returns the function that ends it. */
   readonly #faults: Readonly<Record<string, () => () => unknown>> = {
     partition: () => {
       const names = [...this.cluster.stores, ...this.gateways].map(({ name }) => name);
@@ -154,7 +154,7 @@ export class History {
     },
   };
 
-  /** Call it when the writes of the token are acknowledged. */
+  /** Checks that the writes of the token are on enough disks. Call this when they have just been acknowledged. */
   checkDurable(collection: CollectionRow, level: Consistency, { writes }: Token): void {
     for (const { id, dot } of writes) {
       const holders = this.cluster.holdersOf({ collection: collection.name, ...itemOf(collection, id) });

@@ -13,7 +13,7 @@ import { itemOf, type History, type Workload } from './history.ts';
 
 const stepsOfClient = 10;
 
-/** Sends one try of a request. */
+/** Sends one attempt of a request. */
 type Send = (
   gateway: Gateway,
   context: WriteContext,
@@ -160,7 +160,7 @@ export class Rows implements Workload {
       sendOf(name),
     );
     const write = { kind, key, name, began, ended };
-    // A refusal of a retry says nothing about the tries before it.
+    // If a retry is refused, an earlier attempt may still have taken effect.
     if (refusal === undefined || tries > 1) this.#steps.push(write);
     else if (refusal === 'vector_not_found')
       this.#steps.push({ kind: 'read', key, began, ended: monotonicMs(), last: null, earlier: [] });
@@ -216,7 +216,7 @@ export class Rows implements Workload {
     this.#steps.push({ kind: 'count', key: 'counter', began, ended: monotonicMs(), value: views });
   }
 
-  /** Nobody else writes this key. */
+  /** Writes a key that no other client writes. A read at ONE with the token of the write must return that write. */
   async #readOwnWrite(key: string): Promise<void> {
     const name = `w${(this.#names += 1)}`;
     const { token } = await this.#request(this.#rows, key, this.#upsert(key, name));

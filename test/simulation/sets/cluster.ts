@@ -15,7 +15,7 @@ import { reconcileHolder } from '#core/shards/moves/holders.ts';
 import type { ShardCluster, ShardCopier, ShardReplica } from '#core/shards/moves/port.ts';
 import { SetNode, type Call } from './node.ts';
 
-/** The leader and the jobs run beside no node here. So all nodes count as nodes that do not lead. */
+/** The name under which the leader and the jobs run. They are on no node here, so no node does the leader's work. */
 export const leader = 'leader';
 const tickMs = 500;
 const keysPerStep = 5;
@@ -24,9 +24,9 @@ export class SetCluster {
   topology: Topology;
   readonly nodes = new Map<string, SetNode>();
   readonly cutOff = new Set<string>();
-  /** `<origin> <target>`: the edge stands still. */
+  /** The edges whose replication is stalled, as `<origin> <target>`. */
   readonly stalled = new Set<string>();
-  /** The share of the decisions whose proposer dies before it has told any node. */
+  /** The share of the decisions whose proposer dies before it has sent the decision to any node. */
   deathRate = 0;
   peersMax = Infinity;
   /** How often each kind of command was decided, and each error has occurred. */
@@ -69,7 +69,7 @@ export class SetCluster {
     return node;
   }
 
-  /** Returns false if the work has failed with an error after which the product tries again. */
+  /** Runs `work`, and returns false if it fails. An error that is not a PgquorumError is recorded in `failures`. */
   async tries(work: () => Promise<unknown>): Promise<boolean> {
     try {
       await work();
@@ -98,7 +98,7 @@ export class SetCluster {
     };
   }
 
-  /** The cluster as a process beside this node sees it. */
+  /** The cluster as a process on the node `from` sees it. */
   portOf(from: string): ShardCluster {
     const call = this.callFrom(from);
     const needMajority = async (): Promise<void> => {
@@ -191,7 +191,7 @@ export class SetCluster {
           yield { keys: ids.length, after: [String((last = ids.at(-1)!))] };
         }
       },
-      // It repairs nothing, so that it hides no write that the edges and the copy have left out.
+      // The comparison repairs nothing. A repair would hide writes that the edges and the copy have missed.
       compare: async (_, { sources, target }) => {
         const answers = await Promise.allSettled(
           [target, ...sources].map((name) => call(name, () => undefined)),
@@ -208,7 +208,10 @@ export class SetCluster {
     return this.topology;
   }
 
-  /** Hears from the leader, watches its guardians, and runs its edges. */
+  /**
+   * One round of the replicator of a node: it gets the topology from the leader, pings the node's guardians, and runs
+   * the node's edges.
+   */
   async #replicate(node: SetNode): Promise<void> {
     const call = this.callFrom(node.name);
     await this.tries(() =>
@@ -221,7 +224,7 @@ export class SetCluster {
     ]);
   }
 
-  /** As the loop `shards`. */
+  /** Models one round of the replicator's loop `shards`. */
   async #keepUp(node: SetNode): Promise<void> {
     const [call, port, { topology, name }] = [this.callFrom(node.name), this.portOf(node.name), node];
     for (const place of node.leftovers) await this.tries(() => node.clean(entryOf(topology, place), call));

@@ -42,12 +42,12 @@ export class History {
     });
   }
 
-  /** Repeats the work until it succeeds, as the runner of jobs does. */
+  /** Retries the work until it succeeds, as the job runner does. */
   #insist(work: () => Promise<unknown>): Promise<unknown> {
     return until(() => this.cluster.tries(work), patience);
   }
 
-  /** The proposer of these commands does not die. */
+  /** Decides each command exactly once, even if its proposer dies. */
   async #decide(...commands: Command[]): Promise<void> {
     const { cluster } = this;
     for (const command of commands) {
@@ -60,7 +60,7 @@ export class History {
   async create(name: string, definition: Partial<CollectionDefinition>): Promise<void> {
     const { cluster } = this;
     const command = creation(cluster.topology, name, definition);
-    // The wait is short, so that some edges open after the first writes.
+    // Wait only briefly for the edges, so that some of them open after the first writes.
     await this.#insist(() =>
       openEdges(cluster.portOf(leader), edgesFor(cluster.topology, command), { withinMs: 600 }),
     );
@@ -121,7 +121,7 @@ export class History {
     await this.#insist(() => this.#move(move));
   }
 
-  /** As the mover. It is killed now and then, and continues from its checkpoints. */
+  /** Moves shards until the goal is reached, as the mover does. A move that fails continues from its checkpoint. */
   #reach(goal: Goal): Promise<unknown> {
     const { cluster } = this;
     const isReached = async (): Promise<boolean> => {
@@ -158,7 +158,7 @@ export class History {
     this.#copies.delete(key);
   }
 
-  /** Two series of faults overlap. */
+  /** Starts injecting random faults. Two sequences run at once, so that faults overlap. */
   beginFaults(): void {
     const { cluster } = this;
     [this.isFaulty, cluster.deathRate] = [true, 0.05];
@@ -191,9 +191,9 @@ export class History {
       });
   }
 
-  /** The node goes back. It takes writes under its old map, until it hears from the leader. */
+  /** Restores the node from a backup. It accepts writes under its old shard map until it hears from the leader. */
   async restore(node: SetNode, backup: Backup): Promise<void> {
-    // Writes that it had not sent everywhere may be lost with it.
+    // The restore may lose writes of this node that have not reached all replicas. Do not expect them any more.
     for (const write of this.writes.values())
       if (
         write.node === node &&
@@ -239,7 +239,7 @@ export class History {
     await until(isSettled, patience);
   }
 
-  /** Ends the faults and the writes. Returns what is wrong. */
+  /** Ends the faults and the writes. Returns the first violations. */
   async finish(): Promise<string[]> {
     const { cluster, violations } = this;
     [this.isFaulty, this.isWriting, cluster.deathRate] = [false, false, 0];

@@ -1,6 +1,6 @@
 /**
- * One node in memory. A write is a unique number in a shard, so a write that is missing anywhere is noticed. The
- * product's code prepares its edges and releases it from shards. Lanes, the copier and the cleaner are models.
+ * One node in memory. A write is a unique number in a shard, so a write that is missing anywhere is noticed. Production
+ * code prepares the node's edges and releases the node from shards. Lanes, the copier and the cleaner are models.
  */
 import { covers } from '#core/cluster/topology/edges.ts';
 import { noTopology, type Topology } from '#core/cluster/topology/topology.ts';
@@ -13,7 +13,7 @@ import type { ShardPlace, ShardState } from '#core/shards/moves/port.ts';
 
 export interface Write extends ShardPlace {
   readonly id: number;
-  /** A thin edge leaves it out. */
+  /** Whether the collection is sharded. A thin edge does not carry writes of sharded collections. */
   readonly isSharded: boolean;
 }
 
@@ -27,7 +27,7 @@ interface Source {
   readonly missed: Set<string>;
 }
 
-/** All that a backup of the node has. */
+/** Everything that a backup of the node contains. */
 interface Tables {
   readonly roles: Map<string, ShardState & ShardPlace>;
   readonly rows: Map<string, Set<number>>;
@@ -37,7 +37,7 @@ interface Tables {
 
 export type Backup = Pick<SetNode, 'tables' | 'topology'>;
 
-/** Runs `work` on another node, or throws if that cannot be reached. */
+/** Runs `work` on another node. Throws if that node cannot be reached. */
 export type Call = <T>(name: string, work: (node: SetNode) => T) => Promise<T>;
 
 export class SetNode {
@@ -47,7 +47,7 @@ export class SetNode {
   topology = noTopology;
   isUp = true;
   isClosed = false;
-  /** The messages that it has sent and received. */
+  /** The number of messages that this node has sent and received. */
   messages = 0;
 
   constructor(number: number) {
@@ -64,7 +64,7 @@ export class SetNode {
     return this.tables.roles.get(shardText(place)) ?? null;
   }
 
-  /** The shards of which it takes writes. Its map may be old. */
+  /** The shards for which this node accepts writes. Its shard map may be outdated. */
   get writable(): ShardPlace[] {
     return this.isClosed ? [] : [...this.tables.roles.values()].filter(({ role }) => role === 'replica');
   }
@@ -90,7 +90,7 @@ export class SetNode {
     return write;
   }
 
-  /** As `reconcilePlacement`. */
+  /** Stores a newer topology, and updates the node's edges and shard roles. Models `reconcilePlacement`. */
   adopt(topology: Topology): void {
     if (topology.index <= this.topology.index) return;
     const { roles, sources } = this.tables;
@@ -127,7 +127,7 @@ export class SetNode {
     return { origin: { name, number }, position: String(tables.log.length), index };
   }
 
-  /** As `hasAppliedSql`. */
+  /** Whether this node has applied the changes of an origin up to the barrier. Models `hasAppliedSql`. */
   hasApplied({ origin, position, index }: Barrier): boolean {
     const [source, isPlaced] = [this.tables.sources.get(origin.name), this.topology.index >= index];
     if (source === undefined) return isPlaced;
@@ -139,7 +139,7 @@ export class SetNode {
     return { tables: structuredClone(this.tables), topology: this.topology };
   }
 
-  /** One round of the edge from this origin: it is prepared, reads the log, and copies what it has missed. */
+  /** Runs one round of the edge from this origin: prepares the edge, reads the log, and copies what was missed. */
   async follow(origin: string, call: Call): Promise<void> {
     const source = this.tables.sources.get(origin);
     if (source === undefined) return;
@@ -158,7 +158,7 @@ export class SetNode {
     for (const collection of Array.from(source.missed)) {
       const places = this.#applied.filter((one) => one.collection === collection);
       await call(origin, () => undefined);
-      // The answer is merged at once, so that no miss is recorded between the copy and its end.
+      // Copy the rows and clear `missed` in one step, so that no new miss can be recorded in between.
       await call(origin, (from) => {
         if (!isCurrent() || source.state !== 'valid') return;
         const now = this.#applied.filter((one) => one.collection === collection);
@@ -201,7 +201,7 @@ export class SetNode {
       begin: async ({ position, kind }, findMissed) => {
         const known = this.topology.collections.size;
         const missed = await findMissed(held());
-        // Postgres locks the list of collections instead.
+        // Give up if a collection was created meanwhile. The real code locks the list of collections instead.
         if (this.topology.collections.size !== known) return;
         for (const collection of missed) source.missed.add(collection);
         Object.assign(source, { readKind: kind }, position !== null && { state: 'valid', position });
@@ -209,7 +209,7 @@ export class SetNode {
     };
   }
 
-  /** As `cleanShard`: deletes the rows that all holders have. */
+  /** Models `cleanShard`: deletes the local rows of a shard that all its holders have. */
   async clean(entry: ShardEntry, call: Call): Promise<void> {
     const { tables } = this;
     let covered = [...this.rowsOf(entry)];

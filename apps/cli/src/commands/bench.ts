@@ -40,7 +40,8 @@ function phasesOf(client: PgquorumClient, name: string, given: Given<typeof opti
       send: (at) => write(at * batch, Math.min(batch, rows - at * batch)),
     },
     { name: 'write one', ...single, send: (at) => write(rows + at, 1) },
-    // At consistency ONE, a read may reach a node before the row does. A miss costs as much as a hit, and is no error.
+    // A missing row is not an error: at consistency ONE, a read may reach a node before the row does. Such a read takes
+    // as long as one that finds the row.
     { name: 'read one', ...single, send: (at) => client.vectors.getAll(name, [`r${at % rows}`]) },
     { name: 'search', ...single, send: () => client.vectors.search(name, { embedding: vector(), k: 10 }) },
   ];

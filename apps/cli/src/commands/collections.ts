@@ -65,7 +65,7 @@ const changeable = {
   definition: json<Partial<CollectionRequest>>('Any other fields of the definition, or @file'),
 };
 
-/** Merges the single options into `--definition`. If both set a value, the option wins. */
+/** Merges options such as `--index` into the JSON of `--definition`. If both set a value, the option wins. */
 function changeOf(given: Given<typeof changeable>): Partial<CollectionRequest> {
   const { definition, index, textSearch, metadataIndex, rangeFields, conflicts, writes, coordinator } = given;
   return {
@@ -268,8 +268,8 @@ const drop = command({
           : `${collection} is an alias of ${name}, and both stay. This drops the collection that the alias hides.`,
       );
     }
-    // The drop fails with `table_busy` during a backup, which locks all tables until it ends. Note that a backup also
-    // starts after a restore has created a collection.
+    // The drop fails with `table_busy` during a backup, which locks all tables until it ends. Then wait and retry. The
+    // user may not expect a backup: one also starts after a restore has created a collection.
     await cli.client.collections.drop(collection, { retries: 0 }).catch((error: PgquorumError) => {
       if (error.code !== 'table_busy') throw error;
       cli.note(`will try again: ${error.detail}`);
@@ -307,7 +307,9 @@ function rowsText(rows: NonNullable<AttachPreview['rows']>, cli: Cli): string {
   return [nodes, sum, ...(rows.samples.length === 0 ? [] : [samples])].join('\n');
 }
 
-/** The gateway's advice names fields of the request. This replaces them by the options of the command. */
+/**
+ * The gateway's advice names fields of the request. This function replaces the field names with the command's options.
+ */
 const withOptions = (advice: string): string =>
   advice
     .replace('send allow.uniqueConstraints: true', 'add --allow-unique-constraints')
@@ -317,7 +319,7 @@ const withOptions = (advice: string): string =>
     .replace('send fix: true', 'add --fix')
     .replace('send {"force": true}', 'add --force');
 
-/** Prints each reason once, and below it each remedy with the nodes that need it. */
+/** Formats the refusals of an attach: each reason once, and below it each remedy with the nodes that need it. */
 export function refusalsText(refusals: readonly Refusal[]): string {
   const lines = [...Map.groupBy(refusals, ({ reason }) => reason)].flatMap(([reason, alike]) => [
     reason,

@@ -1,4 +1,4 @@
-/** `pgquorum restore`. Before it overwrites rows, it shows a dry run and asks. */
+/** `pgquorum restore`. Before it overwrites rows, it shows a dry run and asks for confirmation. */
 import { wallClockMs } from '#core/platform/runtime.ts';
 import type { RestoreResult } from '#core/backup/door.ts';
 import type { PgquorumClient, RestoreRequest } from '../../../../libs/client/index.ts';

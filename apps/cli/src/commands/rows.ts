@@ -78,7 +78,10 @@ const facets = command({
   },
 });
 
-/** Shows how many rows match and asks for confirmation. Then changes them, and waits for the job if one starts. */
+/**
+ * Shows how many rows match and asks for confirmation. Then deletes or patches these rows. If the gateway starts a job
+ * for that, waits for the job.
+ */
 async function change(
   given: Given<typeof changeOptions> & { readonly collection: string },
   cli: Cli,

@@ -1,4 +1,4 @@
-/** The commands that are about the program itself. */
+/** The commands that show the settings and print the scripts for shell completion. */
 import { command } from '../command.ts';
 import { usageError } from '../exit.ts';
 import { flag } from '../options.ts';

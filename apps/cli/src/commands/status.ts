@@ -20,7 +20,8 @@ async function ofGateway(client: PgquorumClient, options = {}): Promise<Status> 
     client.replication.lag(options).catch(ifAllowed),
   ]);
   const found = { health, nodes, lagMs: lag?.maxMs ?? null };
-  // An unhealthy cluster needs the whole screen for its problems. Show them at once, without further requests.
+  // If the cluster is not healthy, skip the aliases and collections: the problems need the whole screen, and should be
+  // shown without delay.
   if (health.status !== 'healthy') return found;
   const [aliases, collections] = await Promise.all([
     client.aliases.list(options),
@@ -36,7 +37,8 @@ async function ofGateway(client: PgquorumClient, options = {}): Promise<Status> 
 async function read(cli: Cli): Promise<Status> {
   if (!cli.hasDatabases) return ofGateway(cli.client);
   const { url, nodes, discovery } = cli.settings;
-  // If the settings name databases but no gateway, skip the gateway: a local one may belong to another cluster.
+  // If the settings name databases but no gateway, skip the gateway: a gateway on this machine may belong to another
+  // cluster.
   if (url !== undefined || (nodes ?? discovery) === undefined)
     try {
       return await ofGateway(cli.client, { deadlineMs: 5000, retries: 0 });

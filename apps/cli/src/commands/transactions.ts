@@ -12,7 +12,7 @@ const list = command({
   run: async (_, cli) => {
     const found = await cli.client.transactions.list();
     const { inDoubt, open, unreachable } = found;
-    // Not printed as a table, which would shorten the ids.
+    // The transactions in doubt are not printed as a table, because a table may truncate their ids.
     const doubted = inDoubt.flatMap(({ id, state, ageMs, nodes, collections, waitsFor, next }) => [
       bold(`${id}: ${state} for ${durationText(ageMs)} on ${nodes.join(', ')}`),
       ...(collections.length === 0 ? [] : [`  uses: ${collections.join(', ')}`]),

@@ -37,7 +37,7 @@ export const down = command({
   run: async (_, cli) => (await import('../supervisor/down.ts')).down(cli),
 });
 
-/** Runs the gateway or the replicator in this process. It then handles the signals and sets the exit code. */
+/** Runs the gateway or the replicator in this process. That application handles signals and sets the exit code. */
 const become = async (app: 'gateway' | 'replicator'): Promise<void> =>
   void (await import(pathToFileURL(join(projectRoot, 'dist/apps', app, 'src/main.js')).href));
 

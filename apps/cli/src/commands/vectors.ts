@@ -40,7 +40,7 @@ const writtenText = (
 ): string =>
   `${oneLine(id)} is ${verb}: version ${version.text}${acks === undefined ? '' : `, on ${acks.join(', ')}`}`;
 
-/** Warns of each item that has failed. Returns the others, and the exit code. */
+/** Prints a warning for each failed item. Returns the successful items and the exit code. */
 function sorted<Item extends object>(items: readonly (Item | FailedItem)[], cli: Cli): [Item[], number] {
   const failed = items.filter((item): item is FailedItem => 'error' in item);
   for (const { id, error } of failed)

@@ -28,7 +28,10 @@ export async function writableNodesOf(settings: Settings): Promise<readonly Node
   return nodes;
 }
 
-/** Opens leases directly on the databases. So no API key is needed, and a lease ends when this process ends. */
+/**
+ * Opens a lease store that connects to the databases directly, without a gateway. It needs no API key, and its leases
+ * end when this process ends.
+ */
 export async function openLeaseStore(ttlMs?: number): Promise<LeaseStore> {
   const settings = readSettings();
   const network = new PostgresLeaseNetwork(settings.cluster, await writableNodesOf(settings));

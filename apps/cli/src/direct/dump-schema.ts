@@ -20,7 +20,7 @@ export async function dumpMigratedSchema(): Promise<string> {
   const account = serverAccount();
   const print = (line: string) => process.stderr.write(`${line}\n`);
   const installation = await findPostgres({
-    // The text of a dump depends on the build, so all developers use the same one.
+    // The text of a dump depends on the Postgres build, so by default all developers use the build from the wheel.
     pgSource: pgBin === undefined ? 'wheel' : 'machine',
     pgBin,
     pgMajor: major,
@@ -71,7 +71,7 @@ export async function dumpMigratedSchema(): Promise<string> {
   }
 }
 
-/** Removes the versions of Postgres and pg_dump. They change without a change of the schema. */
+/** Removes the lines with the versions of Postgres and pg_dump, which may differ although the schema is the same. */
 function withoutVersions(dump: string): string {
   const kept = dump.split('\n').filter((line) => !/^-- Dumped (from|by) /.test(line));
   return `${kept

@@ -1,5 +1,6 @@
 /**
- * The lease commands that connect to the databases directly. They need no API key, and a lease ends with its process.
+ * The lease commands that connect to the databases directly. They need no API key, and a lease ends when the process
+ * that holds it ends.
  */
 import { checkHolder, checkResource, ttlMsRange, type LeaseInfo } from '#core/cluster/topology/door.ts';
 import type { PgquorumError } from '#core/platform/errors/error.ts';

@@ -9,7 +9,10 @@ import { changeSettingsFile, isInEnvironment, settingsFile } from '../settings.t
 const variable = 'PGQUORUM_API_KEYS';
 const restart = 'restart every gateway, or pgquorum up';
 
-/** The name and the grants of an API key. A key in plain text has no name, so the start of its digest is used. */
+/**
+ * The name and the grants of an API key. A key in plain text has no name, so the start of its digest serves as the
+ * name.
+ */
 function described(entry: string): { readonly name: string; readonly grants: string } {
   return {
     name: parseApiKey(entry).principal.replace(/^key:/, ''),

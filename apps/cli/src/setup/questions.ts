@@ -18,7 +18,7 @@ export async function askForNodes(): Promise<NodeAddress[]> {
     output,
   });
   const nodes: NodeAddress[] = [];
-  // Nodes on one server share their role, so there is only one new password.
+  // One generated password serves all new roles, because nodes on the same server share their database role.
   const newPassword = randomBytes(18).toString('hex');
   for (;;) {
     const url = await askForAddress(nodes.length + 1, newPassword);

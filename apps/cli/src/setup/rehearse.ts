@@ -23,7 +23,8 @@ export interface Given {
 }
 
 /**
- * The formatters of `attach`. They are passed in, because an import would split the bundle that every command loads.
+ * The functions that format the plan of `pgquorum attach`. The caller passes them in: if this file imported them, the
+ * bundler would split the code that every command loads into more files.
  */
 export interface PlanTexts {
   plan(plan: SchemaPlan): string;
@@ -38,7 +39,10 @@ interface Outcome {
   readonly risks: readonly Risk[];
 }
 
-/** How long to wait for the migration. A large one is slow, because the second node repeats it on the same machine. */
+/**
+ * How long to wait for the migration. A large migration is slow, because the second node repeats it on the same
+ * machine.
+ */
 const migrationWaitMs = 600_000;
 
 /** The environment without the PG… variables of libpq and pgquorum, because they may point to the real database. */
@@ -99,7 +103,7 @@ async function play(given: Given, rehearsal: Rehearsal, cli: Cli): Promise<Outco
   const patiently = { deadlineMs: 3_600_000 };
   let plan = await collections.planSchemas(request, patiently);
   for (const { node, script } of plan.nodes) if (script !== null) await rehearsal.administer(node, script);
-  // After the scripts, pgquorum may have more rights to read, so plan again.
+  // The superuser scripts may have granted pgquorum more read privileges, so make the plan again.
   if (plan.nodes.some(({ script }) => script !== null))
     plan = await collections.planSchemas(request, patiently);
   const refused = plan.tables.flatMap(({ action, table }) => (action === 'refused' ? table : []));
@@ -146,7 +150,10 @@ async function migrate(
   ];
 }
 
-/** A shell script that runs `pgquorum up`, and stops it when its input closes, which happens when this process ends. */
+/**
+ * A shell script that runs `pgquorum up`, and stops it when the script's input closes. The input also closes when this
+ * process ends.
+ */
 const guard = '"$@" </dev/null & exec >&- 2>&-; read -r line; kill $!; wait';
 
 /** Runs `pgquorum up` with none of the user's settings: they may name real brokers and backup targets. */

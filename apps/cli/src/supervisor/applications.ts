@@ -32,7 +32,10 @@ export interface ApplicationsOptions {
   readonly folder: DataFolder;
   /** The nodes from the settings. Other nodes of the cluster are found through them. */
   readonly listed: readonly NodeAddress[];
-  /** Simulated regions. If set, each replicator is in the region of its node, and the gateway in that of the first. */
+  /**
+   * Simulated regions. If set, each replicator is in the region of its node, and the gateway is in the region of the
+   * first node.
+   */
   readonly regions: Regions<NodeAddress> | undefined;
   /** All nodes and witnesses of the cluster. */
   readonly nodes: readonly { readonly name: string }[];
@@ -47,7 +50,7 @@ export interface ApplicationsOptions {
 export class Applications {
   readonly #options: ApplicationsOptions;
   readonly #gateway: SupervisedChild;
-  /** By the name of the node. */
+  /** The replicator processes, by node name. */
   readonly #replicators = new Map<string, SupervisedChild>();
   readonly #models: SupervisedChild[];
   #stopping = false;
@@ -100,8 +103,8 @@ export class Applications {
   }
 
   /**
-   * Waits until the gateway serves and changes move between the nodes that are up, or until the signal aborts. Calls
-   * `onStuck` every ten seconds while the gateway serves but replication between two nodes does not work.
+   * Waits until the gateway serves and replication works between the nodes that are up, or until the signal aborts.
+   * Calls `onStuck` every ten seconds while the gateway serves but replication between two nodes does not work.
    */
   async waitUntilReady(board: StatusBoard, signal: AbortSignal, onStuck: () => void): Promise<void> {
     let printedAt = monotonicMs();
@@ -149,14 +152,15 @@ export class Applications {
 
   #environment(beside: string, own: Record<string, string>): NodeJS.ProcessEnv {
     const { settings, listed, regions, folder } = this.#options;
-    // A node that was added later is in no region.
+    // A node that was added after the start has no simulated region.
     const region = regions?.regionOf(beside);
     const nodes = region === undefined ? [...listed] : regions!.seenFrom(region);
     return {
       ...process.env,
       // With DNS discovery, pass no node addresses: each process looks them up when it starts.
       ...settingsAsEnvironment(settings.discovery === undefined ? { ...settings, nodes } : settings),
-      // This setting is refused together with node addresses. Those above already lead through the delaying proxies.
+      // Unset, because a process refuses this setting together with node addresses. The addresses in `nodes` already
+      // point to the proxies that simulate the round trips.
       PGQUORUM_ROUND_TRIP_MS: '',
       PGQUORUM_DATA_DIR: folder.root,
       ...own,
@@ -225,8 +229,9 @@ async function askReady(base: string): Promise<ReadyAnswer> {
 }
 
 /**
- * Does not verify the certificate. The certificate is for the public name of the gateway, not for this address. This is
- * safe, because we have started the gateway on this machine and send nothing secret to it.
+ * Sends the readiness probe over HTTPS without verifying the certificate, which is for the gateway's public name and
+ * not for this address. That is safe, because we have started the gateway on this machine and send nothing secret to
+ * it.
  */
 function askSecurely(url: string): Promise<ReadyAnswer> {
   return new Promise((resolve, reject) => {

@@ -25,7 +25,7 @@ export interface ChildOptions {
   readonly print: (line: string) => void;
   /** Called when the process starts or ends. */
   readonly onChange: () => void;
-  /** If set, the process may send requests about the embedded nodes. */
+  /** Handles the process's requests about the embedded nodes, such as to stop one. If unset, it cannot send any. */
   readonly onRequest?: AskSupervisor | undefined;
 }
 
@@ -47,7 +47,7 @@ export class SupervisedChild {
     return this.#child?.pid;
   }
 
-  /** How many times in a row the process has ended unexpectedly soon after its start. */
+  /** How many times in a row the process has crashed. A run of `stableAfterMs` or longer restarts the count. */
   get failures(): number {
     return this.#failures;
   }
@@ -74,7 +74,7 @@ export class SupervisedChild {
     }
     const answer = async (message: unknown): Promise<void> => {
       const reply = await replyTo(message, onRequest!);
-      // If the process has ended meanwhile, nobody waits for the reply.
+      // Ignores a failed send: if the process has ended meanwhile, nobody waits for the reply.
       if (reply !== undefined) child.send(reply, () => undefined);
     };
     child.on('message', (message) => void answer(message));

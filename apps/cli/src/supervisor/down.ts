@@ -1,7 +1,7 @@
 /**
  * `pgquorum down` stops the `pgquorum up` that runs in the data folder, and all processes that a killed `up` has left
- * behind. A process gets a signal only if both its pid and its start time match the record, or if its working directory
- * is the data directory of a node.
+ * behind. A process gets a signal only if both its pid and its start time match those that `up` has recorded, or if its
+ * working directory is the data directory of a node.
  */
 import { existsSync } from 'node:fs';
 import { serverAccount } from '#embedded/account.ts';
@@ -33,13 +33,13 @@ async function stop(folder: DataFolder, cli: Cli): Promise<boolean> {
   const wasRunning = !isHeld(lock);
   if (!isHeld(lock)) {
     cli.note(`stopping process ${lock.pid}`);
-    // A process that was suspended with Ctrl-Z must continue in order to stop.
+    // SIGCONT is for a process that was suspended with Ctrl-Z: it cannot handle SIGTERM until it continues.
     for (const name of ['SIGTERM', 'SIGCONT'] as const) signal(lock.pid, name);
     // No timeout is needed here: `up` kills each of its processes that does not stop in time.
     await waitForExit(lock, Infinity);
     lock = tryLock(folder.lockFile);
   }
-  // Another `up` has taken the lock meanwhile. The running processes are its own, so leave them alone.
+  // Another `up` has taken the lock meanwhile. The running processes belong to that `up`, so do not stop them.
   if (!isHeld(lock)) return true;
   try {
     const children = await new ProcessRecord(folder.childrenFile).endLeftovers();

@@ -10,9 +10,10 @@ import { identify, isRunning, signal, waitForExit, type ProcessIdentity } from '
 const drainMs = 15_000;
 
 /**
- * Each input line replaces the previous one. It contains the pids of children, then `--`, then the pids of nodes. When
- * the input ends, the script gives the children up to 15 s to finish, and then stops the nodes. The pids are current,
- * because the supervisor sends a new line whenever a process starts or ends.
+ * The shell script that outlives the supervisor. It remembers only its last input line, which contains the pids of the
+ * child processes, then `--`, then the pids of the nodes. When the input ends, the script gives the children up to 15 s
+ * to finish, and then stops the nodes. The pids are current, because the supervisor sends a new line whenever a process
+ * starts or ends.
  */
 const watch = `
 trap '' INT TERM HUP

@@ -31,7 +31,7 @@ import { prepareLocalModel, type LocalModel } from '#embedded/local-model.ts';
 export interface UpOptions {
   /** The number of embedded nodes. */
   readonly nodes: number | undefined;
-  /** Serves the local model, from the hub or from a folder. */
+  /** If set, `up` also serves the local embedding model. It is read from `folder`, or else from the model hub. */
   readonly model?: { readonly folder: string | undefined } | undefined;
   readonly isJson: boolean;
 }
@@ -95,7 +95,7 @@ async function openRegions(
 ): Promise<Regions<NodeAddress> | undefined> {
   if (settings.roundTripMs === undefined) return undefined;
   const roundTrips = roundTripsOf(settings.roundTripMs);
-  // Each zone is a region, with the name of its first node.
+  // Each zone becomes one simulated region, which is named after the first node in that zone.
   const regions = await Regions.of(nodes, ({ zone }) => nodes.find((first) => first.zone === zone)!.name);
   for (const { between, ms } of roundTrips) regions.shape({ roundTripMs: ms }, between);
   const pairs = roundTrips.map(({ between, ms }) => `${between.join('-')} ${ms} ms`).join(', ');
@@ -142,8 +142,8 @@ async function runUntilStopped(settings: Settings, folder: DataFolder, given: Up
       const listed = servers?.nodes ?? (await listedNodes(settings, print));
       const opening = openingOf(settings, listed, stop.signal);
       const { nodes, topology } = await (servers ? openEmbedded(opening, folder) : openCluster(opening));
-      // Start the delaying proxies only now. The cluster stores node addresses, so it had to be opened with the real
-      // ones.
+      // Start the proxies that simulate round trips only after the cluster is opened. The cluster stores the node
+      // addresses that it is opened with, and must not store the addresses of the proxies.
       regions = await openRegions(settings, listed);
       applications = new Applications({
         settings: completed(settings, folder, servers, model),
@@ -242,9 +242,9 @@ interface StopSignal {
 }
 
 /**
- * Aborts when the user wants to stop. One Ctrl-C reaches npm, its script and this process, and each of them passes it
- * on. So one key press arrives several times, and a repeated signal cannot mean "stop harder". A process that hangs is
- * killed after its time limit instead.
+ * Returns a signal that aborts when the user wants to stop. One Ctrl-C reaches npm, its script and this process, and
+ * each of them passes it on. So one key press arrives several times, and a repeated SIGINT cannot be used to force a
+ * faster stop. A process that hangs is killed after its time limit instead.
  */
 function stopSignal(): StopSignal {
   const controller = new AbortController();
@@ -257,7 +257,7 @@ function stopSignal(): StopSignal {
     resolve();
   };
   for (const name of names) process.on(name, listener);
-  // Writing to a closed terminal causes an error. It must not prevent the stop.
+  // Ignores output errors: writing to a closed terminal fails, and that must not interrupt the shutdown.
   for (const stream of [process.stdout, process.stderr]) stream.on('error', () => undefined);
   return {
     signal: controller.signal,

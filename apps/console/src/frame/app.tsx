@@ -153,7 +153,7 @@ function NoView({ path }: { readonly path: string }) {
   );
 }
 
-/** A fault in one view leaves the navigation and the other views usable. */
+/** An error boundary: if one view throws, the navigation and the other views stay usable. */
 function Boundary({ children }: Children) {
   const [fault, reset] = useErrorBoundary((cause) => reportError(cause)) as [unknown, () => void];
   if (fault === undefined) return <>{children}</>;

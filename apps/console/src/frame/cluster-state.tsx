@@ -28,7 +28,10 @@ async function loadState(given: CallOptions): Promise<State> {
   return { tone: healthTones[status], word: labelText(status), detail };
 }
 
-/** Whether the error means that the gateway is down. A proxy may then answer with an error of its own. */
+/**
+ * Whether the error means that the gateway is down. `unexpected_answer` counts too, because a proxy in front of the
+ * gateway may send its own error page.
+ */
 const isSilence = (error: Error | undefined): boolean =>
   error instanceof PgquorumError && (error.status === 0 || error.code === 'unexpected_answer');
 

@@ -37,7 +37,7 @@ export interface View {
   readonly title: string;
   readonly icon: LucideIcon;
   readonly component: ComponentType;
-  /** The view is offered to callers who may call this operation. */
+  /** The view is offered only if the API key allows this operation. */
   readonly needs: OperationId;
   readonly group?: 'Operations';
 }

@@ -1,4 +1,4 @@
-/** Commands and JSON. Both are always rendered as text. */
+/** Components that show commands and JSON. The content is always rendered as text, never as HTML. */
 import { Check, Copy } from 'lucide-preact';
 import { useState } from 'preact/hooks';
 import { Button } from './controls.tsx';
@@ -20,7 +20,7 @@ export function CopyButton({ text, label = 'Copy' }: { readonly text: string; re
   return <Button kind="ghost" small {...shown} onClick={() => void copy()} />;
 }
 
-/** A line for the shell, or with `plain` any text to copy, such as SQL. */
+/** Shows a shell command with a copy button. With `plain`, it shows any other text to copy, such as SQL. */
 export const Command = ({ text, plain }: { readonly text: string; readonly plain?: boolean }) => (
   <div class={plain ? 'command' : 'command shell'}>
     <code>{text}</code>

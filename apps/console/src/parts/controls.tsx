@@ -12,7 +12,7 @@ interface ButtonProps extends Children {
   readonly icon?: LucideIcon;
   /** The name for screen readers. A button that has only an icon needs it. */
   readonly label?: string;
-  /** While a returned promise is pending, the button is busy. Its error becomes a toast. */
+  /** While a returned promise is pending, the button is busy. If the promise rejects, the error is shown as a toast. */
   readonly onClick?: () => unknown;
   /** Renders the button as a link to this address. */
   readonly href?: string;
@@ -32,7 +32,7 @@ export function Button(props: ButtonProps) {
     children: [isBusy ? <LoaderCircle class="spin" /> : Icon && <Icon />, children],
   };
   if (href !== undefined) return <a href={href} {...shared} />;
-  // A busy button is not `disabled`, because it would lose the focus.
+  // A busy button gets `aria-disabled` instead of `disabled`, because a disabled button loses the focus.
   return (
     <button
       type={type}

@@ -1,4 +1,4 @@
-/** Modal dialogs. The browser's own element keeps the focus inside, and closes on Escape. */
+/** Modal dialogs. The browser's `<dialog>` element keeps the focus inside, and closes on Escape. */
 import { X } from 'lucide-preact';
 import type { ComponentChildren } from 'preact';
 import { useId, useLayoutEffect, useRef, useState } from 'preact/hooks';
@@ -16,7 +16,10 @@ interface DialogProps extends Children {
   readonly wide?: boolean;
   /** More buttons at the bottom. */
   readonly actions?: ComponentChildren;
-  /** Makes the dialog a form. It shows the error of `run`. After success it closes, unless `run` returns false. */
+  /**
+   * Makes the dialog a form. If `run` throws, the dialog shows the error. Otherwise the dialog closes, unless `run`
+   * returns false.
+   */
   readonly submit?: {
     readonly label: string;
     readonly run: () => unknown;
@@ -91,7 +94,7 @@ export interface Question {
 
 export const question = new Store<Question | undefined>(undefined);
 
-/** Asks before an action. */
+/** Opens a dialog that asks the user to confirm an action. */
 export const confirm = (asked: Question): void => question.set(asked);
 
 export function Confirmation() {

@@ -1,4 +1,4 @@
-/** Notices, errors, and the states empty, loading and stale. A view shows them instead of data, or beside it. */
+/** Components for notices and errors, and for data that is empty, still loading or stale. */
 import { CircleAlert, CircleCheck, Inbox, Info, TriangleAlert, type LucideIcon } from 'lucide-preact';
 import type { ComponentChildren } from 'preact';
 import { PgquorumError } from '#client/index.ts';

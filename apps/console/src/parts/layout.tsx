@@ -14,7 +14,10 @@ export interface Children {
 export const classes = (...names: readonly (string | false | undefined)[]): string =>
   names.filter(Boolean).join(' ');
 
-/** Used to move the focus only after a navigation. On the first page, it stays at the start of the document. */
+/**
+ * The title of the page that was shown last. `Page` uses it to move the focus only after a navigation. On the first
+ * page, the focus stays at the start of the document.
+ */
 let shownTitle: string | undefined;
 let hasNavigated = false;
 
@@ -24,11 +27,14 @@ interface PageProps extends Children {
   /** Beside the title, such as badges. */
   readonly badges?: ComponentChildren;
   readonly actions?: ComponentChildren;
-  /** The page above this one. */
+  /** The parent page, shown as a link before the title. */
   readonly parent?: { readonly title: string; readonly href: string };
 }
 
-/** The root of every view. A changed title counts as a navigation: it renames the tab and focuses the heading. */
+/**
+ * The root of every view. A changed title counts as a navigation: `Page` then renames the browser tab and focuses the
+ * heading.
+ */
 export function Page({ title, description, badges, actions, parent, children }: PageProps) {
   const heading = useRef<HTMLHeadingElement>(null);
   useLayoutEffect(() => {
@@ -36,7 +42,8 @@ export function Page({ title, description, badges, actions, parent, children }: 
     const isNew = title !== (shownTitle ?? title);
     shownTitle = title;
     hasNavigated ||= isNew;
-    // A page that replaces its own placeholder must not take the focus from where the user has moved it.
+    // The title is not new if a page replaces its own placeholder. Then do not take the focus away from an element that
+    // the user has focused.
     if (!isNew && !(hasNavigated && document.activeElement === document.body)) return;
     heading.current?.focus({ preventScroll: true });
     scrollTo(0, 0);
@@ -90,7 +97,7 @@ export function Card({ title, description, actions, flush, class: own, children 
   );
 }
 
-/** A band of `Stat`s. */
+/** A row of `Stat` components. */
 export const Stats = ({ children }: Children) => <dl class="stats">{children}</dl>;
 
 interface StatProps {

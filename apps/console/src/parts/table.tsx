@@ -23,7 +23,8 @@ interface TableProps<Row> {
   /** Shown instead of the table if there are no rows. */
   readonly empty?: ComponentChildren;
   /**
-   * Called on a click anywhere in a row. For keyboard users, the row must also have a link or button that does this.
+   * Called on a click anywhere in a row. For keyboard users, the row must also have a link or button with the same
+   * effect.
    */
   readonly onOpen?: (row: Row) => void;
   readonly isSelected?: (row: Row) => boolean;

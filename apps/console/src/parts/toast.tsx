@@ -17,7 +17,7 @@ let lastId = 0;
 const dismiss = (id: number): void => toasts.set(toasts.value.filter((one) => one.id !== id));
 export const dismissToasts = (): void => toasts.set([]);
 
-/** The text of an error for people. */
+/** Returns the message and the hint that the user sees for an error. */
 export function explain(error: Error): { readonly text: string; readonly hint?: string } {
   if (!(error instanceof PgquorumError)) return { text: error.message };
   if (error.code === 'connection_failed') return { text: 'The gateway does not answer.' };

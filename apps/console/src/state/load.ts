@@ -4,7 +4,7 @@ import type { CallOptions } from '#client/index.ts';
 import { Store } from './store.ts';
 
 export interface Load<T> {
-  /** The last answer. It stays while a later request runs or fails. Undefined before the first one. */
+  /** The last answer. It stays while a later request runs or fails. Undefined before the first answer. */
   readonly data: T | undefined;
   /** The error of the last request. If there is data too, the data is stale. */
   readonly error: Error | undefined;
@@ -88,7 +88,7 @@ export interface Action {
   readonly run: (work: () => unknown) => Promise<void>;
 }
 
-/** Runs work that a person has asked for. If the work is asynchronous, everything is loaded again afterwards. */
+/** Runs an action of the user, such as a click. After an asynchronous action, all data that is shown is reloaded. */
 export function useAction(onError?: (error: Error) => void): Action {
   const [state, setState] = useState<{ readonly isBusy: boolean; readonly error?: Error }>({ isBusy: false });
   const isRunning = useRef(false);

@@ -1,6 +1,6 @@
 /**
- * The client, the key that it sends, and the rights of that key. The key stays in the storage of this tab. There is no
- * cookie, so the browser never adds the key to a request of another page.
+ * The client, the API key that it sends, and the rights of that key. The key is kept in this tab's `sessionStorage`.
+ * There is no cookie, so the browser never adds the key to a request of another page.
  */
 import type { routes } from '#client/calls.ts';
 import { PgquorumClient, type Access, type CallOptions } from '#client/index.ts';
@@ -17,12 +17,15 @@ export type Session =
 export const session = new Store<Session>({ kind: 'unknown' });
 
 const keyItem = 'pgquorum.key';
-/** The gateway's address, taken from this page's. It may have a path, if a proxy serves the gateway below one. */
+/**
+ * The gateway's address, derived from the URL of this page. It has a path if a proxy serves the gateway under a path
+ * prefix.
+ */
 export const gatewayUrl = new URL('.', location.href).href.replace(/\/$/, '');
 
 export const hasKey = (): boolean => sessionStorage.getItem(keyItem) !== null;
 
-/** `fetch` with the key. It ends the session if the gateway no longer accepts the key. */
+/** `fetch` with the API key. It ends the session if the gateway no longer accepts the key. */
 export async function fetchWithKey(input: RequestInfo | URL, init: RequestInit = {}): Promise<Response> {
   const key = sessionStorage.getItem(keyItem);
   const headers = new Headers(init.headers);
@@ -42,7 +45,7 @@ export async function resumeSession(options: CallOptions): Promise<void> {
   else session.set({ kind: 'signed-in', access });
 }
 
-/** Returns false if the gateway does not accept the key. */
+/** Returns false if the gateway does not accept the API key. */
 export async function signIn(apiKey: string): Promise<boolean> {
   // A valid key has only printable ASCII characters. Others could not be sent in a header.
   if (!/^[!-~]+$/.test(apiKey)) return false;
@@ -62,8 +65,8 @@ const access = (): Access | undefined =>
   session.value.kind === 'signed-in' ? session.value.access : undefined;
 
 /**
- * Whether the API key allows the operation on `collection` or, without one, in general. A view offers and requests only
- * what is allowed. The result does not change while a view is mounted.
+ * Whether the API key allows the operation on `collection` or, if no collection is given, on the whole cluster. A view
+ * offers and requests only what is allowed. The result does not change while a view is mounted.
  */
 export function may(operation: OperationId, collection?: string): boolean {
   if (collection === undefined) return access()?.operations.includes(operation) ?? false;

@@ -1,4 +1,4 @@
-/** Light or dark. The system decides until the user chooses. */
+/** The light or dark theme. It follows the setting of the operating system until the user chooses a theme. */
 import { Store, useStore } from './store.ts';
 
 export type ThemeChoice = 'system' | 'light' | 'dark';

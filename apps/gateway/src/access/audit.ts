@@ -12,7 +12,7 @@ export interface AuditedCall {
   readonly tenant: string | null;
   readonly requestId: string;
   readonly transport: 'http' | 'grpc';
-  /** Objects that may contain the fields to show: path, query and body. */
+  /** The path parameters, query and body of the call. The fields for the audit line are looked up in them. */
   readonly fields: readonly unknown[];
   /** `ok`, or the code of the error. */
   readonly outcome: string;
@@ -23,7 +23,7 @@ const shownMax = 200;
 export class AuditLog {
   readonly #logger: Logger;
 
-  /** Lines are written at every log level except `silent`. */
+  /** Audit lines are written whatever the log level is, unless it is `silent`. */
   constructor(logger: Logger) {
     this.#logger = logger.level === 'silent' ? logger : logger.child({ audit: true }, { level: 'info' });
   }

@@ -4,9 +4,9 @@
  * If API keys or tokens are configured, every call except health needs one, with the capability that the declaration of
  * its operation names.
  *
- * Otherwise the gateway only binds loopback addresses, and everyone there may do everything. Browsers may then only
- * call from pages of the gateway itself. Without this rule, any web page could call the gateway through the user's
- * browser.
+ * Without API keys and tokens, the gateway only binds loopback addresses, and every local caller may do everything.
+ * Browsers may then only call from pages of the gateway itself. Without this rule, any web page could call the gateway
+ * through the user's browser.
  */
 import { timingSafeEqual } from 'node:crypto';
 import { isIP } from 'node:net';
@@ -54,7 +54,9 @@ export interface GuardOptions {
 type Headers = Readonly<Record<string, string | string[] | undefined>>;
 
 const everyone: Identity = { principal: anonymous, rights: Rights.all };
-/** The identity of a caller without credentials. It has no rights, so it can call only operations that need none. */
+/**
+ * The identity of a caller without credentials. It has no rights, so it can call only operations that need no rights.
+ */
 export const nobody: Identity = { principal: anonymous, rights: Rights.none };
 
 export const isLoopbackHost = (host: string): boolean => {
@@ -104,7 +106,8 @@ export class Guard {
       tenant: headers['pgquorum-tenant'],
     };
     if (operation?.needs !== 'no key') return this.identify(credentials);
-    // Everyone may ask for health. Without valid credentials the answer has no names of nodes.
+    // This operation needs no API key (health, for example). A caller without valid credentials is served too, but sees
+    // no node names.
     return this.identify(credentials).catch(() => nobody);
   }
 
@@ -189,7 +192,7 @@ export const denied = (needs: readonly string[], collection: string | null): Pgq
     `needs ${needs.join(' or ')}${collection === null ? '' : ` on ${collection.slice(0, 48)}`}`,
   );
 
-/** Always compares all keys, so that the timing does not reveal which key matches. */
+/** Finds the API key. Always compares with all API keys, so that the timing does not reveal which one matches. */
 function findKey(keys: readonly ApiKey[], given: string): Identity | undefined {
   const digest = digestOf(given);
   let found: ApiKey | undefined;
@@ -213,7 +216,7 @@ function checkOwnPage(headers: Headers, operation: Operation | undefined): void 
     throw refuse('without API keys, the gateway answers only requests to a loopback host');
   if (typeof origin === 'string' && (!URL.canParse(origin) || new URL(origin).host !== host))
     throw refuse('the request comes from a web page of another origin');
-  // Other sites may link to the console's page. That page needs no key and contains no data, so it is exempt.
+  // Other sites may link to the console's page. That page needs no API key and contains no data, so it is exempt.
   if (operation?.needs !== 'no key' && !ownSites.includes(headers['sec-fetch-site']))
     throw refuse('the request comes from a web page of another origin');
 }

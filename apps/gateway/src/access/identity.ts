@@ -4,21 +4,22 @@ import type { Claimant } from '#core/platform/requests/shares.ts';
 import { timeoutSignal, wallClockMs } from '#core/platform/runtime.ts';
 
 export interface Identity {
-  /** `key:…`, `jwt:<subject>` or `anonymous`. It is shown in logs, and limits are counted for it. */
+  /** `key:…`, `jwt:<subject>` or `anonymous`. It is shown in logs, and rate limits are counted per principal. */
   readonly principal: string;
   /**
-   * The rights include the tenant as which the caller acts. That tenant comes from the key or token, or else from the
-   * request.
+   * The rights include the tenant as which the caller acts. That tenant comes from the API key or JWT, or else from the
+   * header `Pgquorum-Tenant`.
    */
   readonly rights: Rights;
-  /** When the caller's token expires. Undefined for an API key. */
+  /** When the caller's JWT expires. Undefined for an API key. */
   readonly expiresAtMs?: number;
 }
 
 export const callerOf = ({ principal, rights }: Identity): Claimant => ({ principal, tenant: rights.tenant });
 
 /**
- * A signal that also aborts when the caller's token expires. Used for streams, which may last longer than the token.
+ * Returns a signal that aborts with `signal`, and also when the caller's JWT expires. Used for streams, which may last
+ * longer than the JWT.
  */
 export function whileKnown({ expiresAtMs }: Identity, signal: AbortSignal): AbortSignal {
   if (expiresAtMs === undefined) return signal;

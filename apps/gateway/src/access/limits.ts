@@ -26,8 +26,8 @@ export interface HeldSlot extends Slot {
 }
 
 /**
- * A request up to this size releases its slot while it waits in `#remoteQueue`. A larger one keeps its slot, so that
- * the memory of waiting requests stays limited.
+ * A request up to this size releases its slot in the main queue while it waits in `#remoteQueue`. A larger request
+ * keeps that slot, so that the memory of waiting requests stays limited.
  */
 const small = { bytes: 512 * 1024, rows: 100 };
 
@@ -36,7 +36,7 @@ const slowBodyMs = 500;
 
 export class Limits {
   readonly #queue: AdmissionQueue;
-  /** For requests that wait for other zones. Null if the gateway has no zone. */
+  /** The queue for requests that need nodes in other zones. Null if the gateway has no zone. */
   readonly #remoteQueue: AdmissionQueue | null;
   readonly #transactionQueue: AdmissionQueue;
   /** For requests whose body arrives slowly. */
@@ -49,8 +49,8 @@ export class Limits {
     this.#queue = new AdmissionQueue(limits);
     this.#slowQueue = new AdmissionQueue(limits);
     this.#remoteQueue = settings.zone === undefined ? null : new AdmissionQueue(limits);
-    // One caller gets at most half of the slots. With this size, half is enough even if every open transaction waits
-    // for a lock.
+    // One caller gets at most half of the slots of a queue. So the transaction queue has two extra slots per open
+    // transaction: a caller then gets a slot even if all open transactions wait for locks.
     const runningMax = requestsMax + 2 * settings.openTransactionsMax;
     this.#transactionQueue = new AdmissionQueue({ runningMax, waitingMax, waitMs });
     this.#rates = perS === undefined ? null : new CallRates({ perS, burst: rateLimitBurst ?? perS });
@@ -65,9 +65,9 @@ export class Limits {
   }
 
   /**
-   * Holds the slot of a request. `first` releases the slot that the request got from `queueOf`; streams have none. A
-   * request that is slow to send its body moves to `#slowQueue`, so that it does not delay complete requests. If that
-   * queue is full, `refuse` is called, and must stop reading the body.
+   * Tracks the slot of a request in the admission queues. `first` releases the slot that the request got from
+   * `queueOf`; it is undefined for a stream. A request that is slow to send its body moves to `#slowQueue`, so that it
+   * does not delay complete requests. If that queue is full, `refuse` is called, and must stop reading the body.
    */
   hold(first: Leave | undefined, identity: Identity, refuse?: (error: PgquorumError) => void): HeldSlot {
     const caller = callerOf(identity);
@@ -109,7 +109,7 @@ export class Limits {
     return operation?.inTransaction === undefined ? this.#queue : this.#transactionQueue;
   }
 
-  /** Throws `rate_limited`. */
+  /** Counts one call against the caller's rate limit. Throws `rate_limited` if the limit is exceeded. */
   count({ principal }: Identity): void {
     const waitMs = this.#rates?.take(principal, monotonicMs()) ?? 0;
     if (waitMs > 0)

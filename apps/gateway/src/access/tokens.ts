@@ -34,8 +34,8 @@ export type TokenSettings = Pick<
 const clockToleranceS = 30;
 const subjectCharactersMax = 200;
 /**
- * Keys are cached for ten minutes. If a token names an unknown key, the key set is fetched again at once, but at most
- * once in this time.
+ * The shortest time between two fetches of the key set (JWKS). The set is cached for ten minutes, but is fetched
+ * earlier if a token names an unknown key.
  */
 const keySetCooldownMs = 30_000;
 const keySetTimeoutMs = 5_000;
@@ -177,7 +177,7 @@ const invalid = (detail: string): PgquorumError => new PgquorumError('settings_i
 const refused = (detail: string, cause?: unknown): PgquorumError =>
   new PgquorumError('unauthenticated', detail, { cause });
 
-/** The reason never contains the token itself. */
+/** Says why a token was refused. The text never contains the token itself. */
 function reasonOf(cause: unknown): string {
   if (cause instanceof errors.JWTExpired) return 'the token has expired';
   if (cause instanceof errors.JWTClaimValidationFailed)

@@ -13,7 +13,10 @@ import type { Identity } from './identity.ts';
 const seesNodes = ({ rights }: Identity): boolean => rights.has('topology:read');
 const mayOf = (identity: Identity): boolean => seesNodes(identity) && identity.rights.tenant === null;
 
-/** The fields that are searched recursively. pgquorum creates their content; data of callers is never searched. */
+/**
+ * The fields of an answer that are searched recursively for node names. pgquorum creates their content; data of callers
+ * is never searched.
+ */
 const containers: ReadonlySet<string> = new Set([
   'results',
   'items',
@@ -34,7 +37,7 @@ const containers: ReadonlySet<string> = new Set([
   'error',
   'refusals',
 ]);
-/** Texts for people, in which names of nodes are replaced. */
+/** The fields that contain messages for people. Node names in these messages are replaced. */
 const texts: ReadonlySet<string> = new Set(['detail', 'reason', 'problem', 'message', 'what', 'why', 'next']);
 const textLists: ReadonlySet<string> = new Set(['unavailable', 'problems', 'reasons', 'warnings']);
 
@@ -47,7 +50,10 @@ const withoutNodes = (actions: readonly Action[], hide: (text: string) => string
 const isRowReport = (value: unknown): value is RowReport =>
   typeof value === 'object' && value !== null && 'samples' in value;
 
-/** Hides the node names in the report of attach, but keeps its entries: their numbers say what a merge would do. */
+/**
+ * Hides the node names in the report that compares the rows of a table before it is attached. The entries for the nodes
+ * stay, because their row counts show what merging the rows would do.
+ */
 const withHiddenNames = (report: RowReport, hide: (text: string) => string): RowReport => ({
   ...report,
   nodes: report.nodes.map((one) => ({ ...one, node: hide(one.node) })),

@@ -39,7 +39,8 @@ export function readCertificates({
       cause,
     );
   }
-  // With an empty list of authorities, Node.js would accept its default ones, which sign certificates for anybody.
+  // Refuse a CA file without a certificate. Node.js would then trust its default authorities, which sign certificates
+  // for anybody.
   if (clientCa !== null) checkCertificate('PGQUORUM_TLS_CLIENT_CA_FILE', clientCa);
   return { cert, key, clientCa };
 }
@@ -75,8 +76,8 @@ export const httpsOptions = ({ cert, key, clientCa }: Certificates): object => (
 });
 
 /**
- * Whether the client has shown a certificate that one of the authorities has signed. Both conditions are needed: a
- * resumed session can count as authorized without a certificate.
+ * Whether the client has shown a certificate that one of the authorities has signed. `authorized` alone is not enough:
+ * a resumed TLS session can count as authorized without a certificate.
  */
 export const presentsCertificate = (socket: Socket): boolean =>
   socket instanceof TLSSocket && socket.authorized && socket.getPeerCertificate().raw !== undefined;

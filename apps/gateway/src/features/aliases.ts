@@ -1,4 +1,4 @@
-/** Serves the operations on aliases. The guard resolves the aliases in all other calls. */
+/** Serves the operations on aliases. In other calls, rights.guard.ts replaces an alias by its collection. */
 import { Controller, Inject, Module } from '@nestjs/common';
 import { api, type Input, type Result } from '#api/catalog.ts';
 import { Aliases } from '#core/data/door.pg.ts';

@@ -132,13 +132,16 @@ export class CollectionsController {
     const { definition } = there;
     return {
       shards: definition.shards,
-      // `crdt` cannot be a default, because the request must name the fields.
+      // The strategy `crdt` cannot be a default, because the request must then list the CRDT fields.
       strategy: definition.conflicts.strategy === 'crdt' ? strategy : definition.conflicts.strategy,
       replicationFactor: definition.replicationFactor,
     };
   }
 
-  /** Lists all nodes for each shard, in their current order, so that no shard gets another primary or writer. */
+  /**
+   * Lists the replicas of each shard for a collection that every node holds. The nodes keep their current order, so
+   * that no shard gets another primary or writer.
+   */
   #everywhere(name: string, definition: CollectionDefinition): (readonly string[])[] {
     const placement = new ShardPlacement(this.nodes.all, this.settings);
     const collection = { name, definition: { writes: definition.writes } };
@@ -156,7 +159,8 @@ export class CollectionsController {
     const embedder =
       change.embedder && parseEmbedder(change.embedder, this.embedders.known, definition!.embedder);
     if (embedder) {
-      // Checks the change first, because its errors are more helpful than one about a wrong dimension.
+      // Validate the change before the embedder is tested. Validation errors are more helpful than the test's error
+      // about a wrong dimension.
       parseChange({ ...change, embedder }, definition!);
       await this.#tried({ embedder, dimension: definition!.dimension }, definition);
     }
@@ -192,7 +196,7 @@ export class CollectionsController {
         waitMs: openWithinMs,
       });
     } catch (cause) {
-      // The nodes do not answer, or another caller has changed the collection again.
+      // Ignore our own errors: the nodes do not answer, or another caller has changed the collection again.
       if (!isPgquorumError(cause)) throw cause;
     }
   }

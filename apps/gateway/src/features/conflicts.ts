@@ -126,7 +126,10 @@ export class ConflictsController {
     };
   }
 
-  /** Checks the caller's rights here, because the body names the collection. */
+  /**
+   * Starts a job that restores or resolves many conflicts. It checks the caller's rights itself, because the collection
+   * is named in the body, which guard.ts does not see.
+   */
   async #decideMany(
     action: BulkDecision['action'],
     { state = 'open', ...selection }: Input<'restoreConflicts'>,

@@ -49,8 +49,8 @@ export class ControlController implements OnModuleDestroy, OnApplicationShutdown
   }
 
   /**
-   * With `since`, waits for a topology with a greater index. If none comes in time, returns the present one. It shows
-   * the collections that the caller may know of.
+   * With `since`, waits for a topology whose log index is greater than `since`. After a timeout, returns the current
+   * topology. The answer lists only the collections that the caller may know of.
    */
   @Serves(api.getTopology)
   async topology(
@@ -71,7 +71,9 @@ export class ControlController implements OnModuleDestroy, OnApplicationShutdown
     return pageOf(historyView((await this.board.read()).topology), query, ({ index }) => String(index));
   }
 
-  /** Throws `timeout` with the reasons. */
+  /**
+   * Waits until the cluster is stable. If the time runs out, throws `timeout` with the reasons why it is not stable.
+   */
   @Serves(api.waitForStable)
   async stable({ timeoutMs }: Input<'waitForStable'>, call: Call): Promise<Result<'waitForStable'>> {
     const isStable = (now: ControlReading): boolean => this.#reasons(now).length === 0;
@@ -85,8 +87,8 @@ export class ControlController implements OnModuleDestroy, OnApplicationShutdown
   }
 
   /**
-   * Returns why the cluster is not stable. This gateway must also have adopted the current list of nodes, so that the
-   * caller's next request sees them.
+   * Returns why the cluster is not stable. It also counts as unstable until this gateway uses the current list of
+   * nodes, so that the caller's next request through this gateway uses that list.
    */
   #reasons(reading: ControlReading): string[] {
     const reasons = unstableReasons(reading);
@@ -113,8 +115,8 @@ export class ControlController implements OnModuleDestroy, OnApplicationShutdown
   }
 
   /**
-   * Lets voters that wait after a restart continue without the missing voters. Resolves when the cluster makes
-   * decisions again, or at once if no voter waits.
+   * After a restart, a voter may wait for the other voters. This lets it continue without those that do not answer.
+   * Resolves when the cluster makes decisions again, or at once if no voter waits.
    */
   @Serves(api.resumeVoters)
   async resume(_: Input<'resumeVoters'>, { principal }: Call): Promise<Result<'resumeVoters'>> {
@@ -202,7 +204,10 @@ export class ControlController implements OnModuleDestroy, OnApplicationShutdown
   }
 }
 
-/** Returns the next leader. Without `to`, it is another running voter, and a witness only if no node qualifies. */
+/**
+ * Chooses the next leader. Without `to`, it is another running voter. A witness is chosen only if no voter with rows is
+ * available.
+ */
 function successor(reading: ControlReading, to: string | undefined): string {
   const { topology } = reading;
   const { leader } = leaderView(reading);

@@ -50,7 +50,10 @@ export class LeasesController implements OnModuleDestroy {
     return found.length > limit ? { items, nextCursor: items.at(-1)!.resource } : { items };
   }
 
-  /** With `wait`, waits until the lease with that epoch has ended. After a timeout, it returns the unchanged lease. */
+  /**
+   * Returns the current lease. If `wait` names an epoch, first waits until the lease with that epoch has ended, or
+   * until the timeout.
+   */
   @Serves(api.getLease)
   async get(
     { resource, wait: epoch, timeoutMs }: Input<'getLease'>,
@@ -70,7 +73,7 @@ export class LeasesController implements OnModuleDestroy {
     return view;
   }
 
-  /** Throws `lease_held`. A caller that disconnects leaves the queue. */
+  /** Throws `lease_held` if another holder keeps the lease. A caller that disconnects stops waiting for the lease. */
   @Serves(api.acquireLease)
   acquire(input: Input<'acquireLease'>, caller: Call): Promise<Result<'acquireLease'>> {
     return this.#counted('acquire', async () => {
@@ -91,7 +94,7 @@ export class LeasesController implements OnModuleDestroy {
     });
   }
 
-  /** Throws `lease_lost`, as `release` and `transfer` do. */
+  /** Throws `lease_lost` if the lease is no longer held with this epoch. `release` and `transfer` do the same. */
   @Serves(api.renewLease)
   renew({ resource, epoch: given }: Input<'renewLease'>, caller: Call): Promise<Result<'renewLease'>> {
     return this.#counted('renew', async () => {

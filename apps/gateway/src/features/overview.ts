@@ -1,4 +1,4 @@
-/** Serves the overview of the cluster. Its number of SQL statements does not grow with collections or callers. */
+/** Serves the overview of the cluster. More collections or more callers do not cause more SQL statements. */
 import { Controller, Inject, Module } from '@nestjs/common';
 import { api, type Input, type Result } from '#api/catalog.ts';
 import { rangeMsDefault } from '#api/features/overview.ts';

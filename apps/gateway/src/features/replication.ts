@@ -1,4 +1,6 @@
-/** Serves the operations on replication: its state, its limits, its replicas, and checks. */
+/**
+ * Serves the operations on replication: lag, bandwidth limits, adding and removing nodes, verification and preflight.
+ */
 import { Controller, Inject, Injectable, Module } from '@nestjs/common';
 import { api, type Input, type Result } from '#api/catalog.ts';
 import {
@@ -35,8 +37,8 @@ import { StatusViews, StatusModule } from './status.ts';
 const jobsSeenMax = 100;
 
 /**
- * Adds, removes and resyncs replicas. Each method starts a job, which checks everything again under locks. The checks
- * here only refuse at once what is known to be impossible.
+ * Adds, removes and resyncs nodes (the API calls them replicas). Each method starts a job, which checks everything
+ * again under locks. The checks in this class only serve to refuse impossible requests early.
  */
 @Injectable()
 export class Replicas {
@@ -108,8 +110,8 @@ export class Replicas {
   }
 
   /**
-   * Throws if a node is being added or removed. The node `but` may be joining, so that a stuck join can be ended by
-   * removing that node.
+   * Throws if a node is being added or removed. A job that adds the node `but` is ignored, so that a stuck join can be
+   * ended by removing that node.
    */
   async #checkAlone(but?: string): Promise<void> {
     for (const { kind } of [addReplicaJob, removeReplicaJob, resizeJob]) {

@@ -44,7 +44,7 @@ export class ShardsController {
     return pageOf(await this.#measured(collection), query, ({ id }) => String(id));
   }
 
-  /** Reads the shard map from all nodes that can be asked. */
+  /** Bypasses the cache: reads the shard map from all nodes that can be reached. */
   async #measured(name: string): Promise<MeasuredShardView[]> {
     const collection = await this.directory.refresh(name, deadlineIn(defaultTimeoutMs));
     const views = Array.from({ length: collection.table.shards }, (_, shard) =>
@@ -90,7 +90,7 @@ export class ShardsController {
     return { shard, primary, replicas };
   }
 
-  /** Reads the shard map from all nodes that can be asked. */
+  /** Bypasses the cache: reads the shard map from all nodes that can be reached. */
   async replicasOf(name: string, shard: number): Promise<readonly string[]> {
     const collection = await this.directory.refresh(name, deadlineIn(defaultTimeoutMs));
     integerIn('shard', shard, { min: 0, max: collection.table.shards - 1 });

@@ -1,4 +1,4 @@
-/** Serves transactions. This file checks the rights for each operation; the coordinator does all other checks. */
+/** Serves transactions. This file checks the rights for each operation; the transaction coordinator checks the rest. */
 import { Controller, Inject, Module } from '@nestjs/common';
 import { api, type Input, type Result } from '#api/catalog.ts';
 import { deletesByFilter } from '#api/features/transactions.ts';
@@ -83,7 +83,8 @@ export class TransactionsController {
         throw inOperation(cause, at);
       }
     });
-    // The idempotency check uses the names as they were sent, so a retry still matches after an alias was switched.
+    // The idempotency check must use the collection names as the caller sent them, not the resolved aliases. A retry
+    // then still matches after an alias was switched.
     const isRenamed = operations.some((operation, at) => operation !== given[at]);
     await this.#checkSize(operations);
     await call.slot?.moveAside({ bytes: body?.length ?? 0, rows: operations.length }, call.signal);
@@ -107,7 +108,7 @@ export class TransactionsController {
     );
   }
 
-  /** Returns the operation with the collection that its name stands for. Throws `permission_denied`. */
+  /** Resolves the alias in the operation, if any, and checks the caller's rights. Throws `permission_denied`. */
   #allowed<T extends Fields>(operation: T, rights: Rights): T {
     const name = headOf(operation).collection;
     const collection = this.aliases.resolve(name);
@@ -124,7 +125,10 @@ export class TransactionsController {
     return { ...answer, tokens: { ...answer.tokens, ...Object.fromEntries(byAlias) } };
   }
 
-  /** Rolls back after an operation was refused, so that a caller who ignores the error cannot commit the others. */
+  /**
+   * Rolls the transaction back after one of its operations was refused, so that a caller who ignores the error cannot
+   * commit the other operations.
+   */
   abandon(transaction: string, { principal, rights }: Identity): Promise<void> {
     return this.transactions.rollback(transaction, {
       principal: ownerOf(principal, rights.tenant),
@@ -141,8 +145,9 @@ export class TransactionsController {
         'request_too_large',
         `the request has ${count} items, but can have at most ${max}`,
       );
-    // A rough size limit. The exact size is checked later, but before that the request may be hashed or forwarded as
-    // JSON. One value stands for at least 4 bytes: a number of an embedding, or 8 characters of base64.
+    // A rough size limit. The exact size is checked only later, after the request may have been hashed or forwarded as
+    // JSON, which is costly. Each counted value takes at least 4 bytes: a number of an embedding, or 8 characters of
+    // base64.
     const valuesMax = this.settings.wholeTransactionBytesMax / 4 + valuesMaxOf(this.settings);
     const pieces = operations.flatMap(({ vectors, ...rest }) => [rest, vectors].flat());
     let left = valuesMax;

@@ -25,7 +25,7 @@ export class WritersController implements OnModuleDestroy {
     return { items: (await readWriters({ ...this.#about(collection), waitMs: 0 })).writers };
   }
 
-  /** Resolves when the node writes the shards. Throws `timeout` if that takes too long. */
+  /** Resolves when the node `to` has become the writer of the shards. Throws `timeout` if that takes too long. */
   @Serves(api.transferWriters)
   async transfer(
     { collection, to, shards, timeoutMs }: Input<'transferWriters'>,

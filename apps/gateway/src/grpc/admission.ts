@@ -1,9 +1,9 @@
 /**
  * Admits a gRPC call before any of its messages is read. By default, grpc-js first reads a whole message, so a caller
- * without a key could fill the gateway's memory.
+ * without an API key could fill the gateway's memory.
  *
  * The order is: identify the caller from the metadata, wait for a slot in the admission queue, then read the message.
- * Health needs no key, so its messages have a small limit.
+ * Health checks need no API key, so their messages have a small size limit.
  */
 import {
   ServerInterceptingCall,
@@ -26,7 +26,7 @@ import { limitMessages } from './private-parts.ts';
 export const streamsPerConnectionMax = 1000;
 /** Limit for messages to health and reflection, which only contain a name. */
 const openMessageBytesMax = 4096;
-/** The same time limit as for a body over HTTP. */
+/** The first message of a call must arrive within this time. The body of an HTTP request has the same limit. */
 const messageWithinMs = 120_000;
 
 export interface Admitted {
@@ -87,7 +87,7 @@ export class Admission {
     const identity = await guard.identify({ authorization, apiKey, tenant });
     const operation = operationOfMethod(path);
     // Calls that continue a transaction are rate-limited later, in call.ts. A refusal must roll the transaction back,
-    // and its id is in the message, which has not been read yet.
+    // but the transaction id is in the message, which has not been read yet.
     if (operation?.inTransaction !== 'continues') limits.count(identity);
     // Reflection calls get no slot: grpc-js serves them, so no handler of ours would release it.
     if (path.startsWith('grpc.reflection.')) return;
@@ -108,7 +108,10 @@ export class Admission {
     if (gone.aborted) onGone();
   }
 
-  /** Called once by the handler of the call. From then on, the handler must release the slot. */
+  /**
+   * Hands the caller's identity and the queue slot to the handler of the call. The handler calls this once, and must
+   * later release the slot.
+   */
   take(metadata: Metadata): Admitted {
     const admitted = this.#waiting.get(metadata);
     if (admitted === undefined) throw new PgquorumError('unauthenticated', 'the call was refused');

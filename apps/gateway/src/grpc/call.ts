@@ -29,8 +29,8 @@ import { toServiceError } from './status.ts';
 
 const longestTimeoutMs = 300_000;
 /**
- * The time that is reserved for sending the answer before the deadline of the call. A late answer is lost, and it may
- * contain the receipt of a write.
+ * The most time that is reserved for sending the answer before the deadline of the call. A late answer is lost, and the
+ * caller would then not learn that its write was committed.
  */
 const answerMsMax = 500;
 /** A stream is ended if the client reads nothing for this time, or opens the stream and sends nothing. */
@@ -62,7 +62,7 @@ export class RpcCall {
   readonly metadata: Metadata;
   /** The messages after the first one, if the client sends a stream of requests. Otherwise null. */
   readonly others: RequestStream | null;
-  /** If the requests are a stream, this is its first message, which says what is requested. */
+  /** The request message. If the client sends a stream of requests, this is the first message of the stream. */
   request: Readonly<Record<string, unknown>>;
   readonly #path: string;
   readonly #call: OpenCall;
@@ -71,7 +71,7 @@ export class RpcCall {
   readonly #startedAt = monotonicMs();
   readonly #isStream: boolean;
   readonly #gone = new AbortController();
-  /** Aborts when the caller has disconnected. For a stream, also when its token expires. */
+  /** Aborts when the caller has disconnected. For a stream, also aborts when the caller's JWT expires. */
   #signal = this.#gone.signal;
   #admitted: Admitted | undefined;
 
@@ -94,13 +94,14 @@ export class RpcCall {
   }
 
   /**
-   * Finds the call from a handler's arguments. The grpc-js call is the third one, or the first for a request stream.
+   * Finds the RpcCall from a handler's arguments. The call object of grpc-js is the third argument, or the first if the
+   * client sends a stream of requests.
    */
   static of(args: readonly object[]): RpcCall {
     return calls.get(args[2] ?? args[0]!)!;
   }
 
-  /** Takes over the call's slot from the admission, and waits for the request. */
+  /** Takes over the call's queue slot from `Admission`. If the client sends a stream, waits for its first message. */
   async admitted(): Promise<Identity> {
     this.#admitted = this.#parts.admission.take(this.metadata);
     const { identity, slot } = this.#admitted;

@@ -8,7 +8,7 @@ import type { PgquorumError } from '#core/platform/errors/error.ts';
 import { readJsonBytes, sparseWeight, type ValueBudget } from '#core/platform/event-loop/bounded-json.ts';
 import { TimeSlice } from '#core/platform/event-loop/time-slices.ts';
 
-/** How the fields of a decoded message look. */
+/** Options for protobufjs: decode 64-bit integers and enums as strings. */
 const conversion = { longs: String, enums: String };
 
 const delimited = 2;

@@ -22,7 +22,10 @@ export const showItemError = (error: PgquorumError): object => {
   return { code, detail, hint };
 };
 
-/** A write that is committed, but on too few replicas. `acks` is missing for callers who may not see nodes. */
+/**
+ * Converts a receipt, which describes a write that is committed, but on too few replicas. `acks` is missing for callers
+ * who may not see nodes.
+ */
 export const showReceipt = ({ id, acks = [], required, retrySafe, version }: ShownReceipt): object => ({
   id,
   acks,

@@ -1,6 +1,6 @@
 /**
- * If this fails after an upgrade, compare the changes of the file with private-parts.ts. Then run `npm test grpc`, and
- * enter the new digest.
+ * private-parts.ts relies on internals of these files. If this test fails after an upgrade of the library, check
+ * private-parts.ts against the changes of the file. Then run `npm test grpc`, and enter the new digest.
  */
 import { expect, test } from '@jest/globals';
 import { packageDigest } from '#testing/package-digest.ts';

@@ -1,6 +1,7 @@
 /**
- * Every use of the private parts of grpc-js. Its version is pinned, and private-parts.test.ts fails when these parts
- * change. grpc-js has no public API for flow-control windows on a server, or for a message size limit per call.
+ * All code that uses private internals of grpc-js. The version of grpc-js is pinned, and private-parts.test.ts fails
+ * when these internals change. grpc-js has no public API for flow-control windows on a server, or for a message size
+ * limit per call.
  */
 import type { Http2Server, ServerHttp2Session } from 'node:http2';
 import type { Server, ServerInterceptingCallInterface } from '@grpc/grpc-js';
@@ -15,7 +16,8 @@ interface Opening {
 
 /**
  * Enlarges the flow-control windows of HTTP/2. By default a client may send 64 KiB, and must then wait for the server.
- * So a batch of 1.5 MB from another continent took seconds. The library's option for this only applies to clients.
+ * With that default, a batch of 1.5 MB from another continent takes seconds. The option of grpc-js for the window size
+ * only applies to clients.
  */
 export function widenWindows(server: Server): void {
   const opening = server as unknown as Opening;
@@ -29,7 +31,7 @@ export function widenWindows(server: Server): void {
   };
 }
 
-/** Limits the size of the messages of one call. The library has only one limit for all methods. */
+/** Limits the size of the messages of one call. grpc-js itself has only one limit for all methods. */
 export function limitMessages(call: ServerInterceptingCallInterface, bytesMax: number): void {
   const { decoder } = call as unknown as { readonly decoder: { maxReadMessageLength: number } };
   decoder.maxReadMessageLength = bytesMax;

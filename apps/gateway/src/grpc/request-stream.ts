@@ -12,7 +12,10 @@ import { ValueBudget } from '#core/platform/event-loop/bounded-json.ts';
 import { decodeRequest } from './decoding.ts';
 import { requestTypeAt } from './message-types.ts';
 
-/** Replaces a message that could not be decoded. Otherwise the library would answer with an internal error. */
+/**
+ * Stands in for a message that could not be decoded, so that `checkReadable` can report the reason later. If the
+ * decoder threw instead, grpc-js would answer with an internal error.
+ */
 class Unreadable {
   readonly cause: unknown;
 
@@ -72,7 +75,7 @@ class OnDemandCall extends ServerInterceptingCall {
 /** The key is the metadata object that the handler of the call gets. */
 const onDemand = new WeakMap<Metadata, OnDemandCall>();
 
-/** Applies to calls that send a stream of requests, except those of the library's own services. */
+/** Wraps each call that sends a stream of requests in an `OnDemandCall`, except calls to health and reflection. */
 export const readOnDemand: ServerInterceptor = ({ path, requestStream }, call) => {
   // Other calls are not wrapped, because each wrapper costs CPU time.
   if (!requestStream || path.startsWith('/grpc.')) return call as ServerInterceptingCall;
@@ -119,8 +122,8 @@ export class RequestStream<T extends object = object> {
   }
 
   /**
-   * If the caller disconnects, its stream of messages ends as if it were complete. grpc-js notices the disconnect only
-   * when it sends something, so this sends the metadata.
+   * Detects a disconnect, after which the caller's stream of messages ends as if it were complete. grpc-js notices the
+   * disconnect only when it sends something, so this method sends the response metadata.
    */
   async #checkComplete(): Promise<void> {
     this.#call.sendMetadata(new Metadata());

@@ -44,7 +44,10 @@ export class GrpcServer extends ServerGrpc {
     this.#parts = { ...options, admission };
   }
 
-  /** Gives Nest our own imports. Nest would load the packages by name, and in a bundle get a second copy of each. */
+  /**
+   * Gives Nest the gRPC packages that this file has imported. Nest would otherwise load them by name, and in a bundled
+   * build get a second copy of each.
+   */
   protected override loadPackageSynchronously<T>(name: string): T {
     return (name === '@grpc/grpc-js' ? grpc : loader) as T;
   }
@@ -68,7 +71,9 @@ export class GrpcServer extends ServerGrpc {
     return server;
   }
 
-  /** Guards, methods and filters find the state of a call by `RpcCall.of`. */
+  /**
+   * Creates an `RpcCall` for each call before Nest handles it. Guards, methods and filters find it with `RpcCall.of`.
+   */
   override createServiceMethod(
     handler: Function,
     method: { path: string },

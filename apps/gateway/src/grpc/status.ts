@@ -75,7 +75,7 @@ const holderOf = ({ extra: { holder, epoch } }: PgquorumError): object =>
 
 const transactionFields = ['reason', 'operation', 'transaction', 'committed'];
 
-/** The fields in errors of transactions that say what the caller should repeat. */
+/** Extracts the fields of a transaction's error that the caller needs to decide what to retry. */
 const transactionOf = ({ extra }: PgquorumError): object =>
   Object.fromEntries(
     transactionFields
@@ -83,7 +83,7 @@ const transactionOf = ({ extra }: PgquorumError): object =>
       .map((name) => [name, String(extra[name]).slice(0, 200)]),
   );
 
-/** Returns as many receipts of a batch as fit. */
+/** Encodes the receipts of a failed write, as many as fit into `receiptBytesMax`. */
 function receiptsOf(error: PgquorumError): object[] {
   const type = messageType('Receipt');
   const one = receiptOf(error);

@@ -26,7 +26,7 @@ declare module 'fastify' {
     isAllowed?: true;
     /** The code of the error in the answer. */
     refusal?: string;
-    /** The pattern of the URL. Undefined if there is no such route. */
+    /** The URL pattern of the matched route. Undefined if there is no such route. */
     route?: string | undefined;
     slot?: HeldSlot;
     /** Called when the handler has finished. */
@@ -56,7 +56,8 @@ export function installAccess(
     if (lacksCertificate && request.operation?.needs !== 'no key')
       throw new PgquorumError('unauthenticated', 'the request needs a client certificate');
     const identity = await guard.identifyHttp(request.headers, request.operation);
-    // Without a client certificate, ignore the API key. Otherwise anybody could test keys on the routes that need none.
+    // If the required client certificate is missing, ignore the API key. Otherwise anybody could try out API keys on
+    // the routes that need no certificate, such as health.
     request.identity = lacksCertificate ? nobody : identity;
     const isLimited = !isOwn && request.operation?.needs !== 'no key';
     if (isLimited) limits.count(request.identity);

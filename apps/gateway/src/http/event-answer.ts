@@ -22,7 +22,7 @@ export function beginEvents(
     ...(reply.getHeaders() as Record<string, string>),
     'content-type': 'text/event-stream; charset=utf-8',
     'x-accel-buffering': 'no',
-    // If the client reused the connection for another request, a gateway that is closing could not end.
+    // Prevent reuse of the connection. Another request on it would keep the gateway from shutting down.
     connection: 'close',
   });
   return async (text) => {

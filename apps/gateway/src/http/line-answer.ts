@@ -1,4 +1,4 @@
-/** Writes an answer of lines (NDJSON) while they are made, only as fast as the client reads it. */
+/** Streams an answer of JSON lines (NDJSON) while the lines are produced, only as fast as the client reads them. */
 import { once } from 'node:events';
 import type { Writable } from 'node:stream';
 import { constants, createGzip } from 'node:zlib';
@@ -54,7 +54,7 @@ export function beginLines(
   };
 }
 
-/** Whether the header names gzip or `*`, with a weight above 0. */
+/** Whether the header Accept-Encoding names gzip or `*`, with a weight above 0. */
 export const acceptsGzip = (accepted: string | string[] | undefined): boolean =>
   String(accepted ?? '')
     .split(',')

@@ -44,7 +44,7 @@ test('the rest of a body is dropped when its answer has ended, and the connectio
     const body = lineBodyOf(request);
     const parts = body.parts[Symbol.asyncIterator]();
     await parts.next();
-    // As a reader that is ahead of what it has done.
+    // Simulates a reader that reads ahead: this read is still pending when the body is ended.
     const ahead = parts.next();
     body.end();
     await ahead;

@@ -1,6 +1,6 @@
 /**
- * Request bodies of lines (NDJSON). They are read while they arrive, so the limits of other bodies on size and time do
- * not apply.
+ * Request bodies of JSON lines (NDJSON). They are processed while they arrive, so the size limit and the time limit of
+ * other request bodies do not apply.
  */
 import type { Socket } from 'node:net';
 import { Readable } from 'node:stream';
@@ -17,7 +17,7 @@ import { clearTimer, setTimer } from '#core/platform/runtime.ts';
  */
 const lingerMs = 2000;
 
-/** Connections whose current request is a body of lines. */
+/** Connections whose current request has an NDJSON body. */
 const taking = new WeakSet<Socket>();
 
 export function installLineBodies(instance: FastifyInstance): void {
@@ -45,7 +45,7 @@ function sparedFromTimeouts({ server }: FastifyInstance): void {
 }
 
 export interface LineBody {
-  /** Uncompressed. */
+  /** The chunks of the body, already decompressed. */
   readonly parts: AsyncIterable<Buffer>;
   /** Returns the fraction of the body that was read. Undefined if the client sent no length. */
   readonly share: (() => number) | undefined;
@@ -74,8 +74,8 @@ export function lineBodyOf({ body, headers, raw }: FastifyRequest): LineBody {
       void parts.return();
       if (unpacked !== body) unpacked.destroy();
       if (raw.complete) return;
-      // `resume` alone is not enough: the reader of `parts` may still wait for the next part. When it stops, the stream
-      // would pause. The listener keeps it flowing.
+      // Discard the rest of the body. `resume` alone is not enough: the reader of `parts` may still be waiting, and the
+      // stream would pause when that reader stops. The `data` listener keeps the stream flowing.
       raw.on('data', () => undefined).resume();
       const timer = setTimer(() => raw.destroy(), lingerMs);
       raw.once('close', () => clearTimer(timer));
@@ -91,7 +91,7 @@ function unpack(body: Readable): Gunzip {
 
 async function* partsOf(stream: Readable, onRead: (bytes: number) => void): AsyncGenerator<Buffer, void> {
   try {
-    // If the iterator destroyed the request, the answer would be lost with the connection.
+    // Do not destroy the request when the loop ends early. That would close the connection, and lose the answer.
     for await (const part of stream.iterator({ destroyOnReturn: false }) as AsyncIterable<Buffer>) {
       onRead(part.length);
       yield part;

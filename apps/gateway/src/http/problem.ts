@@ -1,6 +1,6 @@
 /**
- * Converts any error to the problem that the caller gets. Unknown errors become `internal`, and only the log has their
- * details.
+ * Converts any error to the JSON body (application/problem+json) that the caller gets. Unknown errors become
+ * `internal`, and only the log has their details.
  */
 import type { FastifyError, FastifyReply, FastifyRequest } from 'fastify';
 import { type z } from 'zod';
@@ -40,7 +40,7 @@ const byFastifyCode: Readonly<Record<string, [ErrorCode, string]>> = {
   FST_ERR_ASYNC_CONSTRAINT: ['route_not_found', 'there is no such route'],
 };
 
-/** Translates errors of the framework and the driver. */
+/** Translates errors of Fastify and of the Postgres driver. */
 export function toPgquorumError(error: unknown): PgquorumError {
   const known = troubleError(error) ?? requestError(error);
   if (isPgquorumError(known)) return known;

@@ -40,7 +40,7 @@ export interface HttpServerOptions {
   readonly logger: Logger;
 }
 
-/** An id has up to 512 bytes, and a URL may need three characters for each. */
+/** The longest path parameter. A row id has up to 512 bytes, and URL encoding may need three characters per byte. */
 const paramLengthMax = 2048;
 const requestIdPattern = /^[\w.:-]{1,64}$/;
 
@@ -57,7 +57,7 @@ export interface ServedRoute {
 
 export type SendError = (error: unknown, request: FastifyRequest, reply: FastifyReply) => void;
 
-/** At start, Nest installs error handlers of its own, which would lose the codes of the framework's errors. */
+/** Keeps Nest from installing its own error handlers at start. They would lose the codes of Fastify's errors. */
 class Adapter extends FastifyAdapter {
   override setErrorHandler(): never {
     return undefined as never;
@@ -127,7 +127,10 @@ export function createHttpAdapter(options: HttpServerOptions): {
 const largeAnswerLength = 4 * 1024 * 1024;
 const chunkLength = 256 * 1024;
 
-/** A large answer becomes a stream that yields to the event loop. Fastify accepts that, although its types do not. */
+/**
+ * Serializes an answer as JSON. A large answer is returned as a stream, so that it does not block the event loop.
+ * Fastify accepts a stream from a serializer, although its types do not allow it.
+ */
 function serialize(answer: unknown): string | Readable {
   const parts = jsonParts(answer);
   const length = parts.reduce((sum, part) => sum + part.length, 0);
@@ -205,9 +208,9 @@ function installClosing(instance: FastifyInstance): void {
 }
 
 /**
- * Closes connections without a request. Browsers open such connections in advance. The server counts them neither as
- * idle nor as busy, and would wait for them. They are found by the client's address and port, because with TLS the
- * socket of a request is not the one of its connection.
+ * On shutdown, closes connections that never sent a request. Browsers open such connections in advance. The server
+ * counts them neither as idle nor as busy, and would wait for them. Requests are matched to connections by the client's
+ * address and port, because with TLS a request and its connection have different socket objects.
  */
 function endUnusedConnections(instance: FastifyInstance): void {
   const unused = new Map<string, Socket>();

@@ -6,8 +6,9 @@ import { deadlineIn, type Deadline } from '#core/postgres/deadline.ts';
 /** A request's slot in the admission queue, which limits how many requests the gateway runs at once. */
 export interface Slot {
   /**
-   * Call this before a request does work that needs other zones. It moves the request to a separate queue. Otherwise,
-   * when the region is cut off, such requests would take all slots and block local ones. Throws `overloaded`.
+   * Call this before a request does work that needs nodes in other zones. It moves the request to a separate queue.
+   * Otherwise, when the gateway's zone is cut off, these requests would take all slots and block the requests that need
+   * only local nodes. Throws `overloaded`.
    */
   readonly moveAside: (
     size: { readonly bytes: number; readonly rows: number },
@@ -52,7 +53,7 @@ export interface WriteCall {
   /** The options consistency, timeoutMs, coordinator and onTimeout. */
   readonly options: Readonly<Record<string, unknown>>;
   readonly idempotencyKey: string | null;
-  /** Whether the request may have been sent before with this key. Undefined if the caller has not said so. */
+  /** Whether the request may have been sent before with this idempotency key. Undefined if the caller has not said. */
   readonly isRetry?: boolean | undefined;
   /** `<resource>;<epoch>` of a lease that the caller holds. */
   readonly lease?: string | undefined;
@@ -61,7 +62,7 @@ export interface WriteCall {
 }
 
 export interface PatchCall extends WriteCall {
-  /** The version that the vector must have, as it was sent. */
+  /** The value of If-Match, not yet parsed: the version that the row must have for the patch to apply. */
   readonly ifMatch: string | null;
 }
 

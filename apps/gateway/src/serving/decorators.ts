@@ -58,8 +58,8 @@ export const Route = (operation: Operation): MethodDecorator =>
   );
 
 /**
- * A method for a stream yields messages until the call is cancelled or the gateway stops. `others` has the messages
- * after the first one, if the requests are a stream too.
+ * A gRPC handler. If the response is a stream, it yields messages until the call is cancelled or the gateway stops. If
+ * the client sends a stream of requests, `others` has the messages after the first one.
  */
 type RpcMethod = (
   message: never,
@@ -97,8 +97,9 @@ const CheckedInput = createParamDecorator((operation: Operation, context: Execut
 });
 
 /**
- * Builds the `Call` argument. Its signal aborts when the caller disconnects or its token expires. A `fenced`
- * operation is cancelled like a write of vectors: only by a disconnect, and only over gRPC.
+ * Builds the `Call` argument. Its signal aborts when the caller disconnects or the caller's JWT expires. A `fenced`
+ * operation (a write that can check a lease) is cancelled like a write of vectors: only by a disconnect, and only over
+ * gRPC.
  */
 const CallOf = createParamDecorator((operation: Operation, context: ExecutionContext): Call => {
   const isWrite = operation.fenced === true;
@@ -119,7 +120,7 @@ const CallOf = createParamDecorator((operation: Operation, context: ExecutionCon
   return { ...identity, tenant, signal: whileKnown(identity, gone.signal) };
 });
 
-/** Makes the answer of the transport from the result of the method. */
+/** Converts the result of a controller method to the HTTP or gRPC answer. */
 function answering(operation: Operation): NestInterceptor {
   const response = responseOf(operation);
   const show = async (result: unknown, context: ExecutionContext): Promise<unknown> =>

@@ -1,4 +1,6 @@
-/** Turns errors of guards and methods into answers. Over HTTP they have the same form as errors of the framework. */
+/**
+ * Turns errors of guards and controller methods into answers. Over HTTP they have the same form as Fastify's errors.
+ */
 import { Catch, type ArgumentsHost, type ExceptionFilter } from '@nestjs/common';
 import type { FastifyReply, FastifyRequest } from 'fastify';
 import type { Observable } from 'rxjs';

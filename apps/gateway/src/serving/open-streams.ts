@@ -51,7 +51,10 @@ export class OpenStreams {
     }
   }
 
-  /** Counts a waiting call as a stream until its work ends. If the signal aborts, throws its reason. */
+  /**
+   * Runs `work`, and counts it as an open stream until it ends. This limits calls that wait for a long time. If the
+   * caller disconnects or the gateway stops, throws an error that says so.
+   */
   async during<T>(
     { principal, tenant, signal: gone }: Caller,
     work: (signal: AbortSignal) => Promise<T>,
@@ -74,7 +77,7 @@ export class OpenStreams {
   }
 }
 
-/** Returns why the signal of a stream has aborted, for clients that are still connected. */
+/** Converts the abort reason of a stream's signal to an error, which a client gets if it is still connected. */
 export function endOf({ reason }: AbortSignal): PgquorumError {
   if (reason instanceof PgquorumError) return reason;
   return reason instanceof DOMException && reason.name === 'TimeoutError'

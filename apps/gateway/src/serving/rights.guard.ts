@@ -1,9 +1,10 @@
 /**
- * Lets a call reach its method only if the caller has the rights that the declaration names. An alias in the request is
- * first replaced by its collection, so that the check and the method use the same collection.
+ * Lets a call reach its method only if the caller has the rights that the operation requires. An alias in the request
+ * is first replaced by its collection, so that the check and the method use the same collection.
  *
- * Nest asks guards after the body was read. So the caller is identified earlier, in access-hooks.ts and admission.ts.
- * An HTTP request names its collection in the URL, so its hook can also ask this guard before it reads a body.
+ * Nest runs guards only after the body was read. So the caller is identified earlier, in access-hooks.ts and
+ * admission.ts. An HTTP request names its collection in the URL, so access-hooks.ts also checks the rights
+ * (`checkHttp`) before the body is read.
  */
 import type { CanActivate, ExecutionContext } from '@nestjs/common';
 import type { FastifyRequest } from 'fastify';
@@ -76,7 +77,8 @@ export class RightsGuard implements CanActivate {
   async #checkRpc(call: RpcCall): Promise<boolean> {
     const identity = await call.admitted();
     const { operation, request, metadata } = call;
-    // An unreadable message names no collection. Report that first, instead of an error about missing rights.
+    // A message that could not be decoded names no collection, so the check of rights might fail. Report the decoding
+    // error first.
     checkReadable(request);
     await this.#check(identity, { operation, path: request, query: request });
     await call.parse();

@@ -29,14 +29,14 @@ export interface ChangeLogReader {
    * transaction.
    *
    * A batch may be delivered again after a crash of either side, but never left out. If the log no longer has
-   * everything after `from`, this throws `position_lost` and returns nothing. It ends when `signal` aborts. Only one
-   * call may run at a time. The reader fetches only a limited number of bytes ahead of the consumer. After a crash,
+   * everything after `from`, this throws `position_lost` and returns nothing. Reading ends when `signal` aborts. Only
+   * one call may run at a time. The reader fetches only a limited number of bytes ahead of the consumer. After a crash,
    * everything that was not confirmed is delivered again.
    */
   read(options: { from: Positions; signal: AbortSignal }): AsyncIterable<LogBatch>;
   /**
-   * The consumer has everything in `stream` up to `position` stored durably, so the log may remove it. May be called
-   * often, and late.
+   * Reports that the consumer has durably stored everything in `stream` up to `position`, so the log may remove that
+   * part. May be called often, and late.
    */
   confirm(stream: number, position: Position): void;
   /** Call this when somebody waits for a position. An idle reader then learns the end of the log without delay. */
@@ -58,8 +58,8 @@ export interface ChangeLogWriter {
   /** Describes everything that the log has acknowledged so far. A later writer passes it to `lacks`. */
   readonly end: string;
   /**
-   * Whether the log, when this writer was opened, had lost messages from before the given end. Then everything after
-   * that end has to be appended again.
+   * Whether the log had lost acknowledged messages when this writer was opened. `end` comes from an earlier writer, and
+   * describes what the log had acknowledged to it. If true, changes have to be appended again.
    */
   lacks(end: string): boolean;
   positions(): Promise<HeldPositions>;

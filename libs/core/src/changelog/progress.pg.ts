@@ -1,4 +1,4 @@
-/** Reads from pgquorum.progress where this node continues to read an origin's log after a start. */
+/** Reads from pgquorum.progress the position at which this node continues to read an origin's log after a start. */
 import type pg from 'pg';
 import type { EdgeKind } from '../model/names.ts';
 import { PgquorumError } from '../platform/errors/error.ts';
@@ -14,7 +14,7 @@ export interface SourceRow {
 
 export interface EdgeStart {
   readonly source: SourceRow;
-  /** Start time of the server from which this was read. */
+  /** The start time of the Postgres server on which these values were read. */
   readonly serverStarted: string;
   /** The last problem that stopped replication from this origin. */
   readonly problem: string | null;
@@ -89,7 +89,10 @@ export async function setProblem(
   );
 }
 
-/** Stores the generation that the reader found. A log with the same name but another generation is another log. */
+/**
+ * Stores the generation (such as the id of a Kafka topic) that the reader found. A log with the same name but another
+ * generation is another log.
+ */
 export async function setGeneration(
   client: Pick<pg.ClientBase, 'query'>,
   options: { readonly origin: number; readonly log: string; readonly generation: string },

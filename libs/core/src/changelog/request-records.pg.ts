@@ -35,9 +35,11 @@ const insertSql = `with inserted as (
   ) select set_config('synchronous_commit', $8, true) from (${flushSql}) flushed`;
 
 export interface InsertOptions {
-  /** True on the node that stores a record first: its change log brings the record to the others. */
+  /** True on the node that stores a record first: the change log of that node brings the record to the other nodes. */
   readonly isOrigin?: boolean;
-  /** The commit does not wait for the disk. Any later commit on the node makes it durable. */
+  /**
+   * If true, the commit does not wait for the disk. Any later synchronous commit on the node makes the records durable.
+   */
   readonly flushedLater?: boolean;
 }
 
@@ -68,7 +70,7 @@ export const readRecords = async (client: Querying, keys: readonly RecordKey[]):
 const pageKeys = 2000;
 const pageBytes = 4 << 20;
 
-/** The record that reaches the size limit is the last one of its page. */
+/** Selects the keys of the next page of records. The record that reaches `pageBytes` is the last one of its page. */
 const pageSql = `select p.request, p.kind, p.name from (
     select r.*, sum(r.bytes) over (order by r.request, r.kind, r.name) - r.bytes as before from (
       select r.request, r.kind, r.name, coalesce(octet_length(r.content), 0) as bytes from pgquorum.request_record r

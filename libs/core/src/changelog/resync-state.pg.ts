@@ -1,15 +1,15 @@
 /**
  * Stores the resync state of the edges into a node. An edge is the replication from one origin. It has one of four
  * states:
- * - `creating`: the edge is decided, and has no position yet.
+ * - `creating`: the cluster has decided to open the edge, but the edge has no log position yet.
  * - `ready`
  * - `resync` in phase `noting`: nothing is read, because no valid position is known.
- * - `resync` in phase `copying`: the log is read from the noted position, and the states of the origin are copied at
- *   the same time.
+ * - `resync` in phase `copying`: the log is read from a newly noted (stored) position, and the states of the origin are
+ *   copied at the same time.
  *
  * Invariant: an edge leaves `resync` only in a transaction which finds that all states of the origin were copied after
- * the position was noted. A caller that reports a lost position also says which position it means (`synced`). So a
- * position that was noted meanwhile is not discarded.
+ * the position was noted. A caller that reports a lost position also says which position it means (`synced`). So a late
+ * report does not discard a newer position.
  */
 import type pg from 'pg';
 import type { StatePlace } from '../model/changes/change.ts';
@@ -44,7 +44,7 @@ export interface SourceState {
    * The name of the slot. It is stored, not derived, because the slot keeps its name when a node gets another number.
    */
   readonly slot: string | null;
-  /** The index of the cluster decision that created the edge. */
+  /** The Raft log index of the cluster decision that created the edge. */
   readonly since: number;
   /** `kind` is the edge kind that the cluster has decided. `readKind` is the kind with which the log is read now. */
   readonly kind: EdgeKind;
@@ -122,7 +122,10 @@ export interface BeginOptions extends SourceId {
    * have to be copied.
    */
   readonly phase: Resync['phase'];
-  /** Identifies the position that was found lost, by its value of `SourceState.synced`. Null means any position. */
+  /**
+   * The value that `SourceState.synced` had when the position was found lost. If that value has changed since, no
+   * resync begins. Null skips this check.
+   */
   readonly synced: string | null;
   /** If true, restarts a running copy, because the part that is already copied may be incomplete. */
   readonly again?: boolean;
@@ -156,8 +159,8 @@ export async function beginResyncWithin(client: Client, options: BeginOptions): 
       [origin, log],
     );
     await client.query('delete from pgquorum.resync where origin = $1 and log = $2', [origin, log]);
-    // If the previous resync had to restore lost data (`went_back`), this one inherits that task, because the previous
-    // one has not finished.
+    // If the previous resync had to restore lost data (`went_back`), the new resync inherits that task, because the
+    // previous one has not finished.
     await client.query(
       'insert into pgquorum.resync (origin, log, reason, phase, went_back) values ($1, $2, $3, $4, $5)',
       [origin, log, reason, phase, wentBack || row.went_back === true],
@@ -202,8 +205,8 @@ export async function storePosition(
 }
 
 /**
- * Stores the pinned position, from which the log is read from now on, and starts copying. Everything that the origin
- * commits after this position arrives through the log.
+ * Stores the position from which the log is read from now on, and starts copying. Everything that the origin commits
+ * after this position arrives through the log.
  */
 export async function savePinnedPosition(
   client: Client,
@@ -318,5 +321,8 @@ export async function emitResyncEvent(
   await emitEvent(client, 'resync', { from: origin, to: rows[0]!.number, ...body });
 }
 
-/** The reason of the pause while a node copies a collection that was created in its absence. */
+/**
+ * The reason that is stored with a pause of replication, while a node copies a collection that was created in its
+ * absence.
+ */
 export const createdWhileAbsent = 'the collection was created while this node could not take part';

@@ -3,7 +3,7 @@ import { isDataChange, type Change, type LogBatch } from '../model/changes/chang
 
 /**
  * All changes of a key go to one stream, so they keep their order. A heartbeat goes to every stream, so that none looks
- * idle. A gap has no order relative to other changes, so it goes to the first stream.
+ * idle. A gap, which reports missing changes, needs no order, so it goes to the first stream.
  */
 export function streamsOf(change: Change, streams: number): readonly number[] {
   if (change.kind === 'heartbeat') return Array.from({ length: streams }, (_, stream) => stream);

@@ -146,7 +146,10 @@ export async function tryLockCollections(client: pg.Client): Promise<boolean> {
   return (await client.query<{ held: boolean }>(sql)).rows[0]!.held;
 }
 
-/** A DDL statement on a large table may hold the lock for hours (schema/ddl/alter.pg.ts). */
+/**
+ * How long `lockBriefly` waits. A DDL statement on a large table may hold the collections lock for hours
+ * (schema/ddl/alter.pg.ts).
+ */
 const lockWithinMs = 5000;
 
 /**

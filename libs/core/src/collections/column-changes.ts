@@ -74,7 +74,8 @@ export function pairedSql(table: CollectionTable, changes: string): string {
 
 /**
  * SQL: the new value of the column `crdt` of the version `v` after these changes. A write through a gateway counts as
- * setting a counter, not as adding to it, because the request names a value and may be repeated on another node.
+ * setting a counter, not as adding to it, because the request gives an absolute value and may be repeated on another
+ * node.
  */
 export const columnsAfterSql = (
   changes: string,

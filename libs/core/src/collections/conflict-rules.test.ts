@@ -1,7 +1,7 @@
 import { describe, expect, test } from '@jest/globals';
 import { conflictRules, conflictRulesSchema } from './conflict-rules.ts';
 
-/** The message of what is wrong, or null. */
+/** Returns the validation error, or null if the rules are valid. */
 function problem(crdt: unknown): string | null {
   const parsed = conflictRulesSchema.safeParse({ strategy: 'crdt', crdt });
   if (!parsed.success) return parsed.error.issues.map(({ message }) => message).join();

@@ -1,6 +1,6 @@
 /**
- * How a collection handles concurrent writes: the `conflicts` part of its definition, as users send it, and which
- * changes of it are allowed. Pure.
+ * How a collection handles concurrent writes: the `conflicts` part of its definition, as users send it, and the allowed
+ * changes of these rules. Pure.
  */
 import { z } from 'zod';
 import { shellWord } from '../platform/errors/actions.ts';

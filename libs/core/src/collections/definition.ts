@@ -1,4 +1,6 @@
-/** What a collection is: its definition, as users give it, and its table, as generated SQL needs it. Pure. */
+/**
+ * What a collection is: the definition that users give, and the facts about its table that generated SQL needs. Pure.
+ */
 import type { z } from 'zod';
 import type { Partitioned, RangePartitioning } from '../model/placement/partitioning.ts';
 import type { Consistency } from '../platform/config/choices.ts';
@@ -69,8 +71,8 @@ export interface CollectionDefinition {
   readonly conflicts: ConflictRules;
   readonly index: IndexDefinition;
   /**
-   * How the index compresses vectors. Undefined: it holds whole vectors, except that each node chooses for itself if
-   * the index is `async`. The table always has the whole vectors.
+   * How the index compresses vectors. Undefined: an `async` index lets each node choose, and any other index holds
+   * whole vectors. The table always has the whole vectors.
    */
   readonly quantization?: Exclude<Quantization, 'none'>;
   /** Creates an index on the metadata, for filters. */
@@ -80,7 +82,7 @@ export interface CollectionDefinition {
   readonly textSearch?: TextSearch;
   /** Makes the embeddings from a text of each row. */
   readonly embedder?: Embedder;
-  /** Set while the collection moves to another model. */
+  /** Set while the collection moves to another embedding model. */
   readonly nextEmbedder?: NextEmbedder;
   /**
    * The column of the vectors, in a table that pgquorum has created. It changes with each move to another model.
@@ -105,7 +107,7 @@ export interface KeyColumn {
    * kind, such as bigint for an integer (key-types.ts).
    */
   readonly type: string;
-  /** The type in the collection's table on the queried node, if that is narrower. */
+  /** The type in the collection's table on the queried node, if it is narrower than `type`. */
   readonly narrowType?: string;
   /** Set if equal values can be stored differently, like 1.0 and 1.00. Replication then updates this key column too. */
   readonly hasSpellings?: true;
@@ -124,7 +126,7 @@ export interface EmbeddedColumn extends Pick<CollectionDefinition, 'vectorType' 
 
 export interface Embedded {
   readonly text: TextSource;
-  /** Two during a move to another model, otherwise one. */
+  /** Two columns during a move to another embedding model, otherwise one. */
   readonly columns: readonly EmbeddedColumn[];
 }
 
@@ -195,7 +197,7 @@ export const metadataColumn = ({ attached }: Pick<CollectionTable, 'attached'>):
 
 /**
  * Largest dimension of each type. These are the limits of pgvector, with two exceptions: the limit of sparsevec is our
- * own, and the limit of bit is that of its index.
+ * own, and bit is limited to what pgvector can index.
  */
 export const dimensionMax: Readonly<Record<VectorType, number>> = {
   vector: 16_000,
@@ -252,7 +254,7 @@ export const typeSql: Readonly<Record<VectorType, string>> = {
   bit: 'pg_catalog."bit"',
 };
 
-/** The type in which the gateway sends embeddings. The server converts them to half precision. */
+/** The types in which the gateway sends embeddings. A halfvec is sent as a vector, and the server converts it. */
 export const sentTypes = ['vector', 'sparsevec', 'bit'] as const;
 export type SentType = (typeof sentTypes)[number];
 export const sentAs: Readonly<Record<VectorType, SentType>> = {

@@ -1,7 +1,7 @@
 /**
- * Keeps the owner of the database able to dump the schema pgquorum (pgquorum.reconcile_dump_rights). When collections
- * change, their transaction updates the privileges itself. This file reacts to what users change: grants, policies and
- * the owner.
+ * Keeps the owner of the database able to dump the schema pgquorum (pgquorum.reconcile_dump_rights). A transaction that
+ * changes collections updates the privileges itself. This file reacts to what users change: grants, policies and the
+ * owner.
  */
 import type pg from 'pg';
 import { locks } from '../postgres/locks.ts';

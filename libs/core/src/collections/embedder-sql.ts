@@ -1,9 +1,9 @@
 /**
  * The SQL that tracks which rows need an embedding from the embedder, whichever client has written them. Pure.
  *
- * A row waits for its embedding if it has a text, and a vector column that the embedder fills is null. There is no
- * other state, so the state is replicated, backed up and restored with the row. A trigger sets the columns to null when
- * the text changes. So no row ever has the embedding of another text.
+ * A row waits for its embedding if it has a text, and a vector column that the embedder fills is null. The row itself
+ * thus shows whether it waits, so this fact is replicated, backed up and restored with the row. A trigger sets the
+ * vector columns to null when the text changes. So no row ever has the embedding of another text.
  *
  * pgquorum.embedding_queue is only an index of the rows that wait. Each node keeps its own, also for the rows that
  * replication writes. Invariant: once the node has scanned the table, each row that waits has an entry.
@@ -49,7 +49,8 @@ const sourcesSql = (table: CollectionTable): string =>
     ${embeddedOf(table).text.field !== undefined})`;
 
 /**
- * SQL: whether the table still has the columns of the embedder. Writes must work even if its owner has dropped them.
+ * SQL: whether the table still has the columns of the embedder. Writes must work even if the owner of the table has
+ * dropped these columns.
  */
 export function hasColumnsSql(table: CollectionTable): string {
   const vectors = embeddedOf(table).columns.map(({ name: column, vectorType, dimension }) => {

@@ -9,7 +9,7 @@ export interface TextSource {
   readonly column?: string | undefined;
 }
 
-/** `embedderRequest` says what each field is. */
+/** The fields are described in `embedderFields`. */
 export interface Embedder extends TextSource {
   readonly endpoint: string;
   readonly model: string;
@@ -64,8 +64,8 @@ export interface KnownEndpoint {
 }
 
 /**
- * Fills in the defaults. Fields that the request omits keep their values from `before`, unless they belong to another
- * model.
+ * Fills in the defaults. Fields that the request omits keep their values from `before`. The prefixes and `dimensions`
+ * are kept only if the model stays the same.
  */
 export function parseEmbedder(
   request: EmbedderRequest,
@@ -106,7 +106,10 @@ export const stillMoving = ({ model }: NextEmbedder): PgquorumError =>
       'move, or end it by removing the embedder',
   );
 
-/** Each move to another model gives the column of the vectors the next number: `embedding`, `embedding_2`. */
+/**
+ * Splits the name of a vector column into its stem and its number. Each move to another model uses the next number:
+ * `embedding`, `embedding_2`.
+ */
 export function splitNumber(column: string): { stem: string; number: number } {
   const [, stem, number = '1'] = /^(.*?)(?:_(\d{1,4}))?$/s.exec(column)!;
   return { stem: stem!.slice(0, 50), number: Number(number) };
@@ -115,7 +118,10 @@ export function splitNumber(column: string): { stem: string; number: number } {
 export const hasSameText = (a: TextSource, b: TextSource): boolean =>
   a.field === b.field && a.column === b.column;
 
-/** The settings on which the embedding of a row depends. The endpoint is not among them: a model can change servers. */
+/**
+ * The settings on which the embedding of a row depends. The endpoint is not among them, because the same model gives
+ * the same vectors on another server.
+ */
 export const vectorFields = ['field', 'column', 'model', 'passagePrefix', 'dimensions'] as const;
 
 export const givesSameVectors = (a: Embedder, b: Embedder): boolean =>

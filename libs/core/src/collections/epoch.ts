@@ -5,9 +5,9 @@
  * enter the next collection with that name. So each drop gives the name a higher epoch, and every version has the epoch
  * of the collection in which it was written.
  *
- * The low bits of a version's epoch are the writer generation of a shard's lease (writers.ts). It counts how often the
- * holder of the lease was replaced without a hand-over (cluster/topology/lease-state.ts). So if two writes are
- * concurrent, the write of the later holder wins.
+ * The low bits of a version's epoch are the writer generation of a shard's lease (writers.ts). The generation grows
+ * whenever the holder of the lease is replaced without a hand-over (cluster/topology/lease-state.ts). So if two writes
+ * are concurrent, the write of the later holder wins.
  */
 import type { Version } from '../model/versioning/version.ts';
 import { PgquorumError } from '../platform/errors/error.ts';
@@ -16,7 +16,10 @@ import { PgquorumError } from '../platform/errors/error.ts';
 export const epochSql = (name: string): string =>
   `coalesce((select o.epoch from pgquorum.reconciled o where o.collection = ${name}), 0)`;
 
-/** Leaves room for 67 million takeovers, and for 137 billion commands in the Raft log. */
+/**
+ * The low 26 bits allow 67 million writer generations. The high bits hold the collection's epoch, and allow 137 billion
+ * commands in the Raft log.
+ */
 const generationBits = 26n;
 
 export const versionEpoch = (collectionEpoch: number, generation = 0): bigint =>

@@ -18,7 +18,7 @@ export interface ForeignKey {
     /** The referenced column, and its type. */
     readonly parent: string;
     readonly type: string;
-    /** Compares the parent's column with this one. */
+    /** The equality operator that compares the referenced column with the referring column, as SQL. */
     readonly operator: string;
     /** Whether `set null` or `set default` writes this column. */
     readonly isReset: boolean;
@@ -32,7 +32,10 @@ export const operatorSql = (oid: string): string =>
 const tableSql = (oid: string): string =>
   `(select format('%s.%I', r.relnamespace::regnamespace, r.relname) from pg_class r where r.oid = ${oid})`;
 
-/** SQL: constraints `f`, with the collections `p` of their parents and `c` of their children, if they have one. */
+/**
+ * SQL: the foreign keys `f` that refer to a collection `p`. `c` is the collection of the referring table, or null if
+ * that table is not replicated.
+ */
 export const foreignKeysFrom = `pg_constraint f
   join pgquorum.collection p on p.relation = f.confrelid and f.contype = 'f' and f.conparentid = 0
   left join pgquorum.collection c on c.relation = f.conrelid`;

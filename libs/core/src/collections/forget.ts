@@ -22,7 +22,7 @@ export const forgetStatements = (name: string): string[] =>
   ['conflict', ...progressTables].map((table) => deleteSql(table, name));
 
 /**
- * Like `forgetStatements`, for a collection whose versions are made anew. Conflict records stay, because losing rows
+ * Like `forgetStatements`, for a collection whose rows all get new versions. Conflict records stay, because losing rows
  * are stored nowhere else. But all conflicts are closed: the loser of an open conflict is part of the state of its key,
  * and could win against the new row.
  */

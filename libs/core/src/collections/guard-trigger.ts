@@ -1,11 +1,15 @@
-/** The guard trigger of a collection's table: keeps pgquorum's sessions from running foreign triggers. Pure. */
+/**
+ * The guard trigger of a collection's table: keeps pgquorum's sessions from running triggers that another role has
+ * added. Pure.
+ */
 import { quoteName, quoteTable, quoteText } from '../postgres/identifier.ts';
 import type { CollectionTable } from './definition.ts';
 
 /**
- * Refuses writes after the table was renamed, because the versions and the plan of the guard trigger are found by the
- * table's name. A trigger on a partition has an argument, and checks the root table instead. A detached partition keeps
- * its triggers for a moment. That does no harm: a version only records whether the partitioned table has the row.
+ * Refuses writes after the table was renamed, because the version triggers and the guard trigger refer to the table by
+ * its name. A trigger on a partition is recognized by having an argument, and checks the root table instead. A detached
+ * partition keeps its triggers for a moment. That does no harm: a version only records whether the partitioned table
+ * has the row.
  */
 export const refuseRenamed = (table: CollectionTable): string => `  if (case tg_nargs
     when 0 then tg_table_name <> ${quoteText(table.table)} or tg_table_schema <> ${quoteText(table.schema)}
@@ -45,7 +49,7 @@ export const insertingSetting = ({ collection }: CollectionTable): string =>
  */
 export const textTriggerName = '~pgquorum_text';
 
-/** Condition: the trigger `g` has the name of one of ours. */
+/** Condition: the trigger `g` has the name of one of pgquorum's triggers. */
 export const isOwnTriggerSql = String.raw`(g.tgname like 'pgquorum\_%'
   or g.tgname in ('${guardName}', '${textTriggerName}'))`;
 

@@ -1,7 +1,7 @@
 /** The state of a node's asynchronous vector indexes and of its queue for embeddings, as SQL text. Pure. */
 import type { Quantization } from './definition.ts';
 
-/** A row of the view pgquorum.vector_index. The comments on its columns explain them. */
+/** A row of the view pgquorum.vector_index. The SQL comments on the view's columns explain the fields. */
 export interface IndexState {
   readonly quantization: Quantization | null;
   readonly waiting: number;
@@ -39,7 +39,9 @@ export const embeddingStateColumns = `i.waiting::float8, i.failed::float8, i.fai
   round(1000 * greatest(0, date_part('epoch', clock_timestamp() - i.since))) as "waitsMs",
   case when i.waiting > 0 or not i.is_scanned then i.problem end as problem`;
 
-/* Broken vector indexes, as health shows them. A search through such an index finds only some of the rows. */
+/*
+ * Broken vector indexes, as the health check reports them. A search through such an index finds only some of the rows.
+ */
 
 /** A row of pgquorum.index_check. */
 export interface BrokenIndex {

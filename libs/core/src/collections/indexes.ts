@@ -33,7 +33,10 @@ export const indexName = (
 /** The name of a new index while it is built beside the old one. */
 export const nextIndexName = ({ table }: Pick<CollectionTable, 'table'>): string => `${table}_next_index`;
 
-/** Whether the index with this name follows from the definition, in a table that pgquorum has created. */
+/**
+ * Whether this is the name of an index that pgquorum builds from the collection's definition. Only for a table that
+ * pgquorum has created.
+ */
 export const isOfDefinition = (table: Pick<CollectionTable, 'table'>, name: string): boolean =>
   singleParts.some((part) => name === indexName(table, part)) || isRangeIndexName(table, name);
 
@@ -58,7 +61,7 @@ export function opclassOf(definition: Vectors, quantization?: Quantization): str
   return `${vectorType}_${metricOperators[metric].opclass}`;
 }
 
-/** SQL: what the index holds of a vector. The expressions are those of pgvector's manual. */
+/** SQL: the vector in the quantized form that the index stores. The expressions are those of pgvector's manual. */
 export function quantizedSql(vector: string, dimension: number, quantization: Quantization = 'none'): string {
   switch (quantization) {
     case 'none':
@@ -88,7 +91,9 @@ export function wordsOfTable(table: CollectionTable, search: TextSearch, alias: 
   return wordsSql(search, { metadata: quoteName(metadata ?? ''), alias });
 }
 
-/** SQL: the words of a row. `metadata` is the quoted name of the column; `alias` ends with a dot. */
+/**
+ * SQL: the tsvector of a row, for text search. `metadata` is the quoted name of the column; `alias` ends with a dot.
+ */
 export function wordsSql(
   search: TextSearch,
   { metadata, alias = '' }: { readonly metadata: string; readonly alias?: string },

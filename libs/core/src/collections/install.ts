@@ -45,14 +45,17 @@ export const publishedTablesSql = (collection: string): string =>
     and m.prpubid = (select p.oid from pg_publication p where p.pubname = n.publication)`;
 
 /**
- * Stores the table's publication entries and partitions in pgquorum.collection. Run this after the collection's row
- * there is inserted, and the table is in the publication.
+ * Stores the table's publication entries and partitions in pgquorum.collection. Run this after the collection has its
+ * row in pgquorum.collection, and the table is in the publication.
  */
 const recordPublished = (table: CollectionTable): string =>
   `update pgquorum.collection c set published = array(select t.member from (${publishedTablesSql('c')}) t),
     partitions = pgquorum.partitions_of(c.relation) where c.name = ${quoteText(table.collection)}`;
 
-/** Lets the owner of the database read our tables, but only while it may read the tables of all collections. */
+/**
+ * Lets the owner of the database read pgquorum's tables, but only while that role may read the tables of all
+ * collections.
+ */
 const reconcileDumpRights = 'select pgquorum.reconcile_dump_rights()';
 
 export const tableComment =
@@ -111,8 +114,8 @@ const relationSql = (table: CollectionTable): string =>
   `${quoteText(quoteTable({ schema: table.schema, name: table.table }))}::regclass`;
 
 /**
- * For a table that replaced the collection's table on this node. Its rows get new versions, and the rows of the other
- * nodes must be copied to it.
+ * Installs the collection again after another table has replaced its table on this node. The rows of the new table get
+ * new versions, and the rows of the other nodes must be copied into that table.
  */
 export const reinstallStatements = (
   table: CollectionTable,
@@ -189,7 +192,8 @@ function watchStatements(
       'Versions and tombstones of collection ${table.collection}. Only pgquorum writes this table.'`,
     `comment on column ${version}.unopposed is
       'The counter of the last operation on CRDT fields that found no open conflict of its key.'`,
-    // With this setting the WAL also has the old version that each write replaced: its base (changelog/wal/join.ts).
+    // With `replica identity full`, the WAL also has the version that each write has replaced. That version is called
+    // the base of the write (changelog/wal/join.ts).
     `alter table ${version} replica identity full`,
     ...versionTriggerStatements(table),
     ...triggerStatements(defined, definition.conflicts, ownRole),
@@ -225,8 +229,8 @@ export const dropStatements = (table: CollectionTable): string[] => [
 ];
 
 /**
- * Removes what `attach` added to a table, and leaves the table as it was. If the table was renamed and another one has
- * its name now, the other table is not touched, and the renamed one is still found by its triggers.
+ * Removes what `attach` added to a table, and leaves the table as it was. A table that was renamed is still found, by
+ * its triggers. Another table that has the old name now is not touched.
  */
 export const detachStatements = (table: CollectionTable): string[] => [
   ...unwatchStatements(table),

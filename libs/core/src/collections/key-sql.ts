@@ -32,7 +32,7 @@ export const inVersions = <T extends Keyed>(table: T): T =>
     ? table
     : { ...table, key: table.key.map((column) => ({ ...column, name: nameInVersions(column) })) };
 
-/** The key columns of a collection, from the description that the capture of changes has of it. */
+/** The key columns of a collection, from the lists of names and types that change capture uses. */
 export const keyedBy = (source: {
   readonly keyColumns: readonly string[];
   readonly keyTypes: readonly string[];

@@ -1,10 +1,10 @@
 /**
- * The types in which pgquorum holds keys, and their texts. Version tables, triggers and casts use the widest type of
- * the key's kind: bigint for all integers, text for text and varchar, and the others without length or precision. So
- * the owner of a table can widen its key at any time, and no object of pgquorum has to change. A key has the same text
- * in the narrow and in the wide type, and therefore the same shard. Postgres compares the types of one kind with each
- * other through their indexes. A domain counts as its base type. The function pgquorum.key_type has the same rule.
- * Pure.
+ * The types in which pgquorum stores keys, and the canonical texts of keys. Version tables, triggers and casts use the
+ * widest type of the same kind as the key column: bigint for all integers, text for text and varchar, and the others
+ * without length or precision. So the owner of a table can widen its key at any time, and no object of pgquorum has to
+ * change. A key has the same text in the narrow and in the wide type, and therefore the same shard. Postgres can still
+ * use an index when it compares two types of one kind. A domain counts as its base type. The function pgquorum.key_type
+ * has the same rule. Pure.
  */
 
 const integers: readonly string[] = ['smallint', 'integer', 'bigint'];
@@ -34,9 +34,9 @@ export const keyPartTextSql = (type: string, value: string): string => {
 };
 
 /**
- * The `set` clauses for a function that casts keys of these types to text. They fix the settings on which the text
- * depends. Only the needed ones are returned, because each costs time in every call. pgquorum's own sessions have all
- * these settings already.
+ * The `set` clauses for a function that casts keys of these types to text. The clauses pin the settings on which the
+ * text depends. Only the needed clauses are returned, because each costs time in every call. pgquorum's own sessions
+ * have all these settings already.
  */
 export function keyFormats(types: readonly string[]): string {
   const has = (name: string): boolean => types.some((type) => mayBe(type, name));
@@ -52,7 +52,7 @@ export function keyFormats(types: readonly string[]): string {
 export const lengthOf = (type: string): number =>
   Number(/^character(?: varying)?\((\d+)\)$/.exec(type)?.[1] ?? Infinity);
 
-/** Whether `to` is of the same kind as `from`, and can hold all its values. */
+/** Whether the type `to` is of the same kind as the type `from`, and can hold all values of `from`. */
 export const isWidening = (from: string, to: string): boolean =>
   widestType(from) === widestType(to) &&
   integers.indexOf(from) <= integers.indexOf(to) &&

@@ -15,7 +15,10 @@ export async function repartitioned(client: pg.Client): Promise<string[]> {
   return rows.map(({ name }) => name);
 }
 
-/** Reads all keys if a partition was removed, so this may take long. Throws if the table is locked. */
+/**
+ * Updates the triggers and versions of one collection. Reads all keys if a partition was removed, so this may take
+ * long. Throws if the table is locked.
+ */
 export const followPartitions = (client: pg.Client, collection: string): Promise<void> =>
   transaction(client, async () => {
     await client.query(`set local lock_timeout = '2s'; set local statement_timeout = 0`);

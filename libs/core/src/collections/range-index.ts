@@ -1,13 +1,14 @@
 /**
- * The index of one of a definition's `rangeFields`: its name, its keys, and the condition that it serves. Pure.
+ * The index for range filters on one metadata field (`rangeFields` in the definition): its name, its index keys, and
+ * the condition that it serves. Pure.
  *
  * The index is a B-tree with two keys, one for numbers and one for texts. An index key has a limited size, and a write
  * must never fail because of that limit. So numbers are rounded and texts are cut, which keeps their order but may make
- * neighbors equal. A row with an array on the field's path has several values. Such a row is indexed as NaN, and every
- * lookup includes NaN. A lookup may thus find too many rows, but never too few. The filter is checked again on the
- * rows.
+ * similar values equal. A row with an array on the field's path has several values. Such a row is indexed as NaN, and
+ * every lookup includes NaN. A lookup may thus find too many rows, but never too few. The filter is checked again on
+ * the rows.
  *
- * The keys use only functions of Postgres, so that the index stays if pgquorum is uninstalled.
+ * The index keys use only built-in functions of Postgres, so that the index stays if pgquorum is uninstalled.
  */
 import { createHash } from 'node:crypto';
 import { quoteText } from '../postgres/identifier.ts';
@@ -28,7 +29,7 @@ const numberMax = '1e30';
 const numberKey = (sql: string): string => `round(least(greatest(${sql}, -${numberMax}), ${numberMax}), 30)`;
 const textKey = (sql: string): string => `left(${sql}, 100)`;
 
-/** `metadata` is the SQL of the column. */
+/** SQL: the two index keys for a field. `metadata` is the metadata column, as SQL. */
 export function rangeKeysSql(field: string, metadata: string): readonly [number: string, text: string] {
   const names = field.split('.').map(quoteText);
   const steps = names.map((_, at) => `(${[metadata, ...names.slice(0, at + 1)].join(' -> ')})`);

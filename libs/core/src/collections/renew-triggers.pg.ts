@@ -20,7 +20,9 @@ import { columnsFingerprintSql } from '../postgres/expressions.ts';
 import { columnsFrom } from '../postgres/columns.pg.ts';
 import { quoteText } from '../postgres/identifier.ts';
 
-/** SQL: the TableShape of a row `c` of pgquorum.collection. Null unless its columns merge. */
+/**
+ * SQL: the TableShape of a row `c` of pgquorum.collection. Null unless the collection has counters or merged columns.
+ */
 const shapeSql = `case when ${mergesSql('c.definition')} then (
   select jsonb_build_object('fingerprint', ${columnsFingerprintSql('c.relation')},
     'columns', coalesce(jsonb_agg(a.name order by a.number), '[]'),
@@ -53,8 +55,8 @@ const bodyOf = (statement: string): string =>
 export async function renewTriggers(client: pg.Client, { waits = true } = {}): Promise<string[]> {
   if ((await outdated(client)).length === 0) return [];
   return transaction(client, async () => {
-    // While this session waited for the lock, the rules may have changed, or another process may have replaced the
-    // functions.
+    // While this session waited for the lock, the conflict rules may have changed, or another process may have replaced
+    // the functions.
     if (waits) await lockCollections(client);
     else if (!(await tryLockCollections(client))) return [];
     const old = await outdated(client);

@@ -38,7 +38,7 @@ export function hasAnyIdSql(table: CollectionTable, alias: string, ids = '$1'): 
 /**
  * A condition for the rows that have one of these keys, and the value of its parameter $1. A single key is not sent as
  * an array: the generic plan for an array expects many keys, so the server would plan the statement again each time.
- * That took five times as long as finding the row.
+ * Planning took five times as long as finding the row.
  */
 export const chosenByIds = (
   ids: readonly string[],
@@ -98,7 +98,10 @@ const patterns: Readonly<Record<string, RegExp>> = {
   bpchar: /(?<! )$/,
 };
 
-/** Also refuses a number with more digits than its column has. A cast would round it, and so change the key. */
+/**
+ * Returns why the text is not a canonical number, or null. Also refuses a number with more digits than its column has:
+ * a cast would round it, and so change the key.
+ */
 function numberProblem(type: string, text: string): string | null {
   const [, whole, fraction = ''] = /^(?!-0$)-?(0|[1-9]\d*)(?:\.(\d*[1-9]))?$/.exec(text) ?? [];
   if (whole === undefined) return 'must be a number without exponent or needless zeros, such as 1.5';

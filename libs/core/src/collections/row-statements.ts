@@ -1,6 +1,7 @@
 /**
  * The SQL that reads a row as texts and writes it back. Each text is the result of a cast to text, as in the conflict
- * records that replication writes. For a few types, the type's output function gives another text. Pure.
+ * records that replication writes. The cast matters, because for a few types the output function gives another text.
+ * Pure.
  */
 import type { CollectionTable } from './definition.ts';
 import { hasJsonKeySql, inVersions, keyColumnsSql } from './key-sql.ts';
@@ -21,7 +22,7 @@ export interface TableColumn extends Column<'name' | 'type'> {
   readonly sparse?: boolean;
 }
 
-/** Columns that can be written, so without generated columns. $1 the schema, $2 the table. */
+/** Selects the columns that can be written: all except generated columns. $1 the schema, $2 the table. */
 export const columnsSql = `select a.name, a.type, a.identity = 'a' as fixed,
     case when y.typname in ('vector', 'halfvec') then y.typname end as vector, y.typname = 'sparsevec' as sparse
   from ${columnsFrom('type', 'typeOid', 'identity', 'generated')} a join pg_type y on y.oid = a."typeOid"
@@ -79,16 +80,16 @@ export function updateRowSql(
 }
 
 /**
- * Advances the sequence pgquorum.dot beyond the highest counter of this node that the key has seen, as the triggers do.
- * This makes sure that no dot (the id of a write) is used twice. $1 the key's texts.
+ * Advances the sequence pgquorum.dot beyond the highest counter of this node that the key's version has seen, as the
+ * triggers do. This makes sure that no dot (the id of a write) is used twice. $1 the key's texts.
  */
 export const advanceDotSql = (table: CollectionTable): string =>
   `select pgquorum.advance_dot((coalesce(v.seen, v.clock) ->> n.number::text)::bigint) from ${versionTable(table)} v,
     pgquorum.identity n where ${hasKey(inVersions(table), 'v')}`;
 
 /**
- * Gives a tombstone a new version, as the triggers do for a row. A tombstone has no row whose write would fire them. $1
- * the key's texts.
+ * Gives a tombstone a new version, as the triggers do for a row. A tombstone has no row whose write would fire the
+ * triggers. $1 the key's texts.
  */
 export const touchTombstoneSql = (table: CollectionTable): string =>
   `update ${versionTable(table)} v

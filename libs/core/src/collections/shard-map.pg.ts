@@ -50,7 +50,7 @@ export async function readMaps(client: Client): Promise<ShardMap> {
   return (await client.query<EntryRow>(`${entriesSql} order by m.collection, m.shard`)).rows.map(entryOf);
 }
 
-/** The shards of which the node has a version, in order. */
+/** The shards in which the node has at least one row or tombstone, in order. */
 export async function filledShards(client: Client, table: CollectionTable): Promise<number[]> {
   const { rows } = await client.query<{ shard: number }>(
     `select s.shard from generate_series(0, $1::integer - 1) s(shard),
@@ -70,14 +70,16 @@ export async function appliedShards(client: Client): Promise<{ collection: strin
 }
 
 /**
- * The entry and this node's role, locked until the end of the transaction. Null if the collection is not on this node.
+ * Returns a shard's entry in the shard map and this node's role for the shard. Locks both until the end of the
+ * transaction. Null if the collection is not on this node.
  */
 export async function lockEntry(
   client: Client,
   place: { readonly collection: string; readonly shard: number },
 ): Promise<{ entry: ShardEntry; role: ShardRole } | null> {
   const values = [place.collection, place.shard];
-  // Waits until no transaction writes to the shard. Each writer holds this lock in shared mode until it ends.
+  // Waits until no transaction writes to the shard. Each writing transaction holds this lock in shared mode until it
+  // ends.
   await client.query(`select pgquorum.take_shard_lock(${locks.shard('$1', '$2')})`, values);
   const role = await client.query<{ role: ShardRole }>(
     'select role from pgquorum.shard_role where collection = $1 and shard = $2 for update',
@@ -92,8 +94,9 @@ export async function lockEntry(
 }
 
 /**
- * Writes an entry and this node's role for it, in the caller's transaction. If the replicas changed, subscribers get an
- * event. A newer entry opens the shard to transactions again (cluster/transactions/gate.pg.ts).
+ * Writes a shard's entry in the shard map and this node's role for the shard, in the caller's transaction. If the
+ * replicas changed, subscribers get an event. If the shard was sealed against transactions, an entry with a higher
+ * epoch opens it again (cluster/transactions/gate.pg.ts).
  */
 export async function putEntry(client: Client, entry: ShardEntry, role: ShardRole): Promise<void> {
   const { collection, shard, epoch, replicas, next } = entry;
@@ -135,9 +138,9 @@ export async function putMap(client: Client, me: string, map: ShardMap): Promise
 const briefWait = { settings: { lock_timeout: '2s' } };
 
 /**
- * Stores those entries that are newer than the ones on this node, and returns them. Each entry has its own transaction,
- * because it must wait for the writers of its shard. If that wait times out for an entry, this stores the other entries
- * and then throws.
+ * Stores the shard map entries that have a higher epoch than this node's entries, and returns them. Each entry has its
+ * own transaction, because storing it must wait for open writes to its shard. If that wait times out for an entry, this
+ * stores the other entries and then throws.
  */
 export async function adoptEntries(client: Client, me: string, entries: ShardMap): Promise<ShardEntry[]> {
   const known = new Map((await readMaps(client)).map((entry) => [placeOf(entry), entry.epoch]));

@@ -1,8 +1,8 @@
 /**
  * How the rows of a collection belong to tenants. Pure.
  *
- * Invariant: the tenant of a row is the beginning of its key, and nothing else decides. Nodes write concurrently, so no
- * check before a write could keep equal ids of two tenants apart. With the tenant in the key, the two rows have
+ * Invariant: the beginning of a row's key alone decides to which tenant the row belongs. Nodes write concurrently, so
+ * no check before a write could keep equal ids of two tenants apart. With the tenant in the key, the two rows have
  * different keys.
  *
  * The **stored id** is the text of the whole key: `acme/7`, or `["acme","7"]` in an attached table. A caller that acts
@@ -26,7 +26,8 @@ export function checkTenant({ table, definition }: Collection, tenant: string | 
   if (tenant === null) return;
   const denied = (why: string) => new PgquorumError('permission_denied', `tenant ${tenant}: ${why}`);
   if (definition.tenant === undefined) throw denied(`collection ${table.collection} has no tenants`);
-  // The tenant must be written in its canonical form. Postgres would read 07 as 7, and give tenant 07 the rows of 7.
+  // The tenant must be the canonical text of its key column. For an integer column, Postgres would read 07 as 7, and
+  // give tenant 07 the rows of tenant 7.
   const problem = keyPartProblem(table.key[0]!, tenant);
   if (table.attached !== undefined && problem !== null) throw denied(problem);
 }
@@ -101,7 +102,10 @@ export function withTenantField(metadata: unknown, field: string | undefined, st
   return isObject(metadata) && !isRawNumber(metadata) ? { [field]: tenant, ...metadata } : metadata;
 }
 
-/** A check constraint, so that the rule holds for every writer, including SQL clients and resolvers. */
+/**
+ * Requires that the id begins with the tenant that the metadata names. As a check constraint, this holds for every
+ * writer, including SQL clients and resolvers.
+ */
 export const tenantConstraintSql = (field: string): string =>
   `constraint "the id is <tenant>/<id>, and the metadata has the same tenant" check (
     id ~ ${quoteText(`^${tenantNameSource}/.`)} and strpos(id, '/') <= ${tenantLengthMax + 1}
@@ -117,7 +121,7 @@ export function ofTenantSql(
   const { attached, key } = collection.table;
   const column = `${alias}.${quoteName(key[0]!.name)}`;
   if (attached !== undefined) return `${column} = (${bind(tenant)}::text)::${key[0]!.type}`;
-  // 0 is the character after the slash.
+  // In ASCII, `0` follows `/`. So this range has exactly the ids that begin with `<tenant>/`.
   const id = `${column} collate "C"`;
   return `(${id} >= ${bind(`${tenant}/`)}::text and ${id} < ${bind(`${tenant}0`)}::text)`;
 }

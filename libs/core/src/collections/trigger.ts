@@ -8,17 +8,18 @@
  *   old and the new one.
  * - `deleted` depends on whether the table has the row, never on the kind of trigger. Writable CTEs and users' triggers
  *   fire in unexpected orders.
- * - It locks keys in key order, and rows before versions. Apply takes the locks in the same order.
+ * - It locks keys in key order, and rows before versions. Replication takes the locks in the same order when it applies
+ *   changes.
  * - It uses no NOTIFY and no temporary table, because PREPARE TRANSACTION refuses both.
  * - The triggers are AFTER triggers. A BEFORE trigger would give a version to an `on conflict do nothing` that changes
  *   nothing.
  *
- * The form also serves speed (bench/trigger-cost.bench.ts). An upsert of one row calls two of these functions, and each
- * statement inside a function costs as much as writing a row. So there are few statements, and none of them collects
- * results. The function itself checks whether replication is writing. A WHEN clause would be parsed again by every
- * statement of the user, which took 4 us per trigger, a fifth of the total. Sessions keep the plans, and may make them
- * while the table is empty, when reading the whole table looks cheapest. So sequential scans are off, and the
- * sub-selects are written so that they can be neither hashed nor joined.
+ * The functions are also written for speed (bench/trigger-cost.bench.ts). An upsert of one row calls two of these
+ * functions, and each statement inside a function costs as much as writing a row. So there are few statements, and none
+ * of them collects results. The function itself checks whether replication is writing. A WHEN clause on the trigger
+ * could check that too, but would be parsed again by every statement of the user, which took 4 us per trigger, a fifth
+ * of the total. Sessions cache the plans. A plan may be made while the table is empty, when a sequential scan looks
+ * cheapest. So sequential scans are off, and the sub-selects are written so that they can be neither hashed nor joined.
  */
 import {
   inVersions,
@@ -66,13 +67,15 @@ export const triggerFunctionName = (
 
 /**
  * The key columns of the version table, for places where SQL allows no alias. Each gets an SQL comment as a prefix, by
- * which pgquorum.follow_rename distinguishes it from a column of the user's table. Elsewhere the alias `v` does that.
+ * which pgquorum.follow_rename distinguishes it from a column of the user's table. Elsewhere the alias `v` identifies
+ * the columns of the version table.
  */
 const versionKeys = (table: CollectionTable): string => keyColumnsSql(inVersions(table), '/* v */');
 
 /**
  * The canonical text of a key. Our own text columns have the collation "C". A column of the user's table may have
- * another one. Without `collate`, no index would serve the comparison, or Postgres would refuse it.
+ * another collation. Without `collate`, no index would serve a comparison of the two, or Postgres would refuse the
+ * comparison.
  */
 export const keyTextSql = (table: Pick<CollectionTable, 'key'>, prefix: string): string =>
   `${table.key.length === 1 ? '' : 'pgquorum.key_text'}` +
@@ -115,7 +118,8 @@ export const shardSql = (table: CollectionTable, prefix: string): string =>
 /**
  * Sets the node number for a write (`__me`), and the lowest hlc that it may get (`__floor`). Both usually come from
  * sequences, which can be read without a query (pgquorum.number_cache, pgquorum.floor). The function reads the tables
- * only if the number was not confirmed since the server started, or if the clock is behind a purge horizon.
+ * only if the node number was not confirmed since the server started, or if the server's clock is behind a purge
+ * horizon.
  */
 const identityStatements = (
   table: CollectionTable,
@@ -130,7 +134,9 @@ const identityStatements = (
   end if;
 `;
 
-/** The column `epoch` defaults to the collection's epoch. The triggers set a higher one only if it is leased. */
+/**
+ * The column `epoch` defaults to the collection's epoch. The triggers set a higher epoch only in a leased collection.
+ */
 const versionColumns = ({ isLeased }: CollectionTable): string =>
   `${isLeased ? 'epoch, ' : ''}rank, hlc, origin, counter, clock, seen, deleted, applied, shard, request, crdt`;
 const writerEpoch = (shard: string): string => `(__epochs ->> (${shard})::text)::bigint`;
@@ -173,8 +179,8 @@ const newIncarnationSql = (node: string, counter: string): string =>
   `jsonb_build_object(${node} || '.' || ${counter}, '{}'::jsonb)`;
 
 /**
- * Whether this node ever purged a tombstone. It is read from a sequence, so that inserts cost nothing extra if nothing
- * was purged.
+ * SQL: whether this node ever purged a tombstone. The answer is read from a sequence, so that inserts cost nothing
+ * extra if nothing was purged.
  */
 const anythingPurged = `pg_sequence_last_value('pgquorum.floor') > 1`;
 
@@ -184,9 +190,10 @@ const siblingsMax = 1000;
 const ownClock = (counter: string): string => `jsonb_build_object(__me, ${counter})`;
 
 /**
- * The clock for inserting a row with CRDT fields. It covers what this node had seen of the key before the key was
- * purged (model/versioning/local-write.ts has the reason). Read it after the transaction has drawn a counter: from then
- * on, no tombstone is purged until the transaction ends (replication/purging/horizon.pg.ts).
+ * The clock for inserting a row with CRDT fields. The clock covers what this node had seen of the key before the key
+ * was purged (model/versioning/local-write.ts has the reason). Evaluate this expression after the transaction has taken
+ * a counter from pgquorum.dot: from then on, no tombstone is purged until the transaction ends
+ * (replication/purging/horizon.pg.ts).
  */
 const clockAfterPurge = (table: CollectionTable, shard: string, counter: string): string =>
   `coalesce((select h.clock from pgquorum.horizon h where h.collection = ${quoteText(table.collection)}
@@ -202,9 +209,10 @@ const oneTable = (table: CollectionTable): CollectionTable => ({
 const oneShard = (table: CollectionTable): string => shardSql(oneTable(table), '');
 
 /**
- * `pgquorum.request` is the id of the request that writes, or that of each key as a JSON object, if several requests
- * share the transaction. Rows that a foreign key or a trigger changes along with them then have no request.
- * `pgquorum.least_hlc` is set for a retry (data/writes/earlier-tries.ts).
+ * Reads two settings. `pgquorum.request` is the id of the request that writes. If several requests share the
+ * transaction, it is a JSON object with the request id of each key. Other rows that a foreign key or a trigger changes
+ * then get no request id. `pgquorum.least_hlc` is the lowest hlc for the write of a retry
+ * (data/writes/earlier-tries.ts).
  */
 const readRequest = (table: CollectionTable, event: TriggerEvent): string => `
     __floor := greatest(__floor, nullif(current_setting('pgquorum.least_hlc', true), '')::bigint);
@@ -221,8 +229,8 @@ const requestOfSql = (table: CollectionTable, prefix: string): string =>
   `case when __requests is null then __request else (__requests ->> ${keyTextSql(table, prefix)})::uuid end`;
 
 /**
- * SQL: the open conflict records of a key. They must be looked up in a collection with merged columns: there a key may
- * have open conflicts although its column `seen` is null.
+ * SQL: the open conflict records of a key. In a collection with merged columns, the triggers must look these records
+ * up, because a key may have open conflicts although the column `seen` of its version is null.
  */
 const openRecordsSql = (table: CollectionTable, keyed: CollectionTable, prefix: string): string =>
   `pgquorum.conflict c where c.collection = ${quoteText(table.collection)} and c.state = 'open'
@@ -235,8 +243,9 @@ const openRecordsSql = (table: CollectionTable, keyed: CollectionTable, prefix: 
  * - the written row does not exist any more;
  * - an insert finds a tombstone;
  * - the key has seen more than its version's clock covers (only such keys can have open conflicts);
- * - the sequence of dots is behind;
- * - `changes` is set, and the statement updated the row twice, or the key has an open conflict.
+ * - the sequence pgquorum.dot is behind a counter of this node that the key has already seen;
+ * - the table has merged columns (`changes` is set), and either the statement updated the row twice or the key has an
+ *   open conflict.
  */
 function oneKeyStatement(
   table: CollectionTable,
@@ -296,8 +305,9 @@ function oneKeyStatement(
 
 /**
  * A write supersedes the open conflicts of its keys, except with the strategy vector-clock. With that strategy,
- * conflicts stay open through any number of writes, until a call resolves them. So a key with too many open conflicts
- * accepts no further writes. A conflict over a unique value (a clash) stays open with every strategy.
+ * conflicts stay open through any number of writes, until a call resolves them. To limit their number, a key with
+ * `siblingsMax` open conflicts accepts no further writes. A conflict over a unique value (a clash) stays open with
+ * every strategy.
  */
 function handleOpenConflicts(
   table: CollectionTable,
@@ -331,7 +341,10 @@ function handleOpenConflicts(
   end if;`;
 }
 
-/** Draws new counters for all keys of a statement, if one key has already seen a higher counter of this node. */
+/**
+ * Takes new counters from pgquorum.dot for all keys of a statement, if one key has already seen a higher counter of
+ * this node.
+ */
 function redrawCounters(table: CollectionTable, event: TriggerEvent, { strategy }: ConflictRules): string {
   const version = versionTable(table);
   const keys = keyColumnsSql(table);
@@ -357,16 +370,16 @@ function redrawCounters(table: CollectionTable, event: TriggerEvent, { strategy 
 }
 
 /**
- * A branch of a `case` that is never taken. It only calls the function that records lost writes, which
- * data/writes/lost-writes.ts reads.
+ * A branch of a `case` that is never taken. Its condition only serves to call the function that records which writes
+ * have lost against concurrent ones. data/writes/lost-writes.ts reads these records.
  */
 const recordLostWrites = (table: CollectionTable): string => `
       when not pgquorum.note_lost_writes(${quoteText(table.collection)}, ${keyTextSql(inVersions(table), 'v.')},
       v.clock, v.seen) then null`;
 
 /**
- * The insert passes the changed columns to its `on conflict` clause in the column `crdt`. If the key has no version
- * yet, the value is stored there as it is. It then describes no version.
+ * The insert in `bulkStatements` uses the column `crdt` to pass the changed columns to its `on conflict` clause. If the
+ * key has no version yet, that clause does not run. The value then stays in `crdt` as it is, and describes no version.
  */
 const changesAsState = `case when k.__changes is not null then jsonb_build_object('columns', k.__changes) end`;
 
@@ -425,8 +438,8 @@ function bulkStatements(
     pgquorum.refuse_model(${keyTextSql(inVersions(table), 'v.')}, __rank, v.rank) end`
         : ''
     }${
-      // An insert over a tombstone starts a new incarnation. It replaces all incarnations that were seen here, unless
-      // the insert restores the deleted row.
+      // An insert over a tombstone starts a new incarnation of the row. It replaces all incarnations that this node has
+      // seen, unless the insert restores the deleted row.
       incarnations
         ? `,
     crdt = case when v.deleted and not excluded.deleted
@@ -441,9 +454,10 @@ ${redrawCounters(table, event, rules)}${handleOpenConflicts(table, event, { rule
  * Refuses update, delete and truncate on a node that holds only some shards, because they would miss the rows of the
  * other shards. A session can declare that it means only the local shards (pgquorum.refuse_part).
  *
- * An insert with `on conflict do update` names its keys, so `refuseElsewhere` is enough for it. The update trigger
- * recognizes such an insert by a setting, which the guard trigger sets before and the insert trigger clears afterwards.
- * A `merge` that inserts has the setting too, so the text of the statement is also checked.
+ * An insert with `on conflict do update` is allowed: it names its keys, so the check in `refuseElsewhere` is enough.
+ * The update trigger recognizes such an insert by a setting, which the guard trigger sets before the statement and the
+ * insert trigger clears afterwards. A `merge` that inserts has the setting too, so the text of the statement is also
+ * checked.
  */
 function refusePart(table: CollectionTable, event: TriggerEvent): string {
   if (table.nonHostWrites === undefined) return '';
@@ -489,9 +503,10 @@ const recordTouchedKeys = (table: CollectionTable, event: TriggerEvent): string 
 export const isKeyedSql = (id: string): string => `(get_byte(uuid_send(${id}), 6) >> 4) = 8`;
 
 /**
- * Stores what a request wrote, so that a retry finds it. Without an idempotency key, requests are repeated for minutes
- * only. For such a request, the id in the version is enough. A trigger saves it when the version is replaced
- * (install.ts). With CRDT fields, a node must also remember what the write had seen.
+ * Stores what a request wrote, so that a retry finds it. A request without an idempotency key is retried only within
+ * minutes. It needs no entry here, because the request id in the row's version is enough. A trigger saves that id when
+ * the version is replaced (install.ts). With CRDT fields, every request gets an entry, which also stores the clock of
+ * the write.
  */
 const rememberRequest = (table: CollectionTable, event: TriggerEvent, rules: ConflictRules): string =>
   `  if __requests is not null or ${rules.strategy === 'crdt' ? '__request is not null' : isKeyedSql('__request')} then
@@ -525,8 +540,8 @@ function modelRank({ models }: ConflictRules): string {
 
 /**
  * Refuses a write of an embedding that names no model. The key would keep its rank, so the new embedding would be
- * labeled with the model of the old one. Such a write is allowed only if the key has no later model than the first, and
- * the collection has several models (replica/models.ts). An update that leaves the embedding as it is needs no model.
+ * labeled with the model of the old one. Such a write is allowed only if the collection lists several models, and the
+ * key has the first of them or none (replica/models.ts). An update that leaves the embedding as it is needs no model.
  * Restores and resolvers skip the check with `pgquorum.keeps_model`, because they know the ranks.
  */
 function requireModel(table: CollectionTable, event: TriggerEvent, { models }: ConflictRules): string {
@@ -635,8 +650,9 @@ ${general}
 }
 
 /**
- * Writes the versions for a derived write, which only adds an embedding (model/versioning/derived.ts). They keep their
- * rank and their epoch. Where columns merge, the embedding counts as a part of the write that changed the text.
+ * Writes the versions for a derived write, which only adds an embedding (model/versioning/derived.ts). The versions
+ * keep their rank and their epoch. In a table with merged columns, the embedding counts as a part of the write that
+ * changed the text.
  */
 function derivedStatements(table: CollectionTable, { rules, ownRole }: TriggerOptions): string {
   const keys = keyColumnsSql(table);
@@ -674,9 +690,9 @@ const noteUnconfirmed = ` __unconfirmed := coalesce(pg_sequence_last_value('pgqu
 export const shapeLine = (fingerprint: string): string => `\n-- columns ${fingerprint}.`;
 
 /**
- * Any role can set any setting whose name contains a dot. So `pgquorum.apply` (do not give versions),
- * `pgquorum.request` (two writes of one request are one write) and `pgquorum.revive` only count in sessions that logged
- * in as `ownRole`.
+ * Creates the trigger function for one event. In Postgres, any role can set a custom setting. So `pgquorum.apply` (do
+ * not give versions), `pgquorum.request` (two writes of one request are one write) and `pgquorum.revive` (a deleted row
+ * is being restored) only count in sessions that logged in as `ownRole`.
  */
 export function triggerFunction(
   table: CollectionTable,

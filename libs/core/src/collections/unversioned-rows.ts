@@ -1,11 +1,11 @@
 /**
  * Gives versions to rows that have none: rows that existed before their table was attached, and rows that were written
  * while the triggers were off. Such a version has a dot of this node. Its hlc is the lowest possible, or the time of
- * the last write if a column of the row has it. So any real write wins against it. Pure.
+ * the last write if a column of the row has that time. So any real write wins against such a version. Pure.
  *
- * This needs no locks on rows. A concurrent write either has its version already, or waits for the version that is
- * inserted here and then dominates it. In both cases, the version inserted here belongs to the row as this statement's
- * snapshot shows it.
+ * The statements need no locks on rows. A concurrent write either has its version already, or waits for the version
+ * that is inserted here and then supersedes it. In both cases, the version inserted here belongs to the row as this
+ * statement's snapshot shows it.
  */
 import { quoteName, quoteTable, quoteText } from '../postgres/identifier.ts';
 import type { CollectionTable } from './definition.ts';
@@ -44,9 +44,9 @@ const versionKeys = (table: CollectionTable, prefix = ''): string => keyColumnsS
 const targetOf = (table: CollectionTable): string => quoteTable({ schema: table.schema, name: table.table });
 
 /**
- * Gives versions to those rows of `source` that have none. `source` has the alias t and the table's columns. `fresh`
- * contains the rows with their new dots, `inserted` the keys that got them. With `isKept`, the versions are not sent to
- * other nodes.
+ * Gives versions to those rows of `source` that have none. `source` has the alias t and the table's columns. The CTE
+ * `fresh` contains the rows with their new dots. The CTE `inserted` contains the keys that got a version. With
+ * `isKept`, the versions are not sent to other nodes.
  */
 export const stampCtes = (table: StampedTable, source: string, { more = '', isKept = false } = {}): string =>
   `fresh as materialized (
@@ -63,8 +63,8 @@ export const stampCtes = (table: StampedTable, source: string, { more = '', isKe
    )`;
 
 /**
- * The next rows in key order. Parameters: if `after` is set, the texts of the key after which they start; then the
- * number of rows.
+ * The next rows in key order. If `after` is set, the first parameters are the texts of the key after which the rows
+ * start. The last parameter is the number of rows.
  */
 export function nextRowsSql(table: CollectionTable, after: boolean): string {
   const place = table.key.map(({ type }, at) => `$${at + 1}::text::${type}`).join(', ');
@@ -150,11 +150,11 @@ export const keepHereSql = (table: CollectionTable): string =>
 
 /**
  * Versions in key order with the hashes of their rows, as input for `adoptSql` on another node. The first parameter is
- * the number of that node, the others are as in nextRowsSql.
+ * the node number of that other node. The remaining parameters are as in nextRowsSql.
  *
  * A version's clock covers all earlier writes under the same node number. So if the other node was the last to write a
- * key, its replacement row must get a dot of this node. With a dot of the other node, that row would look like a later
- * version of the old row, and no node would keep the old row.
+ * key, the row in its replacement table must get a dot of this node. With a dot of the other node, the new row would
+ * look like a later version of the old row, and no node would keep the old row.
  */
 export function versionsToAdoptSql(
   table: CollectionTable,
@@ -177,11 +177,12 @@ export function versionsToAdoptSql(
 }
 
 /**
- * For a table that replaced the collection's table on this node. $1 the result of versionsToAdoptSql on another node.
+ * Gives versions to the rows of a table that has replaced the collection's table on this node. $1 the result of
+ * versionsToAdoptSql on another node.
  * - Rows that are equal on both nodes get the version from the other node.
- * - Rows whose key is deleted there get a version that has seen the deletion, so they stay.
- * - Rows that differ get a version that competes with the other one. It loses if the table has no column with the time
- *   of the last write.
+ * - Rows whose key is deleted on the other node get a version that has seen the deletion, so they stay.
+ * - Rows that differ get a new version that conflicts with the other node's version. The new version loses if the table
+ *   has no column with the time of the last write.
  *
  * Returns one row for each key that got a version.
  */

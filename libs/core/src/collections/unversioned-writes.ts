@@ -1,19 +1,19 @@
 /**
  * Rows that were written while the triggers of their table were off, as bulk loaders do. They have no versions, so they
- * are not sent to other nodes. The reader of the WAL records such writes. A deep verification that leaves no
- * differences clears the record. Pure.
+ * are not sent to other nodes. The reader of the WAL records such writes. The record is cleared when a later deep
+ * verification ends without differences between the nodes. Pure.
  */
 import { actions, advise } from '../platform/errors/actions.ts';
 
-/** $1 collections, $2 when the rows were committed. */
+/** Records that rows were written without versions. $1 the collections, $2 when the rows were committed. */
 export const noteUnversionedSql = `update pgquorum.collection c
   set unversioned_at = greatest(c.unversioned_at, $2::timestamptz) where c.name = any($1::text[])`;
 
-/** $1 the collection, $2 when the verification began. */
+/** Records a verification that has ended without differences. $1 the collection, $2 when the verification began. */
 export const noteComparedSql = `update pgquorum.collection c set compared_at = greatest(c.compared_at, $2::timestamptz)
   where c.name = $1`;
 
-/** Names of the collections with such writes, as one JSON value. */
+/** Names of the collections with unversioned writes since their last verification, as one JSON value. */
 export const unversionedWritesSql = `(select coalesce(json_agg(c.name order by c.name), '[]') from pgquorum.collection c
   where c.unversioned_at >= coalesce(c.compared_at, '-infinity'))`;
 

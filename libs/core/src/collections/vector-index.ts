@@ -1,12 +1,14 @@
 /**
  * The objects of the asynchronous vector index, as SQL text (docs/internals/vector-index.md). Pure.
  *
- * An entry is the key of a row and a code: its vector, possibly quantized. The triggers append entries to a table
- * called the tail. The replicator moves them into the graph, a table with an HNSW index. No entry of the graph is ever
- * updated or deleted: a new generation replaces the whole index. So vacuum has nothing to do in a graph.
+ * An entry is the key of a row and a code. The code is the row's vector, possibly quantized. The triggers append
+ * entries to a table called the tail. The replicator moves them into the graph, a table with an HNSW index. No entry of
+ * the graph is ever updated or deleted: a new generation replaces the whole index. So vacuum has nothing to do in a
+ * graph.
  *
  * Invariant: in every snapshot in which a generation is building or ready, each row that has a vector has an entry with
- * its present code, either in the graph's table or in the tail beyond the watermark.
+ * its present code, either in the graph's table or in the tail beyond the watermark, the position up to which the tail
+ * has been moved into the graph.
  */
 import {
   quoteNameInBody,
@@ -64,7 +66,9 @@ export function codeBytes(vectors: Vectors, quantization: Quantization): number 
   return bytes[indexedAs(vectors, quantization).vectorType];
 }
 
-/** The number of binary codes that a search needs as candidates grows with this power of the row count. */
+/**
+ * With binary quantization, the number of candidates that a search needs grows with the row count raised to this power.
+ */
 export const candidatesPower = 0.25;
 
 const halfMax = 65_504;
@@ -96,15 +100,19 @@ export const fetchedSql = ({ vectorType, dimension }: Vectors, column: string): 
   vectorType === 'bit' ? column : `public.${vectorType}(${column}, ${dimension}, true)`;
 
 /**
- * The HNSW index gets only this many copies of one code. More of them would link only to each other, and a search that
- * reached one could not get out again. The last indexed copy represents all later ones.
+ * The HNSW index gets only this many copies of one code. With more, the copies would link only to each other, and a
+ * search that reached one could not get out again. A search that finds the last indexed copy also returns the copies
+ * that are not indexed.
  */
 const copiesMax = 10;
 
 /** SQL: the predicate of the partial HNSW index. It leaves out further copies of a code. */
 export const isLinkedSql = `copy <= ${copiesMax}`;
 
-/** SQL: adds the entries that a query returns to the graph's table. Concurrent writers may repeat a `copy` number. */
+/**
+ * SQL: adds the entries that a query returns to the graph's table. `copy` numbers the entries that have the same code.
+ * Concurrent writers may use a number twice.
+ */
 export function intoGraphSql(number: number, keyLength: number, entries: string): string {
   const [graph, entry] = [graphTable(number), entryColumnsSql(keyLength)];
   return `insert into ${graph} (${entry}, digest, copy)
@@ -154,8 +162,8 @@ export function createGenerationSql(
     `create function ${digestFunction(number)}(${codeType}) returns bigint language sql immutable parallel safe
       as 'select pg_catalog.hash_array_extended(array[${send}($1)], 0)'`,
     // Postgres inlines this function, and merges the sorted results of the graph and the tail. So a caller reads only
-    // as much of the graph as it needs. Without the last limit, far entries of the tail would follow the last one that
-    // was read from the graph.
+    // as much of the graph as it needs. The outer limit is needed: without it, distant entries of the tail would be
+    // returned after the last entry from the graph.
     `create function ${nearestFunction(number)}(near ${vectorType}, wanted integer) returns table (${columns})
       language sql stable as ${quoteText(
         `select ${entry} from (${ofGraph}

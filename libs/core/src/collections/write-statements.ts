@@ -1,4 +1,7 @@
-/** The SQL of the gateway's writes. Only text: every value is bound. Pure. */
+/**
+ * The SQL of the gateway's writes. This file only builds the texts of statements: all values are bound as parameters.
+ * Pure.
+ */
 import { createHash } from 'node:crypto';
 import {
   castSql,
@@ -131,8 +134,8 @@ const versionsSql = (table: CollectionTable): string =>
 
 /**
  * Like versionsStatement, but refuses the commit if this transaction wrote fewer versions than rows, or began after the
- * time $2, in ms. The gateway can therefore send the commit without waiting for this result. `confirmedSql` is a
- * condition on pgquorum.node, as `n`.
+ * time $2 (in ms since 1970). The gateway can therefore send the commit without waiting for this result. `confirmedSql`
+ * tests whether the database was confirmed since its server started, with `n` as the row of pgquorum.node.
  */
 const provenVersions = (table: CollectionTable, rows: string, confirmedSql: string): NamedStatement =>
   statement(
@@ -156,8 +159,8 @@ export const deletedVersionsStatement = (table: CollectionTable, confirmedSql: s
   );
 
 /**
- * Refuses the commit, and returns a row, if one of the requests was executed before: it has written its key, or has a
- * record of leaving a key unchanged. $2 requests, $3 keys.
+ * Refuses the commit, and returns a row, if one of the requests was executed before: the request has written its key,
+ * or a record says that it has left a key unchanged. $2 requests, $3 keys.
  */
 export const newRequestsStatement = (): NamedStatement =>
   statement(
@@ -167,7 +170,7 @@ export const newRequestsStatement = (): NamedStatement =>
      ) or exists (select from pgquorum.request_record r where r.request = any($2::uuid[]))`,
   );
 
-/** The ranks of keys, tombstones included. */
+/** The rank of each key's embedding model, also for deleted keys. */
 export const ranksStatement = (table: CollectionTable): NamedStatement =>
   statement(
     `select ${idSql(inVersions(table), 'v')} as id, v.rank
@@ -175,8 +178,9 @@ export const ranksStatement = (table: CollectionTable): NamedStatement =>
   );
 
 /**
- * Selects what a request has written to these keys on this node, with the version if that is still the current one.
- * Operations on CRDT fields are stored with hlc 0. The keys that the request has left unchanged come first.
+ * Selects what a request has written to these keys on this node, with the version if that is still the current one. In
+ * pgquorum.request, a row with hlc 0 stands for an operation on CRDT fields. The keys that the request has left
+ * unchanged come first.
  */
 export const requestStatement = (
   table: CollectionTable,

@@ -2,15 +2,15 @@
  * The leases of shards. Pure.
  *
  * In a leased collection, the node that holds the lease of a shard takes all its writes. Other collections have
- * transaction leases: the node that holds such a lease runs the transactions with locking reads, and other writes go
- * anywhere.
+ * transaction leases: the node that holds such a lease runs the transactions with locking reads, and all other writes
+ * may go to any node.
  */
 
 export const shardLeasePrefix = 'pgquorum:shard:';
 
 interface Named {
   readonly name: string;
-  /** A later collection of the same name has other leases. */
+  /** The collection's epoch. It is part of the lease names, so a later collection of the same name has other leases. */
   readonly epoch: number;
 }
 
@@ -20,7 +20,8 @@ export const shardLease = (collection: Named, shard: number): string =>
   `${shardLeasesOf(collection)}${shard}`;
 
 /**
- * All collections without a replication factor share one transaction lease, so a transaction on them needs one node.
+ * All collections without a replication factor share one transaction lease, so one node can run a transaction that
+ * spans several of them.
  */
 export const sharedTransactions: Named = { name: 'transactions.shared', epoch: 0 };
 export const transactionsPrefix = 'transactions/';
@@ -33,7 +34,7 @@ export const transactionGroup = ({ name, epoch, definition }: Placed): Named =>
     ? sharedTransactions
     : { name: transactionsPrefix + name, epoch };
 
-/** The number of the lease of a shard in its `transactionGroup`. */
+/** The shard number in the name of a shard's transaction lease. It is 0 for collections that share one lease. */
 export const transactionShard = (collection: Placed, shard: number): number =>
   transactionGroup(collection) === sharedTransactions ? 0 : shard;
 
@@ -50,7 +51,10 @@ export const groupText = ({ name, epoch }: Named): string => `${name} ${epoch}`;
 
 export interface ShardWriter {
   readonly node: string;
-  /** The writer generation: since this epoch, every hand-over of the shard was orderly and included all its writes. */
+  /**
+   * The lease epoch at which the writer generation began. Since then, every hand-over of the shard was orderly and
+   * included all its writes.
+   */
   readonly generation: number;
 }
 
@@ -74,7 +78,7 @@ export const writersSql = `(select jsonb_build_object('index', t.lease_index, 'b
   from pgquorum.topology t, pgquorum.reconciled o
   where o.collection = c.name and c.definition ->> 'writes' = 'leased')`;
 
-/** Undefined unless the collection is leased. */
+/** The writer generation of a shard. Undefined unless the collection is leased. */
 export const generationOf = (
   { writers }: { readonly writers?: Writers },
   { shard }: { readonly shard: number },

@@ -1,4 +1,4 @@
-/** What health/ offers to the other rooms and to the applications. Nothing here talks to a server. */
+/** What health/ offers to the other modules and to the applications. Nothing here talks to a server. */
 export {
   historyView,
   leaderView,

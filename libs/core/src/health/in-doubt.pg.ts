@@ -1,4 +1,6 @@
-/** Lists the transactions in doubt for an operator. It reads more about them than status does. */
+/**
+ * Lists the transactions in doubt for an operator. Unlike status, it lists up to 200 per node, with their collections.
+ */
 import { askUp } from '../cluster/transactions/door.pg.ts';
 import type { Nodes } from '../cluster/nodes/door.pg.ts';
 import { whyInDoubt } from './problems/transaction-problems.ts';

@@ -29,7 +29,7 @@ const keptDefaultMs = 250;
  * each sample period (traffic/samples.ts).
  */
 const idleTimes = 4.7;
-/** How long readiness waits for all nodes. Load balancers often wait for only a second. */
+/** How long the readiness check waits for all nodes to answer. Load balancers often wait for only a second. */
 const readinessPatienceMs = 250;
 
 export interface NodeView {
@@ -65,7 +65,7 @@ export class StatusBoard {
   #answered: NodeReport[] = [];
   readonly #examiner: Examiner;
   readonly #readers = new WeakMap<Node, FactsReader>();
-  /** The last reading shows that nobody writes, and that all is well. */
+  /** True if the last reading shows no new writes, and all edges active without lag. */
   #isUnchanged = false;
   /** `untilMs` is infinite while the answer is being computed. */
   #health: { readonly answer: Promise<Health>; untilMs: number } | null = null;
@@ -97,7 +97,7 @@ export class StatusBoard {
 
   /**
    * Why this process cannot serve; empty if it can. Never returns a cached "not ready". Waits for a slow node only if
-   * no other node is enough for readiness.
+   * the nodes that have answered are not enough to be ready.
    */
   async notReady(): Promise<string[]> {
     const kept = this.#kept;

@@ -1,6 +1,6 @@
 /**
- * The jobs of one node, as rows. A running job belongs to the holder of its advisory lock (run-job.pg.ts). Anyone may
- * cancel it.
+ * Stores and reads the jobs of one node, in pgquorum.job. A running job belongs to the holder of its advisory lock
+ * (run-job.pg.ts). Cancelling a job does not need that lock.
  */
 import type pg from 'pg';
 import { PgquorumError } from '../platform/errors/error.ts';
@@ -20,7 +20,9 @@ export const jobColumns = `j.id, j.kind, j.arguments, j.state, j.cancel_requeste
   j.progress - 'furthest' as progress, j.result, j.error, j.failures,
   ${time('created_at')} as "createdAt", ${time('updated_at')} as "updatedAt"`;
 
-/** Starts a job. The node of `client` becomes its home. Without an `id`, it gets a random one. */
+/**
+ * Starts a job. The node of `client` stores the job, and is called its home. Without `id`, the job gets a random id.
+ */
 export async function startJob(
   client: Client,
   { kind, arguments: given, unit, secret, rollsBack }: JobRequest,
@@ -46,7 +48,7 @@ export async function readJob(client: Client, id: string): Promise<Job | null> {
   return rows[0] ?? null;
 }
 
-/** Newest first. Returns one job more than the limit if there are more. */
+/** Lists jobs, newest first. Returns up to `limit` + 1 jobs, so that the caller sees whether another page follows. */
 export async function listJobs(client: Client, query: JobQuery): Promise<Job[]> {
   const { state, kind, after, limit } = query;
   const { rows } = await client.query<Job>(

@@ -39,9 +39,9 @@ export interface JobProgress {
 /** The types of one kind of job. All values are stored as JSON. */
 export interface JobTypes {
   readonly arguments: unknown;
-  /** The part of the arguments that nobody may see. It is deleted when the job has ended. */
+  /** The part of the arguments that is never shown to users. It is deleted when the job has ended. */
   readonly secret?: unknown;
-  /** The things that the progress counts. */
+  /** What the progress counts, such as `keys` or `steps`. */
   readonly unit: string;
   readonly checkpoint: unknown;
   readonly result: unknown;
@@ -54,7 +54,7 @@ export interface JobRequest {
   readonly arguments: unknown;
   readonly unit?: string;
   readonly secret?: unknown;
-  /** After a cancellation, the job runs again to undo what it has done (JobHandle.isRollback). */
+  /** If true, a cancelled job runs again to undo what it has done (JobHandle.isRollback). */
   readonly rollsBack?: boolean;
 }
 
@@ -68,7 +68,10 @@ export interface JobDefinition<T extends JobTypes> {
   runBy(work: JobWork<T>): JobWorks;
 }
 
-/** Stored values are not checked again: only `request` and the job's own work write them, and both are typed. */
+/**
+ * Defines a kind of job. Its stored JSON values are not validated when they are read: only `request` and the job's own
+ * work write them, and both are typed.
+ */
 export function defineJob<T extends JobTypes>(definition: {
   readonly kind: string;
   readonly unit: T['unit'];
@@ -103,8 +106,8 @@ export interface JobHandle<T extends JobTypes = JobTypes> {
    */
   readonly signal: AbortSignal;
   /**
-   * The job was cancelled, and now runs to undo what it has done. This only happens to jobs that are defined with
-   * `rollsBack`. In such a run, the signal does not abort because of the cancellation.
+   * True if the job was cancelled, and now runs to undo what it has done. This only happens to jobs that are defined
+   * with `rollsBack`. In such a run, the signal does not abort because of the cancellation.
    */
   readonly isRollback: boolean;
   /**
@@ -162,7 +165,7 @@ export interface JobView {
   readonly kind: string;
   readonly state: JobState;
   readonly progress: JobProgress;
-  /** The node on which it was started. */
+  /** The node on which the job was started. */
   readonly home: string;
   readonly arguments: unknown;
   readonly cancelRequested?: true;
@@ -200,7 +203,7 @@ export const acceptedJob = ({ id, state, progress }: Pick<JobView, 'id' | 'state
 export const isFinished = (state: JobState): boolean =>
   state === 'done' || state === 'failed' || state === 'cancelled';
 
-/** The pause after this many failures in a row. */
+/** How long a job waits before its next run, after `failures` failures in a row. */
 export const retryPauseMs = (failures: number): number =>
   backoffMs({ firstMs: 500, maxMs: 60_000 }, failures - 1);
 
@@ -264,6 +267,9 @@ export function mergePages(
 export const jobWaits = (detail: string, cause?: unknown): PgquorumError =>
   new PgquorumError('not_ready', detail, { cause, extra: { waits: true } });
 
-/** Whether the job will fail with this error, and not run again. Nobody rolls back a job that has failed. */
+/**
+ * Whether the job will fail with this error, and not run again. A failed job gets no rollback run, so the caller must
+ * clean up before it throws.
+ */
 export const endsJob = (cause: unknown, { signal }: { readonly signal: AbortSignal }): boolean =>
   !signal.aborted && isPgquorumError(cause) && !cause.entry.retry;

@@ -2,7 +2,7 @@
  * Runs one job once. The run holds the job's advisory lock on a connection of its own. If the runner dies, the
  * connection ends, the server releases the lock, and another runner continues from the checkpoint. The run writes
  * everything about the job through this connection, so a runner that has lost the lock cannot write any more.
- * Invariant: only the holder of the lock changes the state `running` of a job.
+ * Invariant: only the holder of the lock moves a job into or out of the state `running`.
  */
 import type pg from 'pg';
 import { isPgquorumError, PgquorumError } from '../platform/errors/error.ts';
@@ -30,8 +30,8 @@ const endWithinMs = 10_000;
 /** How long a job may go on failing with temporary errors, without any progress. */
 const retryForMs = 3_600_000;
 /**
- * The pause of a job that waits for something, for example for a node to come back. It is short, but long enough for
- * other jobs to run in the meantime.
+ * The pause before a waiting job runs again. A job may wait for a node to come back, for example. The pause is short,
+ * but long enough for other jobs to run in the meantime.
  */
 const waitMs = 5000;
 /** A job fails when more than this many runners have died while running it, without any progress. */
@@ -82,7 +82,7 @@ export async function runJob(options: RunOptions, stop: AbortSignal): Promise<vo
   });
 }
 
-/** Takes the job, under its lock. A job in state `running` has lost its last runner. */
+/** Claims the job; the caller holds its lock. If the job is already in state `running`, its last runner has died. */
 async function claim(client: pg.Client, id: string): Promise<Claimed | null> {
   const { rows } = await client.query<Claimed>(
     `update pgquorum.job j set updated_at = clock_timestamp(), deaths = j.deaths + (j.state = 'running')::integer,
@@ -194,7 +194,7 @@ class JobRun {
     return Promise.race([working, this.#leftBehind.promise]);
   }
 
-  /** Races with cancel: whoever updates the row first wins. */
+  /** Makes the job refuse later cancellations. Races with `cancelJob`: whoever updates the row first wins. */
   async #refuseCancel(): Promise<void> {
     this.#abort.signal.throwIfAborted();
     const refused = await this.#client.query(
@@ -252,7 +252,8 @@ class JobRun {
         : this.#write(`state = 'done', error = null, result = $2::jsonb`, [
             JSON.stringify(outcome.result ?? null),
           ]);
-    // A job that must undo its work runs once more. The work may have noticed the cancellation before the runner.
+    // A cancelled job that must undo its work goes back to `waiting`, to run once more. Check the job's row too,
+    // because the work may have noticed the cancellation before the runner did.
     if (this.#ending === 'cancelled' || (!this.#claimed.isRollback && (await this.#isCancelled())))
       return this.#write(
         `state = case when j.on_cancel = 'rollback' then 'waiting' else 'cancelled' end, error = null`,

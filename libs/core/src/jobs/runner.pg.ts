@@ -1,7 +1,7 @@
 /**
- * Runs the jobs of one node, a limited number at a time. Any number of runners may do this, because the lock of each
- * job has one holder (run-job.pg.ts). A frozen holder keeps its lock. So each runner also watches the jobs of other
- * runners, and ends the session of a holder that has fallen silent.
+ * Runs the jobs of one node, a limited number at a time. Any number of runners may serve the same node, because the
+ * lock of each job has one holder (run-job.pg.ts). A frozen holder keeps its lock. So each runner also watches the jobs
+ * of other runners, and ends the session of a holder that has fallen silent.
  */
 import type pg from 'pg';
 import type { Logger } from '../platform/observability/logger.ts';
@@ -16,7 +16,10 @@ import { runJob } from './run-job.pg.ts';
 
 const candidatesMax = 200;
 const openJobsSql = `exists (select from pgquorum.job j where j.state in ('waiting', 'running'))`;
-/** A holder counts as frozen after this many polls without a statement. A live one sends one for each poll. */
+/**
+ * The holder of a job's lock counts as frozen if it sends no statement during this many polls. A live holder regularly
+ * queries whether its job was cancelled.
+ */
 const silentPollsMax = 20;
 const watchedMax = 50;
 const servedMax = 1000;
@@ -30,8 +33,8 @@ export interface RunnerOptions {
   readonly works: JobWorks;
   readonly atOnceMax: number;
   /**
-   * Kinds of jobs for which other jobs may wait. They have a limit of their own, because the waiting jobs still count
-   * against `atOnceMax`.
+   * Kinds of jobs for which other jobs may wait. They have a limit of their own, because the jobs that wait for them
+   * could otherwise use up `atOnceMax` and block them.
    */
   readonly awaited?: readonly string[];
   /**
@@ -60,7 +63,7 @@ export async function runJobs(options: RunnerOptions, schedule: Schedule): Promi
   const ending = AbortSignal.any([schedule.signal, stop.signal]);
   const running = new Map<string, Promise<void>>();
   const others = new OthersJobs(options);
-  /** The callers whose jobs have run, the most recent at the end. */
+  /** The callers whose jobs have run, the most recent at the end. `findJobs` prefers the jobs of other callers. */
   let served: string[] = [];
   try {
     await every(schedule, async () => {
@@ -130,7 +133,8 @@ interface Group {
  * Finds jobs that are due and that nobody runs: waiting jobs, and jobs in state `running` whose lock is free. The locks
  * that this query takes are released at its end.
  *
- * Callers are served round-robin, so that nobody waits behind all jobs of another. A job's secret names its `caller`.
+ * Callers are served round-robin, so that nobody waits behind all jobs of another caller. The field `caller` in a job's
+ * secret says who started the job.
  */
 async function findJobs(
   client: pg.Client,

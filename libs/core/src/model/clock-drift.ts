@@ -1,7 +1,7 @@
 /**
  * How much the clocks of the nodes differ. A sample compares a node's clock with the monotonic clock of this process,
  * in the middle of a round trip. So its error is at most half the round trip. Differences are reported, but never
- * change how writes are merged: a write wins against what it has seen, whatever the clocks say. Pure.
+ * change how writes are merged: a write wins against every version that it has seen, whatever the clocks say. Pure.
  */
 
 /** The node's clock minus the observer's clock, in ms. Only the differences between nodes have a meaning. */

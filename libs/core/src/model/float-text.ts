@@ -29,8 +29,8 @@ function bitsOf(type: FloatType, value: number): bigint {
 const powerOf = (base: bigint, power: number): bigint => base ** BigInt(Math.max(0, power));
 
 /**
- * Finds the shortest decimals that are nearer to the value than to any other float. Returns the nearest of them, as
- * `digits * 10^power`.
+ * Finds the decimal numbers with the fewest digits that are nearer to `value` than to any other float. Returns the one
+ * that is nearest to `value`, as `digits * 10^power`.
  */
 function shortest(type: FloatType, value: number): { digits: string; power: number } {
   const { fractionBits, bias } = formats[type];

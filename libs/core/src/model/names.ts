@@ -1,6 +1,6 @@
 /**
- * Names of objects that belong to a whole server. They contain the name of the cluster, because a server may have
- * databases of several clusters. Pure.
+ * Names of publications, slots, replication origins and Kafka topics. Names that are global to a server contain the
+ * name of the cluster, because a server may have databases of several clusters. Pure.
  */
 import type { NodeNumber } from './clocks/dot.ts';
 
@@ -39,7 +39,10 @@ export const logSlot = (cluster: string, origin: NodeNumber): string => `${slotP
 export const anchorSlot = (cluster: string, origin: NodeNumber): string =>
   `${slotPrefix(cluster)}${origin}_changes`;
 
-/** A temporary slot for one reader. `suffix` is in hex. The name has at most 63 characters for every cluster name. */
+/**
+ * A temporary slot on `origin` for one reader of its changes. `suffix` is in hex. The name has at most 63 characters
+ * for every cluster name.
+ */
 export const followSlot = (cluster: string, origin: NodeNumber, suffix: string): string =>
   `${slotPrefix(cluster)}${origin}_f_${suffix}`;
 
@@ -53,13 +56,13 @@ export const archiveSlotPattern = '^pgquorum_.+_[0-9]+_a_[0-9a-f]+$';
 export const topicName = (cluster: string, originName: string): string => `pgquorum.${cluster}.${originName}`;
 
 /**
- * A second topic with the same changes in another format, for consumers outside the cluster. Names of nodes contain no
- * dots.
+ * A second topic with the same changes in another format, for consumers outside the cluster. Node names contain no `.`,
+ * so this name cannot collide with the topic of another node.
  */
 export const formatTopicName = (cluster: string, originName: string, format: string): string =>
   `${topicName(cluster, originName)}.${format}`;
 
 export type LogKind = 'wal' | 'kafka';
 
-/** The prefix of the names of a node's replication origins. A number follows. */
+/** The prefix of the names of a node's replication origins. The full name ends with a number. */
 export const originPrefix = (cluster: string, node: string): string => `pgquorum_${cluster}/${node}/`;

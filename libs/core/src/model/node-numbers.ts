@@ -5,15 +5,18 @@ import type { NodeNumber } from './clocks/dot.ts';
 export interface FoundNode {
   readonly name: string;
   readonly number: NodeNumber;
-  /** The number that the node takes after its server was restored or promoted. Null if it has none yet. */
+  /**
+   * The number that the node takes after its server was restored or promoted. Null if the node has no spare number yet.
+   */
   readonly spare: NodeNumber | null;
 }
 
 type Numbers = Omit<FoundNode, 'name'>;
 
 /**
- * Gives the initial nodes of a cluster their numbers and spare numbers, in the order of the list. A node keeps the
- * numbers that it got in an attempt that was interrupted. Nodes that join later get their numbers from the topology.
+ * Gives the initial nodes of a cluster their numbers and spare numbers, in the order of the list. If an earlier
+ * initialization was interrupted, a node keeps the numbers that it got then. Nodes that join later get their numbers
+ * from the topology.
  */
 export function assignNumbers(known: readonly (Numbers | null)[]): Numbers[] {
   const given = known.flatMap((one) =>

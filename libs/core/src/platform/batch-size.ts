@@ -27,7 +27,8 @@ export class BatchSize {
   }
 
   /**
-   * Runs a batch, and chooses the next size by its time. Pass `keys` if the batch has fewer keys than the current size.
+   * Runs a batch, and chooses the next size by how long the batch took. Pass `keys` if the batch has fewer keys than
+   * the current size.
    */
   async run<T>(batch: (keys: number) => Promise<T>, keys = this.#keys): Promise<T> {
     const { first, max, aimMs } = this.#limits;

@@ -1,12 +1,15 @@
 /**
- * Makes the regular work of a process, and of all processes on a machine, begin at the same moments. This saves
+ * Makes the periodic work of a process, and of all processes on a machine, begin at the same moments. This saves
  * wake-ups: a statement for which the process wakes up alone costs four times as much processor time as one of twenty
- * that are sent together (bench/README.md). An idle cluster does only such regular work. Pure.
+ * that are sent together (bench/README.md). An idle cluster does only periodic work. Pure.
  */
 
 /** Rounds begin at multiples of this time. Work with a shorter interval is not aligned. */
 const stepMs = 500;
-/** A timer may fire this much too early. That must not cause a second round at the same moment. */
+/**
+ * A timer may fire this much too early. This margin keeps the next round from being scheduled for the same moment
+ * again.
+ */
 const earlyMs = 20;
 
 /**

@@ -10,7 +10,7 @@ export interface Schedule {
   /** The time from the start of a round to the start of the next one, if rounds are short (common-moment.ts). */
   readonly everyMs: number;
   readonly signal: AbortSignal;
-  /** Called when a round has succeeded, or when another process does the work. */
+  /** Reports that the loop is healthy. Called when a round has succeeded, or when another process does the work. */
   readonly healthy?: (() => void) | undefined;
 }
 
@@ -20,8 +20,8 @@ export const pauseTogether = (ms: number, signal: AbortSignal | undefined): Prom
 
 /**
  * Runs rounds until the signal aborts. A round may return the pause before the next one, in ms. If a round fails, the
- * loop rejects, because its connections may have failed. Its caller logs the error, waits, and starts the loop again
- * (apps/replicator/src/supervisor.ts).
+ * loop rejects, because the loop's connections may be broken. The caller logs the error, waits, and starts the loop
+ * again (apps/replicator/src/supervisor.ts).
  */
 export async function every(
   { everyMs, signal, healthy }: Schedule,
@@ -37,21 +37,24 @@ export async function every(
 /** How long to pause between attempts, and when to give up. The first attempt is always made. */
 export interface Patience {
   /**
-   * The pause between attempts. A function gets the number of earlier pauses, for `backoffMs`, and may add jitter with
-   * `jittered`.
+   * The pause between attempts. If this is a function, it gets the number of earlier pauses, as `backoffMs` needs it,
+   * and may add jitter with `jittered`.
    */
   readonly everyMs: number | ((pauses: number) => number);
   /** The most attempts, including the first. */
   readonly attempts?: number;
-  /** Gives up when an attempt fails after this time. */
+  /** The loop gives up when an attempt fails later than this time after the first attempt began. */
   readonly withinMs?: number;
   /** The deadline of a request. No attempt begins after it, and no pause lasts beyond it. Its signal acts as `stop`. */
   readonly deadline?: { readonly atMs: number; readonly signal?: AbortSignal };
-  /** The time that an attempt needs. If a pause would leave no more than this until `deadline`, gives up at once. */
+  /**
+   * The time that an attempt needs. If no more than this time would be left until `deadline` after a pause, the loop
+   * gives up at once.
+   */
   readonly reserveMs?: number;
-  /** Gives up when this aborts. */
+  /** If this signal aborts, the loop gives up with the result or the error of its last attempt. */
   readonly stop?: AbortSignal | undefined;
-  /** If this aborts, the pause rejects with an AbortError. */
+  /** If this signal aborts, the loop rejects with an AbortError in its pause, unlike with `stop`. */
   readonly signal?: AbortSignal | undefined;
 }
 
@@ -69,7 +72,7 @@ function nextPauseMs(limits: Limits, pauses: number, beganMs: number): number | 
 const isOver = ({ deadline, stop = deadline?.signal }: Limits): boolean =>
   stop?.aborted === true || monotonicMs() >= (deadline?.atMs ?? Infinity);
 
-/** Returns false if no attempt may follow. */
+/** Pauses for `ms`. Returns false if no further attempt may follow: the deadline has passed, or `stop` has aborted. */
 async function pauseWithin(limits: Limits, ms: number): Promise<boolean> {
   const { signal, deadline, stop = deadline?.signal } = limits;
   await (signal === undefined ? pause(ms, stop) : sleep(ms, signal));

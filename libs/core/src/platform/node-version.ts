@@ -1,6 +1,6 @@
 /**
- * Checks the version of Node.js. A program that is started by hand may get a version that is too old, and would end
- * with a syntax error.
+ * Checks the version of Node.js. A program that is started without npx may run on a version that is too old. Without
+ * this check, it would fail with a syntax error.
  */
 
 const needed = [22, 15] as const;

@@ -23,7 +23,7 @@ export interface Timer extends Disposable {
 
 /** Takes the place of the clocks, the timers and the random numbers of the process. */
 export interface Simulated {
-  /** Both the monotonic and the wall clock. */
+  /** The simulated time, for both the monotonic clock and the wall clock. */
   readonly nowMs: number;
   setTimer(work: () => void, ms: number): Timer;
   random(): number;
@@ -110,7 +110,7 @@ export function setSpeed(factor: number): number {
 
 /**
  * Uses simulated time until the result is disposed of. Other work of the process may continue in real time, so `find`
- * says for each call whether it belongs to the simulation. Repeating timers, timeout signals and ids stay real.
+ * says for each call whether it belongs to the simulation. Repeating timers and timeout signals still use real time.
  */
 export function simulate(find: Simulation): Disposable {
   simulated = find;

@@ -1,6 +1,6 @@
 /**
- * Like Promise.all, but waits until every promise has ended. Nothing may still be running when a transaction is rolled
- * back or a connection closed.
+ * Like Promise.all, but waits until every promise has ended. Callers need this because no statement may still be
+ * running when a transaction is rolled back or a connection closed.
  */
 
 type Results<T extends readonly unknown[]> = { -readonly [K in keyof T]: Awaited<T[K]> };

@@ -3,7 +3,7 @@
  * prepared statement serves every batch size, and vectors are not converted to text, which is five times slower. Pure.
  */
 const headerBytes = 20;
-/** An empty array has no dimensions. Postgres itself sends it so. */
+/** The header of an empty array is shorter, because the array has no dimensions. Postgres sends it in the same way. */
 const emptyBytes = 12;
 
 function header(target: Buffer, start: number, elementOid: number, count: number, hasNull: boolean): number {

@@ -10,7 +10,10 @@ import { byCondition, classifySqlState, hasCondition, sqlStateOf, type Condition
 export type ErrorKind =
   /** The driver has lost this connection, or could not open it. A commit that was sent may have taken effect. */
   | 'connection-lost'
-  /** pgquorum has found that a node does not answer. The current connection may lead to another node, and be intact. */
+  /**
+   * pgquorum has found that a node does not answer. The caller's own connection may be to another node, and may still
+   * work.
+   */
   | 'unreachable'
   /** The node answers, but cannot write: it is read-only, its disk is full, or its commits hang. */
   | 'unwritable'
@@ -20,13 +23,13 @@ export type ErrorKind =
   | 'lock-timeout'
   /** A deadlock or a serialization failure. The transaction was rolled back, and can be repeated at once. */
   | 'deadlock'
-  /** The node does not hold or write the shard, or has another epoch of the shard map. */
+  /** The node does not hold the shard, is not the shard's writer, or has another epoch of the shard map. */
   | 'stale-map'
   /** The statement was built for another definition of the table, or the table is gone. */
   | 'stale-definition'
   /** The node cannot tell whether a lease is held. Another node may know. */
   | 'stale-leases'
-  /** A write has named an older embedding model than its key already has. */
+  /** A write names an older embedding model than the model of the row that it would replace. */
   | 'later-model'
   | 'other';
 
@@ -125,7 +128,7 @@ export const isUnreachable = (error: unknown): boolean => isKind(error, 'connect
 export const isOutOfService = (error: unknown): boolean =>
   isKind(error, 'connection-lost', 'unreachable', 'unwritable');
 
-/** The problem may affect only this node, so a request should ask the next one. */
+/** The problem may affect only this node, so a request should try another node. */
 export const isNodeFailure = (error: unknown): boolean =>
   isKind(error, 'connection-lost', 'unreachable', 'unwritable', 'node-unfit');
 
@@ -140,7 +143,7 @@ export const isStatementError = (error: unknown): boolean =>
 export const isDatabaseError = (error: unknown): boolean =>
   sqlStateOf(error) !== null || isUnreachable(error);
 
-/** The error may go away by itself, according to the registry of codes or the table of SQLSTATEs. */
+/** The error may go away by itself, according to errors/codes.ts or sqlstate.ts. */
 export const isTemporary = (error: unknown): boolean =>
   hasRetryCode(error) || isConnectionError(error) || classifySqlState(sqlStateOf(error) ?? '') === 'retry';
 

@@ -6,7 +6,7 @@ import type { FoundNode } from '../model/node-numbers.ts';
 export interface ExpectedNode {
   readonly cluster: string;
   readonly name: string;
-  /** Numbers of removed nodes that had this name. */
+  /** The node numbers of removed nodes that had this name. A database with one of these numbers is refused. */
   readonly removed: readonly number[];
 }
 
@@ -25,13 +25,13 @@ export interface ClusterNode extends FoundNode {
 /** Why a node that answers cannot write (unwritable.pg.ts). */
 export type Unwritable = 'read_only' | 'disk_full' | 'commits_hang';
 
-/** A listed node that cannot take part now, and why. */
+/** A node from the configured list that cannot be used now, and the reason. */
 export interface UnreachableNode {
   readonly name: string;
   readonly problem: string;
 }
 
-/** A listed node that is not a member yet, and what prevents it from joining. */
+/** A node from the configured list that is not in the cluster yet, and what prevents it from joining. */
 export interface WaitingNode extends UnreachableNode {
   readonly address: NodeAddress;
 }

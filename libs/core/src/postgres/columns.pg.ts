@@ -6,7 +6,7 @@
 import type pg from 'pg';
 import { comparableSql } from './expressions.ts';
 
-/** SQL for a value of type T, from the row `att` of pg_attribute. */
+/** Declares a fact: an SQL expression that computes a value of type T from the row `att` of pg_attribute. */
 const fact = <T>(sql: string) => sql as string & { readonly value: T };
 const ofType = <T>(sql: string) => fact<T>(`(select ${sql} from pg_type typ where typ.oid = att.atttypid)`);
 const ofDefault = (sql: string) =>
@@ -37,13 +37,13 @@ export const namesObjectsSql = (typeOid: string): string =>
    ) select exists (select from inside i join pg_type n on n.oid = i.oid
    where n.typnamespace = 'pg_catalog'::regnamespace and n.typtype = 'b' and n.typname like 'reg%'))`;
 
-/** Where the only element of an array begins in its binary format. */
+/** The position (from 1) of the element in the binary format of an array that has one element. */
 const elementAt = 25;
 
-/** The facts that `create table` declares. They include the defaults, so reading them locks the table. */
+/** The column properties that `create table` declares. They include the defaults, so reading them locks the table. */
 const declared = {
   name: fact<string>('att.attname'),
-  /** Stays the same when the column is renamed. */
+  /** The column's number, which stays the same when the column is renamed. */
   number: fact<number>('att.attnum'),
   /** The type as SQL writes it under the current search path, with its modifier: `vector(3)`, `text`. */
   type: fact<string>('format_type(att.atttypid, att.atttypmod)'),
@@ -70,7 +70,10 @@ const declared = {
   generated: fact<string>('att.attgenerated'),
   /** '', or the kind of an identity: 'a' always, 'd' by default. */
   identity: fact<string>('att.attidentity'),
-  /** The default, or the expression of a generated column. Locks the table, so it waits behind an `alter table`. */
+  /**
+   * The default, or the expression of a generated column. Reading it locks the table, so the statement waits behind an
+   * `alter table`.
+   */
   defaultSql: ofDefault('pg_get_expr(d.adbin, d.adrelid)'),
   /** `defaultSql` in the comparable form (expressions.ts). Only this fact and `defaultSql` lock the table. */
   comparableDefault: ofDefault(comparableSql('pg_get_expr(d.adbin, d.adrelid, true)')),
@@ -100,12 +103,15 @@ type Fact = keyof typeof facts;
 type Declared = keyof typeof declared;
 export const declaredFacts = Object.keys(declared) as readonly Declared[];
 
-/** A column with these facts. */
+/** The description of a column, with the properties that `F` names. */
 export type Column<F extends Fact = Declared> = { readonly [K in F]: (typeof facts)[K]['value'] };
 
 const from = 'from pg_attribute att where att.attnum > 0 and not att.attisdropped';
 
-/** SQL: the columns of all relations, to join like a view. It has `relation`, `number`, `name`, and these facts. */
+/**
+ * SQL: the columns of all relations, to join like a view. It has `relation`, `number`, `name`, and the properties in
+ * `wanted`.
+ */
 export function columnsFrom(...wanted: readonly Fact[]): string {
   const list = [...new Set(['number', 'name', ...wanted] as const)].map((one) => `${facts[one]} as "${one}"`);
   return `(select att.attrelid as relation, ${list.join(', ')} ${from})`;

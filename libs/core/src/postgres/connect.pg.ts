@@ -32,8 +32,8 @@ export interface ConnectOptions {
    */
   readonly answerWithinMs?: number;
   /**
-   * Leaves all settings at the server's defaults. Use it to read these defaults, or to connect through a pooler, which
-   * refuses to pass settings on. Do not write on such a connection.
+   * Leaves all session settings at the server's defaults. Use this option to read these defaults, or to connect through
+   * a pooler, which refuses to pass settings on. Do not write on such a connection.
    */
   readonly plain?: boolean;
   /** Speaks the replication protocol, for the database of the address. */
@@ -45,7 +45,7 @@ export interface ConnectOptions {
   readonly byKey?: boolean;
 }
 
-/** Counts the connections of a process to one server. */
+/** Limits the number of connections from a process to one server. Each open connection takes one place. */
 export interface ConnectionPlaces {
   /**
    * Reserves a place for one more connection. Call the returned function when the connection is closed. Rejects with
@@ -54,22 +54,28 @@ export interface ConnectionPlaces {
   take(): Promise<() => void>;
 }
 
-/** The address of a server, and optionally the counter of its connections and the node that it must be. */
+/**
+ * The address of a server, optionally with a limit on the connections to it (`places`), and with the node that must
+ * answer there (`expected`).
+ */
 export type Server = Pick<NodeAddress, 'url'> & {
   readonly name?: string;
   readonly places?: ConnectionPlaces | undefined;
   readonly expected?: ExpectedNode | undefined;
 };
 
-/** These settings are fixed, because the text of a value (a losing row, a key) must be the same on every node. */
+/**
+ * Every session gets these settings. The output formats are fixed, because the text of a value (a losing row, a key)
+ * must be the same on every node.
+ */
 const sessionOptions =
   '-c synchronous_commit=on -c default_transaction_isolation=read\\ committed -c ' +
   'idle_in_transaction_session_timeout=60000 -c datestyle=ISO -c intervalstyle=postgres -c extra_float_digits=1 ' +
   '-c timezone=UTC -c bytea_output=hex';
 
 /**
- * JIT is off too. With `enable_seqscan` off, a plan that still needs a sequential scan gets such a high cost that
- * Postgres would compile the statement.
+ * The settings for `byKey`. They also turn JIT off: with `enable_seqscan` off, a plan that still needs a sequential
+ * scan gets such a high cost that Postgres would JIT-compile the statement.
  */
 const byKeyOptions = '-c enable_seqscan=off -c jit=off';
 
@@ -99,8 +105,8 @@ const timeoutsOf = (node: Pick<NodeAddress, 'url'>, { patience, answerWithinMs }
 
 /**
  * A server does not notice that its client has given up while a statement waits for a lock. Without a `lock_timeout`,
- * each new attempt would leave one more session behind. The `lock_timeout` is longer than the client's timeout, so no
- * caller ever sees a lock timeout from it.
+ * each new attempt would leave one more session behind. The `lock_timeout` is longer than the client's timeout, so the
+ * client always gives up first, and no caller sees this lock timeout.
  */
 const abandonedOptions = (
   node: Pick<NodeAddress, 'url'>,

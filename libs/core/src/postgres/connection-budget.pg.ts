@@ -1,12 +1,12 @@
 /**
  * Limits the connections of a process to one node to the size of its pool. Requests use the pool. Some work needs a
- * connection for longer: writes to further replicas, following changes, work on a table. Such work opens its own
- * connection, and the pool's limit is lowered by one for that time. If necessary, the pool closes one of its own
- * connections first.
+ * connection for longer: writes to replicas other than the coordinator, reading a change stream, work on a table. Such
+ * work opens its own connection, and the pool's limit is lowered by one for that time. If necessary, the pool closes
+ * one of its own connections first.
  *
- * A connection that this process has cut off still counts for a moment, because the server needs time to notice that it
- * is gone. Otherwise, when all requests time out together, the server could have the old and the new connections at
- * once.
+ * A connection whose socket this process has destroyed still counts against the limit for a moment, because the server
+ * needs time to notice that it is gone. Otherwise, when all requests time out together, the server could have the old
+ * and the new connections at once.
  */
 import type pg from 'pg';
 import { AdmissionQueue } from '../platform/requests/admission-queue.ts';
@@ -80,7 +80,10 @@ export class ConnectionBudget implements ConnectionPlaces {
     }
   }
 
-  /** Call this when a connection of the pool was cut off. */
+  /**
+   * Call this after destroying the socket of a pooled connection. Lowers the pool's limit until the server has noticed
+   * the loss.
+   */
   cutOff(): void {
     resizePool(this.#pool, -1);
     setTimer(() => this.#grow(), lingerMs).unref();
@@ -110,7 +113,7 @@ export class ConnectionBudget implements ConnectionPlaces {
 
   #grow(): void {
     resizePool(this.#pool, 1);
-    // The pool serves waiting callers only when a connection is released.
+    // The pool serves waiting callers only when a connection is released, so take one and release it at once.
     if (this.#pool.waitingCount > 0 && !this.#pool.ending)
       this.#pool.connect().then(
         (client) => client.release(),

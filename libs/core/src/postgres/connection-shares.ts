@@ -12,7 +12,7 @@ export interface ConnectionShares {
   readonly poolMax: number;
   /** How many connections of `poolMax` other work may hold for longer than a request. Requests always keep the rest. */
   readonly othersMax: number;
-  /** How many connections of `othersMax` may be used for writes to further replicas. */
+  /** How many connections of `othersMax` may be used for writes to replicas other than the coordinator. */
   readonly fanOutMax: number;
 }
 
@@ -32,7 +32,7 @@ export const runsAtOnce = 8;
 
 /**
  * The most transactions that a gateway has open at once. Each may have one connection and one prepared transaction on a
- * node. The connections are not part of `connectionsPerNode`.
+ * node. These connections do not count against `connectionsPerNode`.
  */
 export const transactionsAtOnce = ({ openTransactionsMax }: Pick<Settings, 'openTransactionsMax'>): number =>
   openTransactionsMax + runsAtOnce;
@@ -40,6 +40,6 @@ export const transactionsAtOnce = ({ openTransactionsMax }: Pick<Settings, 'open
 /**
  * The number of replication origins on a node that all gateways share when they deliver writes to it. An origin
  * occupies shared memory on the server and its standbys forever, so their number must not grow with the number of
- * gateways. If all are in use, a delivery runs without an origin.
+ * gateways. If all are in use, a gateway delivers its write without a replication origin.
  */
 export const briefOriginsMax = 2;

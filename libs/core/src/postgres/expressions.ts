@@ -25,8 +25,8 @@ export const absentStandbysSql = `array(select wanted.name
     where s.slot_name = wanted.name and s.slot_type = 'physical' and s.active))`;
 
 /**
- * SQL: describes the connected physical standbys, as a `StandbyFacts` in JSON. Their walsenders are those without a
- * database.
+ * SQL: describes the connected physical standbys, as a `StandbyFacts` in JSON. The walsender of a physical standby is
+ * connected to no database.
  */
 export const standbysSql = `(select jsonb_build_object('absent', ${absentStandbysSql},
     'count', count(*), 'withSlot', count(s.slot_name), 'withFeedback', count(coalesce(s.xmin, s.catalog_xmin)),
@@ -43,10 +43,12 @@ export const columnsFingerprintSql = (relation: string): string =>
   `pgquorum.columns_fingerprint(${relation})`;
 
 /*
- * Postgres does not print a definition in the same way after it has been through pg_dump, although its meaning is the
- * same. Two things change:
- * - `a between 1 and 2 and b` loses a pair of parentheses. The "pretty" form of the catalog functions has none there.
- * - `x in ('a', 'b')` on varchar is an array with a cast to text[], and afterwards each element has its own cast.
+ * After a dump and restore, Postgres may print a definition (such as a check constraint) differently, although its
+ * meaning is the same. Two things change:
+ * - `a between 1 and 2 and b` loses a pair of parentheses. The "pretty" form of the catalog functions omits that pair
+ *   in both cases.
+ * - `x in ('a', 'b')` on varchar is an array with a cast to text[], and after the restore each element has its own
+ *   cast.
  *
  * So definitions are compared in the pretty form, without these casts. pgquorum.comparable does the same.
  */
@@ -57,6 +59,9 @@ const arrayCasts = String.raw`(::character varying(?:\(\d+\))?)::text\M|(\])::te
 export const comparableSql = (definition: string): string =>
   `regexp_replace(${definition}, ${quoteText(arrayCasts)}, ${quoteText(String.raw`\1\2`)}, 'g')`;
 
-/** Compares two statements from pg_dump, which has no pretty form. May miss a difference in the order of operators. */
+/**
+ * Compares two statements from pg_dump, which has no pretty form. Ignores parentheses and casts to text, so it may miss
+ * a difference in the grouping of operators.
+ */
 export const isSameStatement = (a: string, b: string): boolean =>
   new Set([a, b].map((text) => text.replaceAll(/[()]|::text(\[\])?/g, ''))).size === 1;

@@ -3,13 +3,15 @@ import type pg from 'pg';
 import { until } from '../platform/loops.ts';
 
 /**
- * Gives a transaction something to commit, so that its commit waits for the disk. The message is not sent to any node.
+ * Gives a transaction something to commit, so that its commit waits for the disk. The logical message that it emits is
+ * not sent to any node.
  */
 export const flushSql = `select pg_logical_emit_message(true, 'pgquorum', 'flush')`;
 
 /**
- * Like `waitFlushed`, but one statement, which can be sent together with the read before it. It commits a message
- * whenever some WAL is not on disk. Run it outside a transaction, in a session whose commits wait for the disk.
+ * Like `waitFlushed`, but one statement, which can be sent together with the read before it. It commits a logical
+ * message (`flushSql`) whenever some WAL is not on disk. Run it outside a transaction, in a session whose commits wait
+ * for the disk.
  */
 export const flushIfBehindSql = `${flushSql} where pg_current_wal_flush_lsn() < pg_current_wal_insert_lsn()`;
 

@@ -1,6 +1,6 @@
 /**
- * Quotes identifiers and literals in generated SQL. Nothing else may quote them. Values of statements are always bound
- * instead. Pure.
+ * Quotes identifiers and literals in generated SQL. No other file may do such quoting. Values are not quoted, but
+ * always bound as parameters. Pure.
  */
 export const quoteName = (name: string): string => `"${name.replaceAll('"', '""')}"`;
 

@@ -2,7 +2,7 @@
  * Keeps connections open between the steps of a long piece of work. A new connection costs its server much
  * more than a statement, and each move of a shard would open several to every node.
  *
- * A connection that is given back must have no transaction, lock or setting of its own.
+ * A connection that is given back must have no open transaction, no lock and no changed setting.
  */
 import type pg from 'pg';
 import { clearTimer, setTimer } from '../platform/runtime.ts';

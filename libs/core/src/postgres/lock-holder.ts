@@ -1,4 +1,7 @@
-/** Describes a session that holds a blocking lock, and how to end it. Health and errors use these texts. Pure. */
+/**
+ * Describes a session that holds a blocking lock, and how to end it. The health report and error messages use these
+ * texts. Pure.
+ */
 import { actions, advise, type Advice } from '../platform/errors/actions.ts';
 import { quoteText } from './identifier.ts';
 
@@ -9,7 +12,7 @@ export interface HoldingSession {
   readonly prepared?: string | null;
   readonly role: string | null;
   readonly application: string | null;
-  /** The start of its transaction. Null if our role may not see it. */
+  /** When the session's transaction began. Null if the role of pgquorum may not see that time. */
   readonly sinceMs: number | null;
 }
 

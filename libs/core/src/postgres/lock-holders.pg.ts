@@ -7,7 +7,9 @@ export interface LockHolderQuery {
   /** The quoted name or the oid of a table or a sequence. The partitions of a table count too. */
   readonly table: string;
   readonly mode: 'RowShareLock' | 'RowExclusiveLock';
-  /** An earlier result. If set, only its transactions that are still open are returned. */
+  /**
+   * An earlier result of `listLockHolders`. If set, only those of its transactions that are still open are returned.
+   */
   readonly among: readonly string[] | null;
 }
 
@@ -52,7 +54,7 @@ export const holdsLockSql = (key: string): string =>
 const holding = holdsLockSql('$1::bigint');
 const holderSql = `select l.pid, a.backend_start::text || a.state_change::text as activity from pg_locks l
   left join pg_stat_activity a on a.pid = l.pid where ${holding}`;
-/** Terminates the sessions that hold the lock, but only those of our own role, because we may not terminate others. */
+/** Terminates the sessions that hold the lock, but only those of our own role, which are all that we may terminate. */
 const endHoldersSql = `select pg_terminate_backend(l.pid) from pg_locks l join pg_stat_activity a on a.pid = l.pid
   and a.usename = current_user where ${holding} and l.pid <> pg_backend_pid()`;
 

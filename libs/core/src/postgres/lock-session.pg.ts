@@ -15,8 +15,8 @@ import { closeClient, connect } from './connect.pg.ts';
 import { sqlStateOf } from './sqlstate.ts';
 
 /**
- * How often the session sends a statement. That must happen several times before other processes would consider it
- * frozen.
+ * How often the session sends a statement. Several statements must fit into the time after which other processes
+ * consider a silent session frozen.
  */
 const renewEveryMs = 2000;
 /**
@@ -26,8 +26,8 @@ const renewEveryMs = 2000;
 const answerValidMs = 900;
 const answerWithinMs = 10_000;
 /**
- * TCP keepalives, in case the holder's machine disappears without closing its connections. The server then closes them
- * before other processes would consider the holder frozen.
+ * TCP keepalives, in case the holder's machine disappears without closing its connections. The server then closes the
+ * connections before other processes would consider the holder frozen.
  */
 export const keepAliveSql =
   'set tcp_keepalives_idle = 3; set tcp_keepalives_interval = 2; set tcp_keepalives_count = 2';
@@ -55,7 +55,7 @@ export class LockSession {
   readonly #onClosed: () => void;
   #answeredMs = monotonicMs();
   #checking: Promise<void> | null = null;
-  /** How many callers hold a lock here, or are about to take one. */
+  /** How many callers hold a lock on this session, or are about to take one. */
   #users = 1;
   #closing: Promise<void> | null = null;
 
@@ -179,8 +179,8 @@ export class LockSession {
   }
 
   /**
-   * Releases the lock of the key, if one is given. The last caller closes the connection. A frozen server cannot delay
-   * that for long.
+   * Releases the lock of the key, if one is given. The last caller closes the connection. Closing does not wait long
+   * for a frozen server.
    */
   async leave(key?: string): Promise<void> {
     this.#users -= 1;

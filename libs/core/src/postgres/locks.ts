@@ -1,20 +1,20 @@
 /**
  * Every advisory lock that pgquorum takes on a node: its key, who takes it, and in which order. Pure.
  *
- * Any role that may connect can take these locks. So a lock only decides who goes first. What must never happen twice
- * is checked again in the transaction that writes it.
+ * Any role that may connect can take these locks. So a lock only decides who goes first. If an action must never happen
+ * twice, the transaction that writes must check that again.
  *
  * A lock guards work on one node. What must run once in the whole cluster needs a lease (cluster/leases/). A process
  * that has leases holds one further lock on every node, with a random key, and waits for nothing on that connection.
  *
  * Take several locks in the order of this file, and the same lock on several nodes in the order of the nodes' names
- * (`inLockOrder`). If others wait for you meanwhile, wait only briefly and then give up.
+ * (`inLockOrder`). If you hold a lock that others wait for, wait only briefly for the next lock, and then give up.
  */
 
 /**
  * These locks are taken before all others. Each gives one process the right to do something for a node, for any length
  * of time (node-lock.pg.ts). Their keys are random and stored in pgquorum.lock. An edge (the replication from one
- * origin to this node) is named by its change log and the number of its origin.
+ * origin to this node) is named by its change log and the node number of its origin.
  */
 export type NodeLockName =
   /** Runs the node's member of the Raft group. */
@@ -76,7 +76,7 @@ export const locks = {
   sequences: keyOf('sequences'),
   /** For the job that builds indexes of a collection, on the node where it builds them. */
   indexes: (collection: string): string => keyOf('indexes of', collection),
-  /** For the backup that has begun the archive with this slot, until the backup is complete or has failed. */
+  /** Held by the backup that has started the archive on this replication slot, until the backup completes or fails. */
   archive: (slot: string): string => keyOf('archive', slot),
   /** For the reader of a replication slot, on the connection that reads it. */
   slot: (name: string): string => keyOf('slot', name),
@@ -95,13 +95,13 @@ export const locks = {
   membership: keyOf('membership'),
   /** For creating, changing or dropping collections, and for changing the publication. */
   collections: keyOf('collections'),
-  /** Writers of a shard share this lock. A change of the shard's entry takes it exclusively. */
+  /** Writers of a shard share this lock. A change of the shard's entry in the shard map takes it exclusively. */
   shard: (collection: string, shard: string): string => `pgquorum.shard_lock_key(${collection}, ${shard})`,
   /** Writers of a leased collection share this lock. Handing the writes over to another node takes it exclusively. */
   writers: (collection: string): string => `pgquorum.writer_lock_key(${collection})`,
   /**
-   * For a write that records where writes began after a server start that is not confirmed yet
-   * (pgquorum.unconfirmed_number).
+   * After a server start, the node's identity is not confirmed at first. A write in that time takes this lock to record
+   * where the unconfirmed writes began (pgquorum.unconfirmed_number).
    */
   unconfirmed: keyOf('unconfirmed writes'),
   /**

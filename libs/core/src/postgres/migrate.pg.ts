@@ -33,8 +33,8 @@ export async function loadMigrations(folder = join(projectRoot, 'migrations')): 
 }
 
 /**
- * Requests queue behind a migration that waits for a table, so it waits only this long. That is far less than
- * `deadlock_timeout`, so the migration gives way before Postgres would abort a request.
+ * Requests queue behind a migration that waits for a table, so a migration waits for a lock only this long. That is far
+ * less than `deadlock_timeout`, so the migration gives way before Postgres would abort a request.
  */
 const lockTimeoutMs = 100;
 const retryAfterMs = 300;

@@ -27,8 +27,8 @@ export interface AppliedMigration {
   readonly number: number;
   readonly checksum: string;
   /**
-   * Programs that do not know this cluster version cannot work with the schema. Null if a development build applied the
-   * migration.
+   * The cluster version that a program must support to work with the migrated schema. Null if a development build
+   * applied the migration.
    */
   readonly minVersion: number | null;
 }

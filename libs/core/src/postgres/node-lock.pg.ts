@@ -7,14 +7,14 @@
  *   the connection of a holder that has been silent too long (lock-holders.pg.ts).
  * - Any role that may connect can take advisory locks. So the key is random, and stored in a row that only we can
  *   change (pgquorum.lock). If another role has the lock, a waiting process generates a new key. A process that gets
- *   the lock checks that its key is still valid. Both steps lock that row.
+ *   the lock checks that its key is still valid. Replacing the key and checking it both lock the row of the key.
  * - Other sessions of a holder may outlive the lock. Where that must not happen, the session registers as a member of
  *   the lock (`join`). The next holder first ends all remaining members, and a session that tries to join later is
  *   refused. A statement on the connection of the lock itself (`query`) cannot outlive the lock either.
  *
  * So two holders never write through member sessions at the same time. For a moment, a holder may not know that the
- * server has closed its connection. So everything that it does on other sessions is checked again in the transaction
- * that writes.
+ * server has closed its connection. So everything that a holder does on sessions that are not members is checked again
+ * in the transaction that writes.
  */
 import type pg from 'pg';
 import type { NodeAddress } from '../platform/config/settings.ts';
@@ -74,8 +74,8 @@ export class NodeLock {
   }
 
   /**
-   * Runs `work` while this process has the lock. Waiting for the lock counts as healthy too, because another process
-   * does the work. The lock is released afterwards, also if the work cannot begin.
+   * Runs `work` while this process has the lock. `healthy` is also called while this process waits for the lock,
+   * because another process does the work then. The lock is released afterwards, also if the work cannot begin.
    */
   static async hold(
     node: NodeAddress,
@@ -181,7 +181,7 @@ export class NodeLock {
     });
   }
 
-  /** Like `check`, but does not ask the node. A silent connection is noticed later. */
+  /** Like `check`, but sends no statement. So it does not notice at once that the node has stopped answering. */
   throwIfLost(): void {
     this.#lost.signal.throwIfAborted();
   }
@@ -194,8 +194,8 @@ export class NodeLock {
   }
 
   /**
-   * Runs a short statement on the connection that holds the lock. Other locks share it, so the statement must be a
-   * whole transaction, and must not wait for a lock for long. Throws `lock_lost`.
+   * Runs a short statement on the connection that holds the lock. Other locks share that connection, so the statement
+   * must be a whole transaction, and must not wait for a lock for long. Throws `lock_lost`.
    */
   readonly query = (async (statement: string | pg.QueryConfig, values?: unknown[]) => {
     if (this.#isReleased) throw this.#error();
@@ -205,7 +205,8 @@ export class NodeLock {
 
   /**
    * SQL: one row while the key of the lock is valid. The key cannot be deleted until the transaction ends. A statement
-   * that writes through `query` must join this subquery, because the removal of a node ends only the member sessions.
+   * that writes through `query` must join this subquery, because the removal of a node ends only the member sessions,
+   * and not the session that holds the lock.
    */
   get validKeySql(): string {
     return `(select from pgquorum.lock k where k.key = '${this.#held.key}'::bigint for key share)`;
@@ -261,7 +262,7 @@ export class NodeLock {
   }
 }
 
-/** If the signal aborts first, the lock is released when it arrives. */
+/** Waits for `taking`. If the signal aborts first, returns null, and releases the lock if it is still granted later. */
 async function unlessAborted(
   taking: Promise<NodeLock | null>,
   signal: AbortSignal,
@@ -294,8 +295,8 @@ export const nodeLockKeySql = (resource: string): string =>
   `(select e.key from pgquorum.lock e where e.resource = ${resource}::text)`;
 
 /**
- * A member session has a hash of the lock's name at the end of its application name. Other roles cannot imitate one,
- * because the role is checked too. An application name has at most 63 bytes.
+ * A member session has a hash of the lock's name at the end of its application name. Other roles cannot imitate a
+ * member session, because `isMemberSql` checks the role too. An application name has at most 63 bytes.
  */
 const memberSuffixSql = (resource: string): string =>
   `' #' || to_hex(hashtextextended(${resource}::text, 0))`;
@@ -381,7 +382,7 @@ async function lock(client: pg.Client, key: string, atOnce: boolean): Promise<bo
   return rows[0]!.held;
 }
 
-/** Ends the sessions that earlier holders have left, and waits until none remains. */
+/** Ends the member sessions that earlier holders of the lock have left behind, and waits until none remains. */
 async function endMembers(client: Querying, resource: string, signal: AbortSignal): Promise<void> {
   const endSql = `select pg_terminate_backend(a.pid) from pg_stat_activity a where ${isMemberSql('$1')}`;
   const areGone = async (): Promise<boolean> => (await client.query(endSql, [resource])).rowCount === 0;

@@ -10,9 +10,9 @@ const connection = { application: 'pgquorum preflight', answerWithinMs: 5000, pl
 const poolerTries = 5;
 
 /**
- * Detects a connection pooler. A server sends each new session the id of its process. A pooler makes up an id, because
- * it needs one to find the session that a cancel request means. In transaction mode, the process behind a session
- * changes as soon as another session has taken it.
+ * Detects a connection pooler. A server sends each new session the id of its process. A pooler sends an invented id
+ * instead, by which it routes cancel requests. In transaction mode, a session also gets a different server process as
+ * soon as another session uses its previous one.
  */
 export async function poolerBetween(client: pg.Client, node: Server): Promise<Pooler> {
   if (await hasOwnProcess(client)) return 'none';

@@ -116,7 +116,10 @@ export async function runProgram(
   }
 }
 
-/** If the address names no certificates, the driver trusts those of Node.js. libpq needs them in a file. */
+/**
+ * If the URL names no root certificates, the driver trusts those that come with Node.js. This function writes them to a
+ * temporary file, so that libpq trusts them too.
+ */
 async function defaultTrust(env: NodeJS.ProcessEnv): Promise<AsyncDisposable & { env: NodeJS.ProcessEnv }> {
   if (env['PGSSLMODE'] !== 'verify-full' || env['PGSSLROOTCERT'] !== undefined)
     return { env, [Symbol.asyncDispose]: () => Promise.resolve() };
@@ -128,7 +131,10 @@ async function defaultTrust(env: NodeJS.ProcessEnv): Promise<AsyncDisposable & {
   };
 }
 
-/** The options of pg_dump for the objects of users, without those of replication and without these tables. */
+/**
+ * The options with which pg_dump dumps the users' objects, except publications, subscriptions and the tables in
+ * `without`.
+ */
 export const usersDumpOptions = (without: readonly TableName[], lockWaitMs: number): string[] => [
   '--format=custom',
   '--no-publications',

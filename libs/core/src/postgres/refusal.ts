@@ -7,7 +7,7 @@
 import { quoteText } from './identifier.ts';
 import { sqlState } from './sqlstate.ts';
 
-/** SQL: prevents the commit, and gives -1. Without `beginRefusable`, it raises `commit_refused`. */
+/** SQL: prevents the commit, and returns -1. Without `beginRefusable`, it raises `commit_refused`. */
 export const refuseCommitSql = (reason: string): string => `pgquorum.refuse_commit(${quoteText(reason)})`;
 
 /** Condition: the commit of this transaction was refused. Use it to skip work that would be rolled back. */

@@ -21,7 +21,8 @@ interface DatabaseError {
 }
 
 /**
- * The answer for a string with an unpaired surrogate or a NUL. JavaScript and JSON allow them, jsonb and text do not.
+ * The error for a string with an unpaired surrogate or a NUL. JavaScript and JSON allow these characters, but jsonb and
+ * text do not.
  */
 const unstorable = [
   'invalid_request',
@@ -37,7 +38,10 @@ export const keyReused = [
   'the first request with this Idempotency-Key had another body',
 ] as const;
 
-/** Errors that always get the same answer. Functions and triggers of pgquorum raise most of them. */
+/**
+ * Database errors that always map to the same error code and text. Functions and triggers of pgquorum raise most of
+ * them.
+ */
 const fixedAnswers: Partial<Record<Condition, readonly [code: ErrorCode, detail: string]>> = {
   character_not_in_repertoire: unstorable,
   untranslatable_character: unstorable,
@@ -124,7 +128,8 @@ export function requestError(cause: unknown, collection?: string): unknown {
         ? make(...otherDimension)
         : cause;
     case 'program_limit_exceeded':
-      // Metadata that fit in the request may be too large here: Postgres may write numbers with many more digits.
+      // Metadata that was small enough in the request may be too large once it is stored: Postgres may write numbers
+      // with many more digits.
       if (message.startsWith('the column metadata')) return make('invalid_metadata', message);
       // This error comes from an index that a user created, and that the collection's definition does not know.
       return /non-zero elements/.test(message)
@@ -184,7 +189,7 @@ function violatedConstraint({ constraint, column }: DatabaseError, sqlstate: str
   return nulls ? `column ${column} may not be null (SQLSTATE ${sqlstate})` : `SQLSTATE ${sqlstate}`;
 }
 
-/** Returns the message of a trigger that names the writer of a shard, or null for any other error. */
+/** If a trigger refused a write and named the node that writes the shard, returns that message. Otherwise null. */
 export function otherWriterIn(cause: unknown): string | null {
   if (!hasCondition(cause, 'writer_elsewhere')) return null;
   const { message } = cause as DatabaseError;

@@ -97,10 +97,10 @@ export const sessionRole = async (client: pg.Client): Promise<string> =>
 
 /*
  * With `session_replication_role = replica`, the writes of a session run neither users' triggers nor the actions and
- * checks of foreign keys. The only way to find out whether a role may set this is to try it. Some providers allow this
- * very statement to roles that have no such privilege in the catalog, and refuse `set_config`.
+ * checks of foreign keys. The only way to find out whether a role may set this is to try it. Some providers allow the
+ * `set` statement to roles that lack the privilege in the catalog, but refuse the same change through `set_config`.
  *
- * The block catches the error, so that it neither aborts the transaction nor fills the server's log.
+ * The `do` block catches the error, so that the error neither aborts the transaction nor fills the server's log.
  */
 
 const trySql = (scope: 'session' | 'local'): string =>

@@ -10,8 +10,8 @@ const grainBytes = 256 * 1024;
 const keptBytesMin = 64 * 1024;
 
 /**
- * Keeps one buffer, because a session sends one large message at a time. If several sessions share this object, the
- * others get new memory.
+ * Keeps one buffer, because a session sends one large message at a time. If several sessions share this object and the
+ * buffer is in use, `take` allocates a new one.
  */
 export class SendBuffer {
   #spare: Buffer | null = null;

@@ -1,6 +1,7 @@
 /**
  * A connection of a pool for one piece of work, with a deadline. If the work is still running at the deadline, its
- * connection is cut, so that the server rolls it back. But a commit that was already sent may still take effect.
+ * connection is cut, so that the server rolls back the transaction. But a commit that was already sent may still take
+ * effect.
  */
 import type pg from 'pg';
 import { hasRetryCode, PgquorumError } from '../platform/errors/error.ts';
@@ -13,7 +14,7 @@ import { hasCondition } from './sqlstate.ts';
 
 const retryMs = 200;
 
-/** For `retry`: repeats a request as its client would, until the deadline. */
+/** For `retry`: repeats a request after the errors that an API client would retry too, until the deadline. */
 export const patiently = (deadline: Deadline): RetryPolicy => ({
   on: hasRetryCode,
   everyMs: retryMs,
@@ -40,7 +41,7 @@ export interface SessionOptions {
    * for the node, not because there is too much work.
    */
   readonly isSilent?: () => boolean;
-  /** Called when the work was cut off. The server may continue with it for a while. */
+  /** Called when the work was cut off. The server may keep running the statement for a while. */
   readonly onCut?: () => void;
   /** The limit for the total size of the server's answers. */
   readonly bytesMax?: number | undefined;
@@ -127,7 +128,10 @@ function limitAnswers(client: pg.PoolClient, bytes: number, cut: (reason: Pgquor
   limit.cut = () => cut(tooLarge(bytes));
 }
 
-/** For each pool, when a plan was found to be older than its table. The other connections have the same old plans. */
+/**
+ * For each pool, when one of its connections last failed because a prepared plan was stale, or its session was
+ * read-only. Connections that were in use before that time may have the same problem, and are replaced.
+ */
 const alteredMs = new WeakMap<pg.Pool, number>();
 /** For each connection, when it was first used. */
 const usedMs = new WeakMap<pg.PoolClient, number>();

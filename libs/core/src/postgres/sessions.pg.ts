@@ -60,8 +60,8 @@ export class Sessions<N extends Place> implements AsyncDisposable {
   }
 
   /**
-   * Returns a borrowed connection to its pool, and does nothing for any other. The connection must have no transaction,
-   * and no settings of its own.
+   * Returns a borrowed connection to its pool, and does nothing if the connection was not borrowed. The connection must
+   * have no open transaction, and no changed settings.
    */
   giveBack({ name, client }: Session<N>): void {
     const loan = this.#loans.get(client);
@@ -70,7 +70,7 @@ export class Sessions<N extends Place> implements AsyncDisposable {
     loan.giveBack();
   }
 
-  /** Returns null if the node cannot be reached now, or is not known here. */
+  /** Returns null if the node cannot be reached now, or is not among the nodes given to the constructor. */
   async onIfUp(name: string): Promise<pg.Client | null> {
     try {
       return await this.on(name);

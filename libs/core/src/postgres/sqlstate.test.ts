@@ -3,7 +3,7 @@ import { classifySqlState, sqlStateOf, type ErrorClass } from './sqlstate.ts';
 
 describe('what a database error while applying means', () => {
   const expected: readonly (readonly [ErrorClass, readonly string[]])[] = [
-    // It passes by itself.
+    // Transient errors.
     [
       'retry',
       [
@@ -22,9 +22,9 @@ describe('what a database error while applying means', () => {
         '08001',
       ],
     ],
-    // The other row may be on its way.
+    // A change of another row, which may still arrive, can resolve the violation.
     ['wait-for-other', ['23505', '23503', '23P01']],
-    // Nothing helps until someone acts.
+    // Errors that last until an operator acts.
     [
       'operator',
       [
@@ -64,8 +64,8 @@ test('only what looks like an SQLSTATE is one', () => {
   expect(sqlStateOf({ code: '23505' })).toBe('23505');
   for (const error of [{ code: 'EPIPES' }, { code: 23505 }, {}, null, new Error('x')])
     expect(sqlStateOf(error)).toBeNull();
-  // Five letters too, and all the same the system's.
+  // Error codes of the operating system that have five letters, like a SQLSTATE.
   for (const code of ['EPIPE', 'EBADF', 'EPERM']) expect(sqlStateOf({ code })).toBeNull();
-  // Classes of our users' own.
+  // Users may define their own SQLSTATE classes, also with an E.
   expect(sqlStateOf({ code: 'E0001' })).toBe('E0001');
 });

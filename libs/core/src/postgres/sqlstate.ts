@@ -121,7 +121,7 @@ const conditionsByCode: ReadonlyMap<string, Condition> = new Map(
 /** The five characters of a condition, or the two of a class. */
 export const sqlState = (condition: Condition): string => conditions[condition][0];
 
-/** The name of exactly this SQLSTATE, if it has one here. */
+/** The name of exactly this SQLSTATE, if the table `conditions` lists it. */
 export const conditionOf = (sqlstate: string | null): Condition | undefined =>
   conditionsByCode.get(sqlstate ?? '');
 

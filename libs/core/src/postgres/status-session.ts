@@ -7,7 +7,7 @@ import type { Prepared, Querying } from './driver/statements.pg.ts';
 export interface StatusSession {
   /** The node is in another region, and nothing has happened for a while. Periodic queries may then run less often. */
   readonly isIdle: boolean;
-  /** When a probe last found a change in anything but times and positions, by `monotonicMs()`. */
+  /** When a probe last found the node's status changed, by `monotonicMs()`. Times and log positions do not count. */
   readonly changedAtMs: number;
   /**
    * Sends an `update` and a probe as one statement, which saves a separate probe. The parameters of the update begin

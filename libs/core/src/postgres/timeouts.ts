@@ -30,7 +30,9 @@ const roundTripsToConnect = 8;
 const beginMs = { brief: 2000, usual: 5000 };
 export type ConnectPatience = keyof typeof beginMs;
 
-/** By address, the last two measurements. The shorter one counts, so that one stall changes nothing. */
+/**
+ * The last two round-trip times of each server, by its URL. The shorter one counts, so that one stall changes nothing.
+ */
 const measured = new Map<string, readonly number[]>();
 
 export function roundTripMs(server?: Located): number {

@@ -100,7 +100,7 @@ export interface CommitProgress {
 /**
  * Runs `work`, which begins a transaction itself, and then commits. If the server refuses the commit, for example
  * because of a deferred constraint, the caller gets the reason. `along` may send statements that go out in the same
- * write as the commit, and run after it.
+ * socket write as the commit, and run after it.
  */
 export const committing = <T>(
   client: pg.ClientBase,
@@ -115,9 +115,9 @@ export const committing = <T>(
   });
 
 /**
- * Like `committing`, but all statements and the commit are sent in one write, and the server answers once. `send`
- * begins the transaction and sends all of its statements in one tick. A check that must prevent the commit has to make
- * one of the statements fail. After `beginRefusable`, `commit` must be `commitUnlessRefused`.
+ * Like `committing`, but all statements and the commit are sent in one socket write, and the server answers once.
+ * `send` begins the transaction and sends all of its statements in one tick. A check that must prevent the commit has
+ * to make one of the statements fail. After `beginRefusable`, `commit` must be `commitUnlessRefused`.
  */
 export const committingAtOnce = <T>(
   client: pg.ClientBase,
@@ -219,8 +219,8 @@ function withSettings(
 }
 
 /**
- * Commits. The server answers it together with the statements that were sent before it in the same tick. If any of them
- * fails, the commit does not happen, and the transaction must be rolled back.
+ * Commits. The server answers the commit together with the statements that were sent before it in the same tick. If any
+ * of them fails, the commit does not happen, and the transaction must be rolled back.
  */
 export function commitPipelined(client: pg.ClientBase): Promise<pg.QueryResult> {
   const committed = runPrepared(client, { name: 'commit', text: 'commit', values: [] });
@@ -246,7 +246,7 @@ export async function commitUnlessRefused(client: pg.ClientBase): Promise<pg.Que
   return result;
 }
 
-/* The server ends a session that is idle in a transaction, which is right if this process has frozen. */
+/* The server ends a session that stays idle in a transaction. That is wanted only if this process has frozen. */
 
 /**
  * Sends empty queries while the sessions wait for other nodes. The queries keep the server's idle timeout from ending

@@ -2,8 +2,8 @@
  * The flag by which processes know that pgquorum was uninstalled from a database. Without it, a gateway or replicator
  * that is restarted afterwards would find empty databases, and initialize the cluster again.
  *
- * No schema or table of ours may stay, and only a superuser can store a custom setting. So the flag is the default
- * `application_name` of pgquorum's role in that database, which changes no behavior.
+ * No schema or table of pgquorum may remain after an uninstall, and only a superuser can store a custom setting. So the
+ * flag is the default `application_name` of pgquorum's role in that database, which changes no behavior.
  */
 import type pg from 'pg';
 import { PgquorumError } from '../platform/errors/error.ts';
@@ -11,7 +11,10 @@ import { quoteText } from './identifier.ts';
 
 type Client = Pick<pg.ClientBase, 'query'>;
 
-/** The `application_name` that serves as the flag. It must not begin with `pgquorum`, as our own sessions do. */
+/**
+ * The `application_name` that serves as the flag. It must not begin with `pgquorum`, because the names of our own
+ * sessions begin that way.
+ */
 const flag = 'after pgquorum uninstall';
 
 export async function hasUninstallFlag(client: Client): Promise<boolean> {

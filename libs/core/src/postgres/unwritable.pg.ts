@@ -1,7 +1,8 @@
 /**
  * A node that answers, but cannot write, counts as down for writes and decisions. Every process asks the node itself
- * (pgquorum.unwritable in migrations/000008_replication.sql), so all of them agree. That function sees whether writes
- * fail or hang from pgquorum's own sessions, above all that of the heartbeat (changelog/wal/heartbeat.pg.ts).
+ * (pgquorum.unwritable in migrations/000008_replication.sql), so all of them agree. That function watches pgquorum's
+ * own sessions to see whether writes fail or hang, above all the session that writes the heartbeat
+ * (changelog/wal/heartbeat.pg.ts).
  */
 import type pg from 'pg';
 import { PgquorumError } from '../platform/errors/error.ts';

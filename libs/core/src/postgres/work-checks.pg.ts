@@ -1,7 +1,7 @@
 /**
  * Asks a node whether there is work for the loops that serve it. Mostly there is none. The loops of a process share one
- * session per node for these checks. Checks that are made at the same moment are sent as one statement, and the rounds
- * of loops begin at common moments (platform/common-moment.ts).
+ * session per node for these checks. Checks that are made at the same moment are sent as one statement, and the loops
+ * align their timers so that this happens often (platform/common-moment.ts).
  */
 import type pg from 'pg';
 import type { NodeAddress } from '../platform/config/settings.ts';
@@ -16,7 +16,7 @@ const connection = { application: 'pgquorum work', answerWithinMs: 10_000 };
 const shared = new WeakMap<NodeAddress, WorkChecks>();
 /** The names of statements, by their text. A session plans a named statement only once, and keeps it. */
 const names = new Map<string, string>();
-/** This is enough for the usual combinations of checks. Further ones are planned each time. */
+/** The most named statements. They cover the usual combinations of checks. Other combinations are planned each time. */
 const namesMax = 32;
 
 function named(text: string): { readonly text: string; readonly name?: string } {

@@ -1,17 +1,17 @@
 /**
  * Carries Raft messages through the nodes' databases, so that no port has to be opened. A message is a row in the table
- * pgquorum.raft_message of its receiver (migrations/000010_consensus.sql). Its sender numbers it.
+ * pgquorum.raft_message of its receiver (migrations/000010_consensus.sql). Each sender numbers its messages.
  *
- * The receiver reads above the last number that it knows, and later deletes all but the last rows of each sender: the
- * sender continues from them when it connects again. The table is unlogged. If the server crashes, both connect again
- * and begin with an empty table.
+ * The receiver reads above the last number that it knows, and later deletes all but the last rows of each sender: a
+ * sender that connects again continues its numbering from these rows. The table is unlogged. If the server crashes,
+ * sender and receiver connect again and begin with an empty table.
  *
  * NOTIFY only wakes the receiver earlier. It is sent in a transaction of its own, because it holds a server-wide lock
  * until that transaction ends. Heartbeats are sent without NOTIFY.
  *
- * In an idle group, a far follower answers in place: it sets a flag in the row of the heartbeat, and the next heartbeat
- * fetches the acknowledgement. The leader then receives the last answer again, which is safe: any message may arrive
- * twice.
+ * In an idle group, a distant follower sends no message to answer a heartbeat. It answers "in place": it sets a flag in
+ * the row of the heartbeat, and the leader reads the flag when it sends the next heartbeat. The leader then handles the
+ * follower's last real answer again, which is safe: any message may arrive twice.
  */
 import type pg from 'pg';
 import { PgquorumError } from '../platform/errors/error.ts';
@@ -54,22 +54,26 @@ const sendsMax = 8;
 const nearMs = 10;
 const readMax = 1_000;
 const deleteEveryMs = 10_000;
-/** How many of the last rows are searched for an acknowledgement. */
+/** How many of a sender's last rows are kept, and searched for the flag that answers a heartbeat in place. */
 const keptRows = 4;
-/** After this many heartbeats, one answer must be sent as a message. It shows that the follower reaches the leader. */
+/**
+ * After this many heartbeats, the follower must answer with a message instead of a flag. That proves that the follower
+ * can still reach the leader's database.
+ */
 const inPlaceMax = 20;
 
 const lastSql = 'select coalesce(max(m.number), 0) as last from pgquorum.raft_message m where m.sender = $1';
 /**
- * Conflicts are possible: a process that has just lost control of the member may still send, and use the same numbers.
+ * Ignores duplicate message numbers: a process that ran this member until a moment ago may still send, and use the same
+ * numbers.
  */
 const insertSql = `insert into pgquorum.raft_message (sender, number, body)
   select $1, $2::bigint + b.place, b.body from unnest($3::text[]) with ordinality as b (body, place)
   on conflict do nothing`;
 /**
- * An idle group sends the same message again and again. So this copies the last row on the receiver instead of sending
- * the body. It also fetches the acknowledgements. It returns no row if it finds both the message and an
- * acknowledgement.
+ * An idle group sends the same message again and again. So this statement copies the last row on the receiver instead
+ * of sending the body. It also reads and clears the flags that answer heartbeats in place. In the usual case, where it
+ * finds both the last row and a flag, it returns no row.
  */
 const repeatSql = (isAnswered: 'null' | 'false'): string => `with repeated as (
     insert into pgquorum.raft_message (sender, number, body, is_answered)
@@ -109,7 +113,10 @@ const mayLinger = (envelope: Envelope): boolean =>
   envelope.kind === 'message' && envelope.message.kind === 'append' && envelope.message.entries.length === 0;
 const lingerMs = 5;
 
-/** Sends to one node. A batch does not wait for the answer to the one before it, which would cost a round trip. */
+/**
+ * Sends to one node. A batch to a far node does not wait for the answer to the previous batch, which would cost a round
+ * trip.
+ */
 class Outbox {
   readonly #sender: NodeId;
   readonly #receiver: NodeId;
@@ -140,7 +147,7 @@ class Outbox {
     this.#receive = receive;
   }
 
-  /** Call this for each envelope from the node. Call it without one if envelopes may have been missed. */
+  /** Call this for each envelope from the node. Call it without arguments if envelopes may have been missed. */
   heard(envelope?: Envelope, toAck?: number): void {
     const isAnswer = envelope !== undefined && kindOf(envelope) === 'heartbeat-answer';
     this.#answer = isAnswer ? { envelope, beats: 0 } : undefined;
@@ -208,8 +215,8 @@ class Outbox {
   async #write(client: pg.Client, batch: readonly Envelope[]): Promise<void> {
     const bodies = batch.map(encode);
     const isRepeat = bodies.length === 1 && bodies[0] === this.#repeatable;
-    // Answer in place only if nothing is in flight. The flag repeats the last answer, which may still get lost until it
-    // has arrived.
+    // Answer in place only if nothing is in flight. The flag stands for our last answer, so that answer must have
+    // arrived first.
     if (isRepeat && this.#toAck !== undefined && this.#inFlight.size === 0) return this.#ack(this.#toAck);
     const values = [this.#sender, this.#last];
     this.#last += batch.length;
@@ -240,7 +247,8 @@ class Outbox {
       values,
     });
     const { isRepeated = true, isAnswered = true } = rows[0] ?? {};
-    // Somebody has deleted the last message, or used the next number. This message is lost. The next is sent in full.
+    // The copy failed, because the last row was deleted or the next number was taken. So this message is lost, and the
+    // next message is sent with its body.
     if (!isRepeated) this.#repeatable = undefined;
     if (isAnswered && this.#answer !== undefined) this.#receive(this.#answer.envelope);
   }
@@ -300,7 +308,8 @@ export class PostgresMailbox implements RaftTransport {
       try {
         await this.#receiveOnce();
       } catch {
-        // The database does not answer. Then the storage fails too, and reports the reason.
+        // The database does not answer. No need to report that here: the Raft storage fails too, and reports the
+        // reason.
         this.#started.resolve();
         await this.#options.connections.drop(this.#options.member);
         await pause(retryPauseMs, signal);
@@ -338,7 +347,7 @@ export class PostgresMailbox implements RaftTransport {
     }
   }
 
-  /** True if there may be more. */
+  /** Reads new messages and passes them to `#receive`. Returns true if more may be waiting. */
   async #read(client: pg.Client, positions: Map<NodeId, Position>): Promise<boolean> {
     const { member, members } = this.#options;
     for (const sender of members()) {

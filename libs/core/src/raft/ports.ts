@@ -9,10 +9,10 @@ import type { Starts, Envelope } from './core/recovery.ts';
 export interface StoredRaft {
   readonly hardState: HardState | undefined;
   readonly snapshot: Snapshot;
-  /** The stored entries begin after this position. It is not after the snapshot. */
+  /** The stored entries begin after this position. The position is never later than that of the snapshot. */
   readonly base: LogPosition;
   readonly entries: readonly Entry[];
-  /** See core/recovery.ts. */
+  /** For each node, the number of its last start after which it may have lost writes (core/recovery.ts). */
   readonly starts: Starts;
   readonly floor: LogPosition;
   /** The last writes may be missing. True until a `floor` is written. */
@@ -29,7 +29,7 @@ export const nothingStored: StoredRaft = {
   mayHaveLost: false,
 };
 
-/** One write. An empty one only checks that this node may still write. */
+/** One atomic write to the storage. A write without fields only checks that this node may still write. */
 export interface RaftWrite {
   readonly hardState?: HardState;
   readonly snapshot?: Snapshot;
@@ -78,12 +78,12 @@ export interface RaftTransport {
   stop(): Promise<void>;
 }
 
-/** Each node of the group applies the same commands to it, in the same order. */
+/** The replicated state. Each node of the group applies the same commands to its own copy, in the same order. */
 export interface StateMachine {
   /**
    * Applies one command. It must do the same on every node, so it uses no clock, no randomness and nothing else that
-   * differs between them. It should be short: the node does nothing else meanwhile, and can lose its leadership. What
-   * it returns is for whoever proposed the command. If it throws, the node stops.
+   * differs between them. It should be short: the node does nothing else meanwhile, and can lose its leadership. The
+   * return value goes to the caller that proposed the command. If it throws, the node stops.
    */
   apply(command: Uint8Array, index: number): unknown;
   /**
@@ -92,7 +92,7 @@ export interface StateMachine {
    * advanced.
    */
   beginGeneration?(index: number, leaps: number): void | Promise<void>;
-  /** Everything that was applied so far. */
+  /** Returns the state after all commands that were applied so far, as bytes. */
   snapshot(): Uint8Array | Promise<Uint8Array>;
   /** Replaces everything with a snapshot. Also called when the node starts. */
   restore(snapshot: Uint8Array): void | Promise<void>;

@@ -9,7 +9,7 @@ export interface RaftNodeSettings {
   readonly maxEntriesPerAppend: number;
   /** After so many entries the state machine is stored as a whole, and older entries are deleted. */
   readonly snapshotThreshold: number;
-  /** Commands of this total size also trigger a snapshot. The log keeps about twice as much. */
+  /** A snapshot is also taken after commands of this total size. The log holds up to about twice this size. */
   readonly snapshotBytes: number;
   /** How long calls wait for a leader and a majority. */
   readonly requestTimeoutMs: number;
@@ -39,7 +39,7 @@ export const coreSettings = (settings: RaftNodeSettings): RaftSettings => ({
   appendEntriesMax: settings.maxEntriesPerAppend,
 });
 
-/** `chance` is from 0 up to 1. */
+/** Chooses an election timeout, in ticks. `chance` is a random number from 0 up to 1. */
 export const electionTicks = (settings: RaftNodeSettings, chance: number): number => {
   const { electionTimeoutMinMs: min, electionTimeoutMaxMs: max } = settings;
   return Math.ceil((min + chance * (max - min)) / tickMs(settings));

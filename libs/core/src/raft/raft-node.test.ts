@@ -267,7 +267,7 @@ test.each([1, 15])(
     const returned = await group.start(3);
     expect(await returned.readIndex()).toBeGreaterThanOrEqual(first.appliedIndex);
     expect(returned.stateMachine.list).toEqual(['old', 'a', 'b', 'c']);
-    // It counts again.
+    // Node 3 counts for the majority again, so the group works without node 2.
     await restored.stop();
     await eventually('node 2 does not lead', () => [1, 3].includes(returned.leaderId ?? 2));
     expect(await say(returned, 'd')).toBe(5);

@@ -37,7 +37,7 @@ import {
 import { Ticker } from './ticker.ts';
 
 export interface RaftNodeOptions<S extends StateMachine> {
-  /** Above 0. A number must not be used again by a node that has lost its storage. */
+  /** The node's id in the group, above 0. A node that has lost its storage must get a new id. */
   readonly id: NodeId;
   readonly stateMachine: S;
   readonly storage: RaftStorage;
@@ -48,7 +48,7 @@ export interface RaftNodeOptions<S extends StateMachine> {
    */
   readonly voters?: readonly NodeId[];
   readonly settings?: Partial<RaftNodeSettings>;
-  /** How long the messages of an election are on their way. Without it, the nodes count as near. */
+  /** How long the messages of an election are on their way. The default is 0. */
   readonly travelMs?: () => number;
   /** Called when the node learns of another leader or other members. */
   readonly onChange?: () => void;
@@ -60,7 +60,7 @@ export interface RaftNodeOptions<S extends StateMachine> {
 
 /** A node that may have lost its last writes, while too few of the others have answered it (core/recovery.ts). */
 export interface Waiting {
-  /** Another node knows of a promise that this one has lost. */
+  /** Another node knows of a start, a term or an entry that this node has lost. */
   readonly isContradicted: boolean;
   /** Set if this node and the nodes that have answered are a majority. Only then can the node `resume`. */
   readonly majority: {
@@ -84,9 +84,10 @@ interface Pending {
 }
 
 /**
- * Prefixes a command with its key and term. A command counts only in the term for which it was proposed. So when an
- * entry of a later term is applied, an earlier proposal that was not applied is lost for certain, and can be proposed
- * again. If it still arrives somewhere, it is ignored.
+ * Prefixes a command with the random key that identifies the proposal, and with the term. A command counts only in the
+ * term for which it was proposed. So when an entry of a later term is applied, an earlier proposal that was not applied
+ * is lost for certain, and can be proposed again. If the old proposal still reaches the log in a later term, every node
+ * ignores it.
  */
 function wrap(key: Buffer, term: number, command: Uint8Array): Buffer {
   const terms = Buffer.alloc(termBytes);
@@ -157,7 +158,9 @@ export class RaftNode<S extends StateMachine> implements AsyncDisposable {
     return placeOf(this.#applied);
   }
 
-  /** Null while the node takes part. */
+  /**
+   * The state of the recovery while the node waits for answers after a restart. Null while it takes part in the group.
+   */
   get waiting(): Waiting | null {
     const { isWaiting, isContradicted } = this.#recovery;
     return isWaiting ? { isContradicted, majority: this.#majority } : null;
@@ -171,7 +174,7 @@ export class RaftNode<S extends StateMachine> implements AsyncDisposable {
     this.#do(() => (this.#resumes = true));
   }
 
-  /** On the leader: whether it has lately heard from this node, and the node has all entries that are applied. */
+  /** On the leader: whether `node` has sent a message lately, and has all entries that the leader has applied. */
   isCaughtUp(node: NodeId): boolean {
     const heardMs = monotonicMs() - (this.#heardAt.get(node) ?? -Infinity);
     const matched = this.#raft?.followers.get(node)?.matched ?? -1;
@@ -241,14 +244,14 @@ export class RaftNode<S extends StateMachine> implements AsyncDisposable {
   }
 
   /**
-   * Resolves when the state machine of this node has everything that was committed before this call. Then a read of it
-   * is as good as on the leader.
+   * Resolves when the state machine of this node has everything that was committed before this call. Reading the local
+   * state machine is then as up to date as reading on the leader.
    */
   async readIndex(): Promise<number> {
     const request = randomHex(keyBytes);
     const ask = (): void => this.#do((raft) => raft.readIndex(request));
     ask();
-    // The request can get lost with a message or a leader.
+    // Repeat the request, because no answer comes if a message is lost or the leader changes.
     const asking = setRepeatingTimer(ask, this.#settings.electionTimeoutMinMs);
     try {
       return await this.#wait<number>(request, 'no leader has confirmed the read');
@@ -273,7 +276,10 @@ export class RaftNode<S extends StateMachine> implements AsyncDisposable {
     await this.#change({ kind: isLearner ? 'learner' : 'voter', node });
   }
 
-  /** A leader hands over first: the others could need its vote before they know that it is no longer a member. */
+  /**
+   * If `node` is the leader, it hands over the leadership first. Otherwise the others could need its vote to elect a
+   * new leader, before they know that it is no longer a member.
+   */
   async removeNode(node: NodeId): Promise<void> {
     if ((await this.waitForLeader()) === node) {
       const successor = this.membership.voters.find((voter) => voter !== node);
@@ -395,7 +401,7 @@ export class RaftNode<S extends StateMachine> implements AsyncDisposable {
     for (const [node, { mode }] of raft.followers) {
       const ticks = mode === 'snapshot' ? (this.#snapshotTicks.get(node) ?? 0) + 1 : 0;
       this.#snapshotTicks.set(node, ticks);
-      // The snapshot was lost, or it takes long. A second one does no harm.
+      // After two election timeouts, assume that the snapshot was lost. If it is only slow, a second one does no harm.
       if (ticks > 0 && ticks % (2 * coreSettings(this.#settings).electionTicks) === 0)
         raft.reportSnapshot(node, false);
     }
@@ -426,7 +432,10 @@ export class RaftNode<S extends StateMachine> implements AsyncDisposable {
     return next;
   }
 
-  /** Answers others, and waits for the answers that this node needs. */
+  /**
+   * Runs the recovery (core/recovery.ts): waits until enough voters have answered this node, and meanwhile answers
+   * other restarted nodes.
+   */
   async #recovered(stored: StoredRaft): Promise<StoredRaft> {
     const { storage, transport } = this.#options;
     const raft = this.#core(stored);
@@ -536,7 +545,7 @@ export class RaftNode<S extends StateMachine> implements AsyncDisposable {
     const { snapshotThreshold, snapshotBytes } = this.#settings;
     const { index } = this.#applied;
     const old = this.#snapshot?.index ?? 0;
-    // A node that returns from an earlier generation may need a snapshot of this one.
+    // A node that returns from an earlier generation may need a snapshot of the present generation.
     const isDue =
       this.#needsSnapshot || generationOf(this.#applied.term) > generationOf(this.#snapshot?.term ?? 0);
     const isLarge = this.#bytesSinceSnapshot >= snapshotBytes;

@@ -43,8 +43,8 @@ const answerWithinMs = 10_000;
 
 /**
  * What a process remembers between runs of a member: the nonce of the last write, and of the next one while that may or
- * may not be committed. Each write replaces the nonce in the database. So a database that has one of these has all
- * earlier writes.
+ * may not be committed. Each write replaces the nonce in the database. So a database that has one of these nonces has
+ * lost no earlier write.
  */
 export interface RaftMemory {
   nonces: readonly string[];
@@ -123,7 +123,9 @@ export class PostgresRaftStorage implements RaftStorage {
     this.#member = member;
   }
 
-  /** Another value in pgquorum.raft means that somebody else has opened the storage since. */
+  /**
+   * The epoch that `open` has set. If pgquorum.raft has another epoch, another process has opened the storage since.
+   */
   get epoch(): string {
     return this.#epoch;
   }
@@ -144,7 +146,8 @@ export class PostgresRaftStorage implements RaftStorage {
     this.#mayHaveLost = row.may_have_lost;
     if (row.term === '0' && !row.may_have_lost) return undefined;
     const { rows: entries } = await client.query<EntryRow>(entriesSql);
-    // Fails if another process has taken over meanwhile. Then the entries may not belong to the row.
+    // Fails if another process has taken over meanwhile. The entries may then not match the row of pgquorum.raft that
+    // was read before them.
     await this.write({});
     return storedOf(row, entries);
   }
@@ -160,8 +163,8 @@ export class PostgresRaftStorage implements RaftStorage {
   }: RaftWrite): Promise<void> {
     const rows = entries.map(rowOf);
     const lastKept = replaceFrom === undefined ? null : replaceFrom + entries.length - 1;
-    // A member that waits for the other voters makes no promises. It keeps the stored nonce, because another process
-    // may remember that nonce.
+    // While a restarted member waits for the other voters, it neither votes nor confirms entries. So it leaves the
+    // stored nonce unchanged: another process may remember that nonce, and can then skip the recovery.
     this.#mayHaveLost &&= floor === undefined;
     const nonce = this.#mayHaveLost ? null : randomId();
     if (nonce !== null) this.#memory.nonces = [...this.#memory.nonces, nonce];

@@ -48,8 +48,8 @@ export class Ticker {
   }
 
   /**
-   * Call this before a message is handled. It gives the ticks that are due, so that the time before the message does
-   * not count as silence after it.
+   * Call this before a message is handled. It gives the ticks that are due, because ticks given after the message would
+   * wrongly count as time without a message from the leader.
    */
   beforeReceive(raft: Raft, from: NodeId): void {
     if (raft.softState.role === 'leader') return;
@@ -75,7 +75,10 @@ export class Ticker {
     );
   }
 
-  /** Gives at most the ticks of one heartbeat. A frozen process was not listening, so that time is not silence. */
+  /**
+   * Gives at most the ticks of one heartbeat. A frozen process was not listening, so the time of a freeze must not
+   * count towards the election timeout.
+   */
   #giveDue(raft: Raft): void {
     const { heartbeatTicks, electionTicks } = coreSettings(this.#settings);
     const eachMs = tickMs(this.#settings);
@@ -89,14 +92,15 @@ export class Ticker {
 
   /**
    * An election fails if two nodes split the votes, or if a voter heard the old leader later than this node did. The
-   * core would wait another whole timeout. So soon after the loss of a leader, this asks again earlier.
+   * core would wait another whole timeout. So soon after the loss of a leader, this method starts the next election
+   * earlier.
    */
   #retryElection(raft: Raft, electionTicks: number): void {
     const { role } = raft.softState;
     this.#candidateTicks = role === 'candidate' || role === 'pre-candidate' ? this.#candidateTicks + 1 : 0;
     const isRecent = monotonicMs() - this.#leaderHeardMs < 2 * this.#settings.electionTimeoutMaxMs;
     if (!isRecent || this.#candidateTicks < electionTicks / 8) return;
-    // A new campaign discards the votes that are still on their way.
+    // Also wait for the travel time of the votes, because a new campaign discards those that are still on their way.
     const travelTicks = this.#travelMs() / tickMs(this.#settings);
     if (this.#candidateTicks < electionTicks / 8 + travelTicks || random() < 0.5) return;
     this.#candidateTicks = 0;

@@ -3,7 +3,7 @@ const tag = 'base64';
 
 export const encode = (value: unknown): string =>
   JSON.stringify(value, function (this: Record<string, unknown>, key: string, item: unknown) {
-    // The item itself may have been converted already: a Buffer has a JSON form of its own.
+    // Read the original value, because `item` is already the result of `toJSON` if the value is a Buffer.
     const original = this[key];
     return original instanceof Uint8Array ? { [tag]: Buffer.from(original).toString('base64') } : item;
   });

@@ -24,7 +24,7 @@ export type ExpectedTopology =
       /** Null: any epoch. */
       readonly epochs: readonly (number | null)[];
     }
-  /** The lease is held with this epoch, now and at the commit. If not, the node refuses with PQ040. */
+  /** The lease is held with this epoch, now and at the commit. If not, the node refuses with `fenced` (PQ040). */
   | ({ readonly kind: 'lease' } & Fence)
   /** Every node holds the collection, and the cluster has exactly these nodes. Null: any nodes. */
   | { readonly kind: 'members'; readonly collection: string; readonly names: readonly string[] | null };
@@ -54,7 +54,10 @@ export const expectedKeys = <T extends { readonly shard: ShardNumber }>(
   nodes: RoutedNodes,
 ) => ({ collection, items, deadline, expected: expectHolders(collection, items, nodes) });
 
-/** The expectation for the coordinator of a write. At ONE, a collection without a map needs no check of nodes. */
+/**
+ * The expectation for the coordinator of a write. At ONE, the list of nodes is not checked for a collection without a
+ * shard map.
+ */
 export function expectWriting(
   collection: CollectionRow,
   items: readonly { readonly shard: ShardNumber }[],
@@ -78,8 +81,8 @@ export function expectWriting(
 }
 
 /**
- * Like `expectWriting`, but always checks whether the collection has a shard map. If it has just got a replication
- * factor, the transaction must not run under the lease that the collection had before.
+ * Like `expectWriting`, but always checks whether the collection has a shard map. If the collection has just got a
+ * replication factor, the transaction must not run under the lease that the collection had before.
  */
 export function expectInTransaction(
   ...[collection, items, context]: Parameters<typeof expectWriting>

@@ -5,7 +5,7 @@ import { eventually } from '#testing/wait.ts';
 import { GroupQueue, type Grouped } from './group-queue.ts';
 
 interface Work extends Grouped {
-  /** It must wait for a lock, and so it runs alone, until this ends. */
+  /** Simulates a row lock: the work fails in a group, and waits alone until this promise resolves. */
   readonly lock?: Promise<void>;
 }
 
@@ -47,7 +47,7 @@ test('a request goes on when the one before it was cancelled while it waited to 
   const first = queue.run(work('a', { lock: lock.promise }));
   const cancelled = queue.run(work('b', { lock: lock.promise, signal: caller.signal }));
   const next = queue.run(work('b'));
-  for (let turn = 0; turn < 3; turn += 1) await new Promise(setImmediate); // both have met the lock
+  for (let turn = 0; turn < 3; turn += 1) await new Promise(setImmediate); // until a and b both wait for the lock
   caller.abort();
   await expect(cancelled).rejects.toMatchObject({ code: 'timeout' });
   expect(await next).toBe('written');
@@ -56,7 +56,7 @@ test('a request goes on when the one before it was cancelled while it waited to 
   expect(queue.isIdle).toBe(true);
 });
 
-/** Its groups run until the test ends them. */
+/** A queue whose groups keep running until the test ends them. */
 function slowQueue(apartMs: number) {
   const begun: string[] = [];
   const end = Promise.withResolvers<string>();

@@ -7,9 +7,9 @@
  *
  * - Requests with a common key go one after the other, in the order in which they came, and never together.
  * - If a group fails, its two halves run again, and so on. In the end, only the request at fault fails.
- * - No transaction waits long for a lock. If a group gives up, each of its requests runs again alone. Those that meet
- *   the lock again take turns in sessions of their own, for as long as they have time. So a locked row holds up only
- *   its own requests, and locked tables do not keep the sessions that other collections need.
+ * - No transaction waits long for a lock. If a group gives up, each of its requests runs again alone. Requests that
+ *   time out on the lock again are retried in a few separate sessions, until their deadlines. So a locked row holds up
+ *   only its own requests, and requests for a locked table do not occupy the sessions that other collections need.
  * - A caller that stops waiting does not affect the other requests of its group.
  */
 import type { ErrorCode } from '../platform/errors/codes.ts';
@@ -94,7 +94,10 @@ const isLarge = ({ keys, bytes }: Grouped): boolean =>
 interface SoloQueue<W, R> {
   readonly waiting: Entry<W, R>[];
   readonly runningMax: number;
-  /** Only decides which caller goes next. Node.run limits each caller to its share of the connections. */
+  /**
+   * The running requests of each caller. They only decide whose request goes next: `Node.run` is what limits each
+   * caller to its share of the connections.
+   */
   readonly running: Shares;
 }
 
@@ -146,8 +149,9 @@ export class GroupQueue<W extends Grouped, R> {
   }
 
   /**
-   * Starts the timers of a request. It fails at its deadline, when its caller stops waiting, or if no session becomes
-   * free soon. The last limit does not apply while it waits for a lock, or for earlier requests with the same keys.
+   * Starts the timers of a request. The request fails at its deadline, when its caller stops waiting, or if no session
+   * becomes free soon. The last limit does not apply while it waits for a lock, or for earlier requests with the same
+   * keys.
    */
   #watch(entry: Entry<W, R>): void {
     const { deadline, inDoubt } = entry.work;
@@ -352,7 +356,8 @@ const outOfResources = ['disk_full', 'out_of_memory', 'configuration_limit_excee
 
 /** For a GroupQueue whose groups run on a node. */
 export function classifyGroupFailure(cause: unknown): Failure {
-  // Such an error was thrown before the commit, and concerns the write of a single request.
+  // Our own errors, except those of the session, are thrown before the commit, and concern the write of a single
+  // request.
   if (isPgquorumError(cause) && !sessionCodes.includes(cause.code)) return 'own';
   const sqlstate = sqlStateOf(cause);
   if (sqlstate === null || (isNodeFailure(cause) && !isCondition(sqlstate, ...outOfResources))) return 'all';

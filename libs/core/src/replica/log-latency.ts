@@ -17,7 +17,9 @@ const bypassMs = { first: 1000, max: 16_000 };
 
 export class LogLatency {
   readonly #roundTripMs: () => number;
-  /** The smoothed time that a write needs by the log, beyond the round trip of the query. */
+  /**
+   * The smoothed time until a write arrives through the change log, without the round trip of the query that checks it.
+   */
   #lagMs = 5;
   /** The smoothed time for sending a write directly. */
   #sendMs = 10;

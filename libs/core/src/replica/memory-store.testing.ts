@@ -32,7 +32,7 @@ import type { KeyItem, RequestIdentity } from './writes.ts';
 export type Row = string | null;
 
 export interface Remembered extends RememberedRequest {
-  /** As the column `came_superseded`. */
+  /** The same as the column `came_superseded` of pgquorum.request. */
   readonly cameSuperseded: boolean;
 }
 
@@ -70,7 +70,7 @@ const columns = [
   { name: 'id', type: 'text', isKey: true },
 ];
 const absent: StoredKey = { ...absentState, requests: [], losses: [] };
-/** As `latestRequestsMax` in changelog/wal/reread.pg.ts. */
+/** The same as `latestRequestsMax` in changelog/wal/reread.pg.ts. */
 const sentRequestsMax = 16;
 
 export class MemoryStore {

@@ -352,7 +352,7 @@ export class MemoryReplica implements Replica {
       return this.#arrived(collection, keys);
     };
     const deadline = deadlineIn(roundTripTo(this.node) + 2 * patienceMs + lateMs);
-    const arrived = await this.#link.call(deadline, wait).catch((): Arrived => new Map()); // they are sent instead
+    const arrived = await this.#link.call(deadline, wait).catch((): Arrived => new Map()); // then sent directly
     const times = { atMs: monotonicMs(), tookMs: monotonicMs() - beganMs };
     if (arrived.size === keys.length) latency.arrived(times);
     else latency.timedOut(times);

@@ -42,7 +42,7 @@ export const modelRequired = (models: readonly string[]): PgquorumError =>
     `model: is missing; the newest model of the collection is ${JSON.stringify(models.at(-1))}`,
   );
 
-/** The highest rank that the key may have for this write. Null: any. */
+/** The write is refused if the stored version of its key has a model rank above this limit. Null: no limit. */
 export const rankLimit = (
   { model, embedding }: { readonly model: NamedModel | null; readonly embedding?: unknown },
   models: Models,

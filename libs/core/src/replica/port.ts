@@ -1,10 +1,11 @@
 /**
- * The port to one node's keys and positions. Writes, reads by id and routing ask a node only through this interface. So
- * their code has no SQL, and the simulation runs it unchanged (docs/internals/simulation.md). Transactions have their
- * part of the port in data/transactions/port.ts.
+ * The port (interface) to the keys and the log position of one node. Writes, reads by id and routing ask a node only
+ * through this interface. So their code has no SQL, and the simulation runs it unchanged
+ * (docs/internals/simulation.md). Transactions have their part of the port in data/transactions/port.ts.
  *
  * postgres/replica.pg.ts implements it with Postgres, and memory.testing.ts in memory. Both pass the same contract
- * (test/replica/contract.ts). Each call takes one round trip, unless it meets a lock or an earlier try.
+ * (test/replica/contract.ts). Each call takes one round trip, unless it has to wait for a lock, or finds an earlier try
+ * of the same request.
  *
  * Every call may reject with:
  * - an error for which `isNodeFailure` is true. Then ask another node. A commit may still have taken effect.
@@ -50,7 +51,7 @@ export interface Replica {
   // keys that it has written before.
 
   upsert(group: WriteGroup<WriteItem>): Promise<NodeOutcome>;
-  /** Keys that have no row are in no map of the outcome. */
+  /** Keys that have no row are neither in `written` nor in `recorded` of the outcome. */
   delete(group: WriteGroup<KeyItem>): Promise<NodeOutcome>;
   /** The outcomes by id. If the group has only one patch and that is refused, the call may reject instead. */
   patch(group: WriteGroup<BasedPatch>): Promise<ReadonlyMap<string, PatchOutcome>>;
@@ -65,8 +66,8 @@ export interface Replica {
    */
   readDurableRows(keys: ExpectedKeys, options: RowOptions): Promise<DurableRows>;
   /**
-   * Rejects like `readDurableRows`. With `beforeFlush`, it calls that as soon as the versions are read, and resolves
-   * when they are on disk.
+   * Rejects like `readDurableRows`. If `beforeFlush` is given, it is called as soon as the versions are read, and the
+   * promise resolves only when they are on disk.
    */
   readVersions(keys: VersionKeys, beforeFlush?: (digests: Digests) => void): Promise<Digests>;
   /** Returns what has become of earlier writes, in the order of `question.writes`. */
@@ -102,10 +103,14 @@ export interface Replica {
   ): Promise<Recalled<RecordedKey>>;
   recallPatch(question: RequestQuestion, table: CollectionTable, id: string): Promise<Recalled<PatchRecord>>;
   recallRecords(question: RequestQuestion): Promise<Recalled<RequestRecord>>;
-  /** Stores a record, which the change log then replicates. If one of that name exists already, returns that one. */
+  /**
+   * Stores a record, which the change log then replicates. If a record with that name exists already, returns the
+   * existing record.
+   */
   createRecord(record: Omit<RequestRecord, 'atMs'>, deadline: Deadline): Promise<RequestRecord>;
   /**
-   * Stores a record that another node has created. Returns false if it is a plan, and this node has a different one.
+   * Stores a record that another node has created. Returns false if the record has the kind `plan`, and this node has
+   * already stored it with different content.
    */
   copyRecord(record: RequestRecord, deadline: Deadline): Promise<boolean>;
 
@@ -114,7 +119,7 @@ export interface Replica {
    * under a confirmed number is unique.
    */
   confirmedNumber(deadline: Deadline): Promise<NodeNumber | null>;
-  /** The end of the node's log. */
+  /** The current end of the node's WAL, for a token. */
   position(deadline: Deadline): Promise<TokenPosition>;
   /** Returns `table_changed` if the table of the collection was renamed or dropped on this node. */
   findTableChange(collection: string, deadline: Deadline): Promise<PgquorumError | null>;
@@ -182,7 +187,7 @@ export interface FateQuestion {
   readonly request?: string | undefined;
 }
 
-/** The facts that one node has about one write. */
+/** What one node knows about the outcome of one earlier write. */
 export interface Fate {
   /** The current version of the key. */
   readonly fields: VersionFields | null;
@@ -193,7 +198,10 @@ export interface Fate {
   readonly mayBeLost: boolean;
   /** The writes of the same request that were the winner when they arrived at this node. */
   readonly won: readonly Dot[];
-  /** The same request has written the key before, on the same node (data/writes/superseded-writes.ts). */
+  /**
+   * This write is a repetition: the same request has written the key before, on the same node
+   * (data/writes/superseded-writes.ts).
+   */
   readonly isSecond: boolean;
   /** A record of the request says that the key need not be written again. */
   readonly isCarried: boolean;
@@ -211,7 +219,9 @@ export interface StatesWanted {
   readonly durable: ReadonlySet<string> | 'all';
   readonly deadline: Deadline;
   readonly expected: ExpectedTopology | null;
-  /** The states are returned without these values, if that is possible. */
+  /**
+   * Values that the receiving replica should have already. The states are returned without them, if that is possible.
+   */
   readonly unchanged?: Unchanged | undefined;
   /** The id of a request that the states must list, even if its writes were replaced long ago. */
   readonly request?: string | undefined;
@@ -241,7 +251,8 @@ export interface AwaitedWrites {
 }
 
 /**
- * The keys whose awaited writes a node has, each with its winning version there. Null: the first awaited write wins.
+ * The keys whose awaited writes a node has, each with its winning version there. The value is null if the winner is the
+ * first awaited write of the key.
  */
 export type Arrived = ReadonlyMap<AwaitedKey, Winner | null>;
 
@@ -257,9 +268,9 @@ export interface RequestQuestion {
 }
 
 export interface Recalled<R> {
-  /** False if the node may have lost what it has acknowledged. It then does not count for a majority. */
+  /** False if the node may have lost writes that it has acknowledged. Its answer then does not count for a majority. */
   readonly isComplete: boolean;
-  /** The hashes of the bodies with which the node has seen the idempotency key. */
+  /** The hashes of the request bodies with which the node has seen the idempotency key. */
   readonly bodyHashes: readonly string[];
   readonly recorded: readonly R[];
 }

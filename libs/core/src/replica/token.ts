@@ -18,14 +18,14 @@ export interface TokenWrite {
   readonly dot: Dot;
 }
 
-/** A position that covers everything that an origin had committed at some time after the write. */
+/** A WAL position of an origin, read some time after the write. It covers all earlier commits of that origin. */
 export interface TokenPosition {
   readonly origin: NodeNumber;
-  /** End of its WAL, a number as text. */
+  /** The end of the origin's WAL, as a decimal number. */
   readonly position: string;
   /**
-   * The index of the last decision about the origin's edges. A node that has executed that decision, and is no peer of
-   * the origin, need not wait for this position.
+   * The log index of the last cluster decision that changed the origin's edges. A node that has executed that decision,
+   * and is no peer of the origin, need not wait for this position.
    */
   readonly index: number;
 }
@@ -37,8 +37,8 @@ export interface Token {
 }
 
 /**
- * A token is part of the query of a GET, and the head of a request is limited to 16 KiB. Larger batches use positions
- * instead.
+ * A token is sent in the query string of a GET, and the HTTP headers are limited to 16 KiB. So a batch above these
+ * limits gets a token with WAL positions instead of keys.
  */
 const tokenWritesMax = 50;
 const tokenIdBytesMax = 4 * 1024;
@@ -122,7 +122,7 @@ export function joinTokens(a: Token | null, b: Token | null): Token | null {
   };
 }
 
-/** The token as callers get it. Null if there is nothing to name, or if not everything could be named. */
+/** The encoded token that callers get. Null if the token is empty, or null because it could not cover all writes. */
 export const tokenText = (token: Token | null): string | null =>
   token === null || (token.writes.length === 0 && token.positions.length === 0) ? null : encodeToken(token);
 
@@ -135,13 +135,16 @@ export function checkTokenOf(token: Token, collection: string): void {
     throw new PgquorumError('invalid_token', `token: belongs to collection ${token.collection}`);
 }
 
-/** Refuses a token with keys of other tenants. Whether the read waits would reveal which keys they have. */
+/**
+ * Refuses a token with keys of other tenants. Otherwise a caller could learn which keys another tenant has, by watching
+ * whether the read waits.
+ */
 export function checkTokenTenant(token: Token | null, tenant: string | null): void {
   if (token?.writes.some(({ id }) => !isOfTenant(tenant, id)) === true)
     throw new PgquorumError('invalid_token', 'token: belongs to another tenant');
 }
 
-/** The writes of these keys only. */
+/** The token's writes of the given keys. */
 export const writesOf = (token: Token, ids: readonly string[]): readonly TokenWrite[] => {
   const wanted = new Set(ids);
   return token.writes.filter(({ id }) => wanted.has(id));

@@ -23,7 +23,8 @@ export interface WriteItem extends KeyItem {
   /** In the binary format of its type. Null: no embedding. */
   readonly embedding: Buffer | null;
   /**
-   * The text to embed, if the collection's embedder makes the embedding. In a transaction, the replicators do it later.
+   * The text to embed, if the collection's embedder makes the embedding. For a write in a transaction, the replicators
+   * make the embedding later.
    */
   readonly text?: string;
   /** JSON text of an object. Null: an existing row keeps its metadata. */
@@ -33,7 +34,7 @@ export interface WriteItem extends KeyItem {
   readonly crdt?: string;
 }
 
-/** The parts of the key that an id stands for. */
+/** Splits an id into the values of the key columns. The id of a key with several columns is a JSON array. */
 export const keyOf = ({ table }: CollectionRow, id: string): KeyTexts =>
   table.key.length === 1 ? [id] : (JSON.parse(id) as string[]);
 
@@ -53,7 +54,7 @@ export interface PatchItem {
   readonly ifMatch: string | null;
 }
 
-/** Whether the patch changes the row itself. Operations on CRDT fields alone keep its version. */
+/** Whether the patch changes the row itself. Operations on CRDT fields alone do not change the row's version. */
 export const patchesRow = ({ metadata, embedding }: PatchItem): boolean =>
   metadata !== null || embedding !== undefined;
 
@@ -71,9 +72,12 @@ export interface RequestIdentity {
   readonly bodyHash: string | null;
   /** An earlier try of this request may have been committed. */
   readonly mayBeCommitted?: boolean;
-  /** The earliest time that its versions may get, in ms since 1970 (earlier-tries.ts). */
+  /** The earliest time that the request's versions may get, in ms since 1970 (earlier-tries.ts). */
   readonly notBeforeMs?: number;
-  /** Writes of earlier tries that have lost (lost-writes.ts), by `writeName`. They do not count as done. */
+  /**
+   * Writes of earlier tries that have lost against a concurrent write (lost-writes.ts), by `writeName`. They do not
+   * count as done.
+   */
   readonly lost?: ReadonlySet<string>;
 }
 
@@ -111,8 +115,8 @@ export interface RecordedWrite extends AlongWithRow {
 }
 
 /**
- * A key that an earlier try has left unchanged. It has a version if the write was skipped, or if the winning version
- * already fulfilled the request.
+ * A key that an earlier try of the request has left unchanged. `origin` and `counter` are set if the write was skipped,
+ * or if the winning version already fulfilled the request.
  */
 export type UnchangedKey = { readonly id: string } & (
   { readonly origin: number; readonly counter: string } | { readonly origin: null; readonly counter: null }
@@ -125,7 +129,7 @@ export interface NodeOutcome {
   readonly recorded: ReadonlyMap<string, RecordedKey>;
   /** Items that this node refused, each for its own reason. */
   readonly refused?: ReadonlyMap<string, PgquorumError>;
-  /** For parts that have asked for them: the states of the written keys, by the text of the key. May be incomplete. */
+  /** The states of the written keys, by key text. Only set if the part has `readsBack`. Keys may be missing. */
   readonly states?: ReadonlyMap<string, WriteChange> | undefined;
 }
 
@@ -178,7 +182,7 @@ export interface BasedPatch extends PatchItem {
 export interface WritePart<T extends KeyItem> {
   readonly request: RequestIdentity;
   readonly items: readonly T[];
-  /** The states of the written keys are read along with the commit, because they will have to be sent. */
+  /** If true, the states of the written keys are read along with the commit, to be sent to other replicas. */
   readonly readsBack?: boolean;
 }
 
@@ -191,7 +195,10 @@ export interface WriteGroup<T extends KeyItem> {
   readonly progress: CommitProgress;
   /** How long a statement waits for a lock. */
   readonly lockTimeoutMs: number;
-  /** The transaction must be short, because others wait for it. Only then may its commit be sent with the writes. */
+  /**
+   * True if the transaction must be short, because other requests wait for it. Only a short transaction may send its
+   * commit together with its writes.
+   */
   readonly isShort: boolean;
   readonly again?: SecondWrite;
 }

@@ -3,7 +3,7 @@
  * there: because the node was down, a table was locked, or the proposer died. Each collection has its own transaction.
  * If a collection cannot be changed now, the loop records the reason, and continues with the others.
  *
- * The loop also proposes what only the node knows: that it has joined or has taken another number, and what schema
+ * The loop also proposes what only the node knows: that it has joined or has taken another node number, and what schema
  * changes have done to its collections.
  */
 import type pg from 'pg';
@@ -55,7 +55,7 @@ export interface NodeReconcilerOptions {
   readonly logger: Logger;
 }
 
-/** SQL: whether the node has joined or taken another number, and the topology does not have that yet. */
+/** SQL: whether the node has joined or taken another node number, and the topology does not record that yet. */
 const isOwnStateNewSql = `exists (select from pgquorum.node n, pgquorum.topology t, pgquorum.topology_part p
   where p.kind = 'nodes' and p.name = t.member::text and not (p.value ->> 'removed')::boolean and n.former is null
   and n.started = pg_postmaster_start_time()
@@ -82,7 +82,7 @@ export async function runNodeReconciler(options: NodeReconcilerOptions, schedule
   const hasWorkSql = workSql();
   await every(schedule, async () => {
     if (!isBehind() && !(await checks.isAny(hasWorkSql))) return;
-    // A statement may have to rewrite a large table.
+    // Do not use the time limits of `reconcileConnection`, because an `alter table` may have to rewrite a large table.
     const connection = { application: reconcileConnection.application, signal: schedule.signal };
     const isDone = await withConnection(node.address, connection, (client) =>
       withWatchdog([{ node: node.address, client }], () => reconcileOnce(client, options, retryAt)),
@@ -161,15 +161,16 @@ export interface ReconcileNodeOptions {
   readonly node: string;
   readonly peers: readonly NodeAddress[];
   readonly logger: Logger;
-  /** For a caller that repeats this: the earliest time of the next attempt, by collection and revision. */
+  /** For a caller that reconciles repeatedly: the earliest time of the next attempt, by collection and revision. */
   readonly retryAt?: Map<string, number> | undefined;
 }
 
-/** Users have to wait behind a lock request that waits, so it must not wait long. */
+/** The lock timeout is short, because users queue behind a waiting lock request. */
 const briefWaitMs = 1000;
 
 /**
- * The pause before a retry is this many times as long as the failed attempt, which may have locked its table for long.
+ * The pause before a retry is the duration of the failed attempt times this factor. So an attempt that locks its table
+ * for long is repeated rarely.
  */
 const backoffFactor = 10;
 
@@ -193,7 +194,8 @@ async function reconcileCollections(
   for (const decided of behind) {
     const attempt = `${decided.name} ${decided.revision}`;
     const beganMs = monotonicMs();
-    // Wait until the change log brings the schema change. If it never does, health reports the edge.
+    // If this revision records a schema change that the node has not run yet, wait until replication brings that
+    // change. If it never arrives, health reports a problem with the edge.
     const isEarly =
       decided.followed !== undefined && decided.followed.number > (await readSchemaNumber(client));
     if (isEarly || beganMs < (options.retryAt?.get(attempt) ?? 0)) {

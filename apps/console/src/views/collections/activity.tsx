@@ -1,4 +1,4 @@
-/** The imports and jobs that this tab has started. They continue while the user is on other pages. */
+/** The imports and jobs that this browser tab has started. They continue while the user is on other pages. */
 import { X } from 'lucide-preact';
 import type { JobProgress as Progress, JobState } from '#client/index.ts';
 import { TimeLeft } from '#core/platform/time-left.ts';
@@ -25,7 +25,7 @@ interface Work {
   readonly id: string;
   readonly collection: string;
   readonly label: string;
-  /** If this is missing, `id` is the id of a job. */
+  /** Set for an import that runs in the browser. Otherwise the work is a job, and `id` is the job's id. */
   readonly import?: Import;
 }
 

@@ -1,4 +1,4 @@
-/** Attaches a table after showing what that would do, and detaches it. */
+/** The dialogs that attach and detach a table. The attach dialog shows a preview first. */
 import { useState } from 'preact/hooks';
 import { PgquorumError, type AttachPreview } from '#client/index.ts';
 import { Checkbox, Field, Select } from '../../parts/controls.tsx';

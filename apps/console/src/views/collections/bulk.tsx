@@ -87,7 +87,10 @@ export function PatchDialog({ chosen, onClose }: { chosen: Chosen; onClose: () =
   );
 }
 
-/** Downloads the rows as a file. They are collected in blobs, because browsers move large blobs from memory to disk. */
+/**
+ * Downloads the rows as a file. The rows are collected in `Blob` objects, because browsers move large blobs from memory
+ * to disk.
+ */
 async function download({ collection, filter }: Chosen, signal: AbortSignal, onRows: (rows: number) => void) {
   const parts: Blob[] = [];
   const lines: string[] = [];

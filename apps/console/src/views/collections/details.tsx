@@ -206,7 +206,7 @@ function Definition({ collection: { definition, createdAt } }: { readonly collec
   );
 }
 
-/** More cells than this would be too narrow to see. */
+/** The placement column draws one cell per shard. With more shards it is hidden, as the cells would be too narrow. */
 const cellsMax = 128;
 
 const roleOf = ({ primary, replicas, next }: Shard, node: string): string =>

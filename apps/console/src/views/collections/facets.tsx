@@ -19,7 +19,10 @@ interface Props {
   readonly onClose: () => void;
 }
 
-/** The fields of the first rows. Those with few values come first, because they are most likely categories. */
+/**
+ * Loads the metadata field names of the first 100 rows. Fields with few distinct values come first, because they are
+ * most likely categories.
+ */
 function useFields({ collection, filter }: Props) {
   return useLoad(async (options) => {
     const { items } = await client.vectors.list(

@@ -1,7 +1,10 @@
 /** The state of forms. */
 import { useLayoutEffect, useState } from 'preact/hooks';
 
-/** Form state for values that are saved in the route. A route change resets it without remounting, so focus stays. */
+/**
+ * Form state for values that are saved in the route. When `saved` changes, the draft is reset without remounting the
+ * form, so the field keeps the focus.
+ */
 export function useDraft<T>(saved: T): [T, (draft: T) => void] {
   const [draft, setDraft] = useState(saved);
   useLayoutEffect(() => setDraft(saved), [JSON.stringify(saved)]);

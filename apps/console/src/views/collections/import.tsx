@@ -198,7 +198,10 @@ function Preview({ files, into, known, onClose }: ImportProps) {
   );
 }
 
-/** A prefix that distinguishes a column's texts from its vectors in one list of choices. */
+/**
+ * The list "Vectors from" offers each column twice: as vectors, and as texts to embed. The choices for texts have this
+ * prefix.
+ */
 const ofTexts = 'texts in: ';
 
 function Columns({

@@ -1,4 +1,7 @@
-/** A scatter plot of the matches of a search. For the keyboard and for screen readers it is a list, by rank. */
+/**
+ * A scatter plot of the matches of a search. For the keyboard and for screen readers it behaves as a list, ordered by
+ * rank.
+ */
 import { useId, useMemo, useState } from 'preact/hooks';
 import type { Embedding, Match } from '#client/index.ts';
 import { Select } from '../../parts/controls.tsx';
@@ -21,7 +24,7 @@ interface Place {
   readonly y: number;
 }
 
-/** Width by height, as in collections.css. */
+/** The plot's width divided by its height. It must match collections.css. */
 const aspect = 4 / 3;
 const groupsMax = 6;
 

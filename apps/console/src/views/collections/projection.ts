@@ -69,7 +69,7 @@ function centered(matrix: readonly (readonly number[])[]): number[][] {
 
 /** Finds the coordinates along the main axis by power iteration, and removes that axis from the matrix. */
 function takeAxis(matrix: number[][]): number[] {
-  // A fixed start gives the same picture each time.
+  // The start vector is fixed, not random, so that the same embeddings always give the same plot.
   let axis = matrix.map((_, at) => Math.sin(1 + at * at));
   let value = 0;
   for (let round = 0; round < iterations; round++) {

@@ -1,4 +1,4 @@
-/** Writes a search as the code that sends it. Pure. */
+/** Generates the curl, TypeScript and Python code that sends a given search. Pure. */
 import type { SearchRequest } from '../../../../../libs/client/index.ts';
 
 export interface Sent {

@@ -119,7 +119,7 @@ function RowFacts({
 interface Texts {
   readonly metadata: string;
   readonly embedding: string;
-  /** Undefined if the collection lists no models. */
+  /** The embedding model of the row. Undefined if the collection's definition has no `conflicts.models`. */
   readonly model: string | undefined;
 }
 

@@ -34,7 +34,7 @@ export function Rows({ collection }: { readonly collection: Collection }) {
     },
     [text],
   );
-  // Deleting and patching say how many rows they change, so they need the current count.
+  // The delete and patch dialogs show how many rows they change, so do not use a stale count after a failed request.
   const chosen = counted.error === undefined ? counted.data : undefined;
   return (
     <Card flush>
@@ -189,7 +189,7 @@ function columnsOf(
       ),
     },
     ...fields.map((field, at): Column<ListedVector> => ({
-      // The space keeps a field named Id apart from the column of that name.
+      // Column titles must be unique. The trailing space keeps a metadata field named Id apart from the column Id.
       title: `${field} `,
       wide: at > 0,
       kind: rows.every(({ metadata }) => typeof (fieldOf(metadata, field) ?? 0) === 'number')

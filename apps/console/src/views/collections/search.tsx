@@ -30,7 +30,7 @@ interface Query {
   readonly q: string;
   readonly k: string;
   readonly filter: string;
-  /** Empty if the collection lists no models. */
+  /** The embedding model to search with. Empty if the collection's definition has no `conflicts.models`. */
   readonly model: string;
 }
 

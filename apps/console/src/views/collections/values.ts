@@ -1,4 +1,4 @@
-/** Turns definitions and rows into text, and the text of fields back into values. Pure. */
+/** Turns definitions and rows into text, and the text of form fields back into values. Pure. */
 import { parseLossless, repetitionIn } from '#core/platform/requests/lossless-json.ts';
 import { embeddingOf, fitted } from '../../../../../libs/files/embedding.ts';
 import { isObject, type Values } from '../../../../../libs/files/table.ts';
@@ -51,7 +51,7 @@ export function indexesOf({
 
 export const fieldsOf = (metadata: unknown): Values => (isObject(metadata) ? metadata : {});
 
-/** The fields of these rows, the most frequent first. */
+/** The names of the metadata fields in `rows`, the most frequent first. */
 export function fieldNames(rows: readonly { readonly metadata?: unknown }[]): string[] {
   const uses = Map.groupBy(
     rows.flatMap(({ metadata }) => Object.keys(fieldsOf(metadata))),
@@ -110,7 +110,9 @@ export function markedPieces(passage: string, question: string): string[] {
 export const embeddingText = (embedding: Embedding | null): string =>
   embedding === null ? '' : valueText(embedding).replaceAll(',', ', ');
 
-/** Reads a field with a JSON object. Numbers keep all their digits. An empty field is an empty object. */
+/**
+ * Parses the text of a form field as a JSON object. Numbers keep all their digits. An empty field is an empty object.
+ */
 export function readObject(label: string, text: string): Values {
   let value: unknown;
   try {

@@ -18,7 +18,10 @@ export interface Compared {
   readonly collection: Collection | undefined;
 }
 
-/** Whether the winner is still the current row. After a later write to the key, the winning row is not stored. */
+/**
+ * Whether the winner is still the current row. If not, a later write has overwritten the winning row, and only the
+ * current row can be shown.
+ */
 export const winnerStands = ({ current, winner }: Conflict): boolean => current?.version.text === winner.text;
 
 export const rowsOf = ({ loser, current }: Conflict): Record<Side, Row | null> => ({

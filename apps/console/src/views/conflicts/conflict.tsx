@@ -115,7 +115,7 @@ function Decisions({ conflict, collection }: Compared) {
       run: () =>
         client.conflicts.restore(id, asSeen(conflict)).then(() => toast(`The loser of ${key} is restored.`)),
     });
-  // Without `deleted`, resolving a deleted row would bring the loser back.
+  // Keeping a deleted row must send `deleted: true`. Otherwise the gateway would write the losing row again.
   const keep = (): void =>
     confirm({
       title: `Resolve the conflicts of ${key}?`,

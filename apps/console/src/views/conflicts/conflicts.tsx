@@ -61,7 +61,7 @@ function filterOf({
 
 function ListPage({ collections }: { readonly collections: readonly Collection[] }) {
   const { job, ...given } = useRoute().query;
-  // An API key that is limited to some collections can list conflicts only for one of them at a time.
+  // An API key that is limited to some collections can list the conflicts of only one collection at a time.
   const isLimited = !may('listConflicts');
   const named = collections.find(({ name }) => name === given['collection']) ?? collections[0];
   const query = isLimited ? { ...given, collection: named?.name } : given;

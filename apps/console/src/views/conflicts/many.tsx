@@ -21,7 +21,10 @@ const effects: Readonly<Record<Decision, string>> = {
   Resolve: 'The rows stay as they are, and all their open conflicts are closed.',
 };
 
-/** The dialog that decides many conflicts. It starts a job, which handles one collection and one conflict state. */
+/**
+ * The dialog that restores or resolves many conflicts. It starts a job, which handles one collection and one conflict
+ * state.
+ */
 export function DecideMany(props: { decision: Decision; filter: ConflictQuery; onClose: () => void }) {
   const { decision, onClose } = props;
   const [filter] = useState({ ...props.filter, state: props.filter.state ?? 'open' });

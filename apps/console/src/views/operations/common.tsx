@@ -12,7 +12,7 @@ import { setQuery, useRoute } from '../../state/route.ts';
 import { client, may } from '../../state/session.ts';
 import { JobReport, jobSubject, jobTitle } from './reports.tsx';
 
-/** Shows the job in a dialog. Its id is in the address, so the dialog survives a reload. */
+/** Shows the job in a dialog. The job id is stored in the URL, so the dialog survives a reload. */
 export const showJob = ({ job }: StartedJob): void => setQuery({ job: job.id });
 
 export function OperationsPage({ children, ...page }: ComponentProps<typeof Page>) {

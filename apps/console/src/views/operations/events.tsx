@@ -39,7 +39,7 @@ const types = [
   ...Object.keys(tones).map((value) => ({ value, label: labelText(value) })),
 ];
 
-/** The events that are shown, newest first. `number` counts all events that have arrived. */
+/** The events that are shown, newest first. `number` is the event's sequence number, in order of arrival. */
 type Kept = readonly { readonly number: number; readonly event: ClusterEvent }[];
 
 /**

@@ -255,7 +255,10 @@ const askToRemove = (name: string, hasRows: boolean): void =>
       hasRows ? client.replication.removeReplica(name).then(showJob) : client.cluster.removeWitness(name),
   });
 
-/** Confirms the removal of a lost node. If something still answers at its address, asks again and shows the answer. */
+/**
+ * Confirms the removal of a lost node. If a server still answers at the node's address, asks the user again and shows
+ * what that server answered.
+ */
 const askToGiveUp = (name: string, answered?: PgquorumError): void =>
   confirm({
     title: answered ? `Is the data of ${name} really gone?` : `Remove ${name} as lost?`,

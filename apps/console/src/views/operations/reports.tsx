@@ -1,4 +1,4 @@
-/** Jobs in words: what each is about, how far it is, and what it has found. */
+/** Describes jobs to the user: the title, subject, progress and result of each job. */
 import type { ComponentChildren } from 'preact';
 import type { Backup, Job } from '#client/index.ts';
 import { idsText } from '#core/backup/format/ids-text.ts';

@@ -13,7 +13,7 @@ import { JobReport } from './reports.tsx';
 
 interface RestoreProps {
   readonly target: string | undefined;
-  /** Undefined: the backup that comes closest to the moment. */
+  /** The backup to restore. If undefined, the backup closest to the chosen point in time is used. */
   readonly backup: Backup | undefined;
   readonly backups: readonly Backup[];
   readonly onClose: () => void;

@@ -19,7 +19,7 @@ const ranges = Object.keys(minutes) as (keyof typeof minutes)[];
 
 interface Line {
   readonly name: string;
-  /** Decides the colour of the line. */
+  /** The index of the node in the list of nodes. It decides the colour of the line. */
   readonly place: number;
   readonly values: readonly (number | null)[];
 }
@@ -69,7 +69,7 @@ interface ChartProps {
   readonly of: Traffic;
   readonly lines: readonly Line[];
   readonly text: (value: number | null | undefined) => string;
-  /** The axis reaches at least this far, so that an idle cluster does not look busy. */
+  /** The y axis reaches at least this value, so that an idle cluster does not look busy. */
   readonly least: number;
 }
 
@@ -115,7 +115,7 @@ function Chart(props: ChartProps) {
   );
 }
 
-/** A value between two gaps has no line, so it gets a point. */
+/** Returns the indexes of values that lie between two gaps. No line reaches them, so they are drawn as points. */
 function lonePoints({ data }: UPlot, series: number): number[] {
   const values = [...data[series]!];
   return values.flatMap((value, at) =>

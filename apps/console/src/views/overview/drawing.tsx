@@ -32,8 +32,8 @@ export function ClusterCard({ of, isLive }: { readonly of: Overview; readonly is
 type Drawn = Pick<Overview, 'nodes' | 'edges' | 'leader'>;
 
 /**
- * Draws each replica set separately, for the highest replication factor. The replication between the sets is summarized
- * in a sentence.
+ * Draws each replica set separately. Only the sets of the highest replication factor are drawn. The replication between
+ * the sets is summarized in a sentence.
  */
 function Sets({ of }: { readonly of: Overview }) {
   const sets = of.sets.filter((set) => set.replicationFactor === of.sets[0]!.replicationFactor);
@@ -92,7 +92,7 @@ function description({ nodes, edges, leader }: Drawn): string {
   ].join(' ');
 }
 
-/** `all` are the nodes of the cluster, in the order of their colours. */
+/** Draws the nodes in `of`. `all` lists every node of the cluster; a node's index in it decides the node's colour. */
 function Drawing({ of, all }: { readonly of: Drawn; readonly all: Overview['nodes'] }) {
   const [box, { width }] = useSize();
   const [pointed, setPointed] = useState<string>();
@@ -151,7 +151,10 @@ function fitted(text: string, width: number, letterWidth: number): string {
   return text.length <= letters ? text : `${text.slice(0, letters - 1)}…`;
 }
 
-/** The distance between the moving dots. A higher rate gives more dots, not faster ones, so that they never jump. */
+/**
+ * The distance between the dots that move along an edge. A higher rate of changes gives more dots, not faster ones,
+ * because a change of speed would make the dots jump.
+ */
 const dotGap = (rate: number): number => (rate >= 1000 ? 12 : rate >= 100 ? 18 : rate >= 10 ? 36 : 72);
 
 function Lane({ edge, ring, aside }: { edge: OverviewEdge; ring: Ring; aside: number }) {

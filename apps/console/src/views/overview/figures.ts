@@ -1,4 +1,4 @@
-/** Figures and colours that the parts of the overview share. A figure that is null is not known. */
+/** Helpers for numbers and colours that the parts of the overview share. Null stands for an unknown number. */
 type Figures = readonly (number | null | undefined)[];
 
 const known = (figures: Figures): number[] => figures.filter((one) => one != null);
@@ -13,5 +13,5 @@ export const healthTones = { healthy: 'good', degraded: 'warn', unavailable: 'ba
 
 export const seriesColours = 6;
 
-/** A node has the same colour in the drawing and in the charts. */
+/** The CSS variable with the colour of the node at index `place`. The drawing and the charts both use it. */
 export const seriesToken = (place: number) => `--series-${(place % seriesColours) + 1}` as const;

@@ -22,7 +22,10 @@ interface Started {
 
 type OnStart = (job: Started) => void;
 
-/** A repair job that was started here stays visible after it has solved its problem, until it is dismissed. */
+/**
+ * Lists the problems. A repair job that was started from this list stays visible after the problem is solved, until the
+ * user dismisses the job.
+ */
 export function Problems({ problems }: { readonly problems: readonly HealthProblem[] }) {
   const [jobs, setJobs] = useState<readonly Started[]>([]);
   if (problems.length === 0 && jobs.length === 0) return null;
@@ -113,7 +116,10 @@ function Problem({ problem, onStart }: { readonly problem: HealthProblem; readon
 
 type Input = Readonly<Record<string, string>>;
 
-/** For actions that only read: the address of the view that shows the same data. Their buttons link there. */
+/**
+ * For API operations that only read: the URL of the console view that shows the same data. The button of such an action
+ * links to that view.
+ */
 const places: Partial<Record<OperationId, (input: Input) => string>> = {
   getLag: () => href(['overview'], { form: 'table' }),
   getLeader: () => href(['nodes']),

@@ -14,7 +14,7 @@ export interface Size {
 
 export interface Zone {
   readonly name: string;
-  /** The corners of the area around its nodes, before they are rounded. */
+  /** The corners of the area around the zone's nodes. They are rounded when the area is drawn. */
   readonly outline: readonly Point[];
   readonly label: Point;
 }
@@ -22,7 +22,7 @@ export interface Zone {
 export interface Ring {
   readonly height: number;
   readonly card: Size;
-  /** The centres of the cards. */
+  /** The centre of each node's card (its box in the drawing), by node name. */
   readonly places: ReadonlyMap<string, Point>;
   readonly zones: readonly Zone[];
 }
@@ -90,7 +90,7 @@ function rowsOf(nodes: Placed, width: number): Ring {
   return { height: top - zonePad - 8, card, places, zones };
 }
 
-/** Stretches the values to fill the range. */
+/** Scales the values linearly, so that the smallest becomes `from` and the largest becomes `to`. */
 function spread(values: readonly number[], from: number, to: number): number[] {
   const [least, most] = [Math.min(...values), Math.max(...values)];
   const share = (value: number): number => (most - least < 0.01 ? 0.5 : (value - least) / (most - least));

@@ -35,7 +35,8 @@ export function FirstVisit() {
   const embedded = useEmbedded().data;
   if (names === undefined || isTouring || names.some((name) => !ownNames.includes(name))) return null;
   const hasSample = names.includes(sampleName);
-  // An empty cluster shows the offer even if it was dismissed, because another cluster may have this address by now.
+  // Without the sample, show the welcome even if the user has dismissed it before. The browser remembers the dismissal
+  // by URL, and a new cluster may have this URL by now.
   if (hasSample && wasDismissed) return null;
   const dismiss = (): void => {
     localStorage.setItem(dismissedItem, 'yes');

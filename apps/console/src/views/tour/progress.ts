@@ -24,7 +24,10 @@ export interface Tour {
     /** The nodes that confirmed the last write. */
     readonly acks: readonly string[];
   };
-  /** Both conflicting writes contain this time. It distinguishes their conflict from those of earlier tours. */
+  /**
+   * The tour puts this timestamp into both of its conflicting writes, to distinguish their conflict from the conflicts
+   * of earlier tours.
+   */
   readonly editedAt?: string;
 }
 
@@ -37,7 +40,7 @@ const item = 'pgquorum.tour';
 export const tour = new Store(JSON.parse(sessionStorage.getItem(item) ?? 'null') as Tour | null);
 tour.subscribe(() => sessionStorage.setItem(item, JSON.stringify(tour.value)));
 
-/** Does nothing if the user has left the tour meanwhile. */
+/** Updates the state of the tour. Does nothing if the user has left the tour meanwhile. */
 export function advance(change: Partial<Tour>): void {
   if (tour.value !== null) tour.set({ ...tour.value, ...change });
 }
@@ -45,7 +48,7 @@ export function advance(change: Partial<Tour>): void {
 const mayFill = (name: string): boolean => may('putCollection', name) && may('upsertVectors', name);
 export const mayLoadSample = (): boolean => mayFill(sampleName);
 
-/** Empty if the cluster has no embedded nodes. Loads nothing for a caller who may not stop nodes. */
+/** Loads the list of embedded nodes, which may be empty. Loads nothing for a caller who may not stop nodes. */
 export const useEmbedded = (everyMs?: number): Load<readonly EmbeddedNode[]> =>
   useLoad((options) => client.embedded.nodes(options), [], { everyMs, when: may('listEmbeddedNodes') });
 
@@ -92,7 +95,7 @@ export async function beginTour(): Promise<void> {
   navigate(['overview']);
 }
 
-/** Closes the panel first, so that the user can leave also if the node does not start. */
+/** Ends the tour and starts the stopped nodes. Closes the panel first, so that it closes even if a start fails. */
 export function leaveTour(): Promise<void> {
   tour.set(null);
   return startStopped();
@@ -117,7 +120,7 @@ export async function makeConflict(): Promise<void> {
 }
 
 const writeEveryMs = 200;
-/** A limit, so that a tour that is left open does not fill the disk. */
+/** The most rows that a tour writes, so that a tour that is left open does not fill the disk. */
 export const writesMax = 10_000;
 
 /** Writes new rows at QUORUM, one after the other, and counts them. A hidden tab does not write. */

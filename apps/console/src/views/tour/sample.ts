@@ -153,7 +153,7 @@ const wordsOf = (text: string): string[] =>
     .filter((word) => !stopWords.has(word))
     .map((word) => word.replace(/s$/, ''));
 
-/** Numbers from 0 to 1 that depend only on the text. */
+/** Pseudo-random numbers from 0 to 1, with the text as the seed. */
 function numbersOf(text: string, count: number): number[] {
   let state = text.split('').reduce((hash, letter) => Math.imul(hash ^ letter.charCodeAt(0), 16_777_619), 1);
   return Array.from({ length: count }, () => {
@@ -185,10 +185,10 @@ function documents() {
   );
 }
 
-/** The same rows at every call. */
+/** Builds the sample documents with their embeddings. Every call returns the same rows. */
 export function sampleRows(): VectorItem[] {
   const all = documents();
-  // The topic counts as three words, so that each topic is a cloud of its own in a projection.
+  // The name of the topic is added three times, so that each topic forms a separate group in a plot of the embeddings.
   const words = all.map(({ metadata: { title, text, topic } }) =>
     wordsOf(`${title} ${text} ${`${topic} `.repeat(3)}`),
   );

@@ -1,6 +1,6 @@
 /**
- * The panel of the tour. The frame renders it beside every view, and keeps it while the view changes. Outside the tour,
- * it shows the embedded nodes that are stopped, so that there is always a way to start them.
+ * The panel of the tour. The console shows it beside every view, and keeps it when the view changes. Outside the tour,
+ * the panel lists the embedded nodes that are stopped, so that the user can always start them.
  */
 import './tour.css';
 import { Check, GitCompareArrows, Play, RotateCcw, CircleStop, X } from 'lucide-preact';

@@ -60,7 +60,9 @@ export class ExportOperations implements OnModuleDestroy {
   }
 }
 
-/** Yields the pages. If the signal aborts, throws the reason for the abort instead of a follow-up error. */
+/**
+ * Yields the pages. After the signal has aborted, throws the reason for the abort, not the error that the abort caused.
+ */
 async function* untilEnd(
   pages: OpenExport['pages'],
   tenant: string | null,

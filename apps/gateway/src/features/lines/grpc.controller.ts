@@ -27,7 +27,7 @@ import { Rpc } from '../../serving/decorators.ts';
 import { ExportOperations, type OpenExport } from './exports.ts';
 import { ImportOperations, type NamedProgress } from './imports.ts';
 
-/** An export sends a message when it has this size. Up to sixteen messages wait in memory for a slow client. */
+/** An export collects rows until a message has this size. Up to sixteen messages wait in memory for a slow client. */
 const messageBytes = 256 * 1024;
 
 interface ImportMessage {

@@ -49,7 +49,7 @@ const blockTimeoutMs = 60_000;
 /** The import is ended if the client sends nothing for this time. */
 const silenceMaxMs = 300_000;
 const positionsPauseMs = 250;
-/** When an import is ended from outside, blocks that have started get this time to finish. */
+/** When an import is aborted (by a disconnect or a shutdown), blocks that are being written get this time to finish. */
 const endMs = 5000;
 
 /** The progress as the caller sees it. */
@@ -59,8 +59,8 @@ export interface NamedProgress extends Omit<ImportProgress, 'names'> {
   /** Only set if the length of the body is known. */
   readonly secondsLeft?: number;
   /**
-   * A read with this token sees the whole body, including what an earlier try wrote. Only set in the report with
-   * `done`. Null if a node does not report its position.
+   * A read with this token sees all imported rows, including those that an earlier try wrote. Only set in the report
+   * with `done`. Null if a node does not report its WAL position.
    */
   readonly token?: string | null;
 }
@@ -69,7 +69,7 @@ export interface ImportBody {
   readonly parts: AsyncIterable<BodyPart>;
   /** Parses the lines of `parts`. */
   readonly parse: ParseLine;
-  /** Returns which share of the body was read. Undefined if its length is not known. */
+  /** Returns the fraction of the body that was read. Undefined if the length of the body is not known. */
   readonly share?: (() => number) | undefined;
 }
 
@@ -100,8 +100,9 @@ export class ImportOperations implements OnModuleDestroy {
   }
 
   /**
-   * Throws if something is wrong with the request. Later errors are part of the progress, whose last report says
-   * whether everything was done. The caller's signal must abort eventually, to release the import's slot.
+   * Starts an import and returns its progress reports. Throws if the request is invalid. Later errors appear in the
+   * reports, and the last report says whether the import is complete. The caller's signal must abort eventually, or the
+   * import counts against `importsMax` forever.
    */
   open(
     name: string,
@@ -143,7 +144,7 @@ export class ImportOperations implements OnModuleDestroy {
     }: {
       readonly embedded: () => number;
       readonly reports: AsyncGenerator<ImportProgress, void>;
-      /** An estimate. Null if the length of the body is not known. */
+      /** Estimates the total number of lines. Null if the length of the body is not known. */
       readonly linesAll: () => number | null;
     },
     signal: AbortSignal,
@@ -160,8 +161,9 @@ export class ImportOperations implements OnModuleDestroy {
   }
 
   /**
-   * Makes a token from the positions of all nodes, because each of them may have written a part, possibly in an earlier
-   * try. Returns null if a node is joining, leaving or down. A node that is only busy is asked again.
+   * Makes a read token from the WAL positions of all nodes, because any node may have written some of the rows,
+   * possibly in an earlier try. Returns null if a node is joining, leaving or down. A node that is only busy is asked
+   * again.
    */
   async #tokenOfAll(collection: string, signal: AbortSignal): Promise<string | null> {
     const { nodes, replicas } = this.#parts.router;
@@ -221,8 +223,8 @@ export class ImportOperations implements OnModuleDestroy {
 }
 
 /**
- * Waits for the next part, but stops when the signal aborts. Does not close the body, because its connection still has
- * to carry the answer.
+ * Yields the parts of the body as they arrive, and throws when the signal aborts. Does not close the body, because its
+ * connection still has to carry the answer.
  */
 async function* partsOf(body: AsyncIterable<BodyPart>, signal: AbortSignal): AsyncGenerator<BodyPart, void> {
   const parts = body[Symbol.asyncIterator]();

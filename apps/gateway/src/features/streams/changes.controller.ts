@@ -1,4 +1,4 @@
-/** The changes of a collection as server-sent events, and as a stream of messages. */
+/** Serves the changes of a collection: as server-sent events over HTTP, and as a stream of messages over gRPC. */
 import { Controller, Inject, Param, Req, Res } from '@nestjs/common';
 import type { FastifyReply, FastifyRequest } from 'fastify';
 import { api } from '#api/catalog.ts';
@@ -18,8 +18,8 @@ import { aliasIn } from '../../serving/rights.guard.ts';
 import { ChangeOperations, type CollectionStep, type OpenChangeStream } from './changes.ts';
 
 /**
- * Send a position at least this often, even if there are no changes. Proxies close connections that are silent for a
- * minute, and a client that keeps an old position would find it expired.
+ * Send the stream position at least this often, even if there are no changes. Proxies close connections that are silent
+ * for a minute. Also, the client's last position would expire, so that it could not resume from there.
  */
 const silenceMaxMs = 10_000;
 
@@ -97,7 +97,7 @@ export class ChangesController {
       for await (const { changes, batch, origin, position: reached, isLast } of steps) {
         const position = batch?.position === null ? '' : textOf(reached);
         for (const [at, { change, commit, place }] of changes.entries()) {
-          // The same encoding as in the change log, so the client gets exactly that message.
+          // Encode the change as the change log does, so that the client gets exactly the message that the log has.
           const { value } = changeCodec().encode(change, commit, origin, place);
           yield {
             change: changeType().decode(value),

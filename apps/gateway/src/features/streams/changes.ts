@@ -34,8 +34,8 @@ export interface ChangesCall {
 }
 
 /**
- * The changes of one collection that can be sent after a batch was read. The index of a change in its transaction
- * counts only the changes of this collection.
+ * One step of a stream: the changes of one collection that can be sent after a batch of the change log was read. Each
+ * change has an index within its transaction, which counts only the changes of this collection.
  */
 export interface CollectionStep extends ChangeStep {
   readonly changes: readonly PlacedChange<DataChange>[];
@@ -75,8 +75,9 @@ export class ChangeOperations implements OnModuleDestroy, OnApplicationShutdown 
   }
 
   /**
-   * A stream never continues with another collection: versions of two collections cannot be compared. So it ends when
-   * its name points to another collection. With an alias, each position begins with the name of the collection.
+   * Opens a stream. The stream fails if the requested name or alias later points to another collection, because
+   * versions of two collections cannot be compared. If the caller used an alias, each stream position begins with the
+   * name of the collection, so that the switch is also detected when the client resumes.
    */
   async open({ collection, alias, from: given, until, caller }: ChangesCall): Promise<OpenChangeStream> {
     if (until !== undefined) oneOf('until', until, ['now']);
@@ -125,8 +126,9 @@ const switched = (name: string): PgquorumError =>
   new PgquorumError('position_expired', `${name} stands for another collection than at this position`);
 
 /**
- * Returns the change if it belongs to the tenant. Also checks the collection's epoch: another collection with the same
- * name may have no tenants, and its ids may begin with the tenant's prefix by chance.
+ * Returns the change if it belongs to the tenant. Also checks the collection's epoch, which distinguishes it from
+ * dropped or later collections with the same name. Those may have no tenants, and their ids may begin with the tenant's
+ * prefix by chance.
  */
 function forTenant({ name, table, epoch }: CollectionRow, tenant: string, change: DataChange): DataChange[] {
   const written = collectionEpochOf(change.kind === 'write' ? change.version : change.record.loser);

@@ -1,4 +1,4 @@
-/** Events of the cluster as server-sent events, and as a stream of messages. */
+/** Serves the events of the cluster: as server-sent events over HTTP, and as a stream of messages over gRPC. */
 import { Controller, Inject, Req, Res } from '@nestjs/common';
 import type { FastifyReply, FastifyRequest } from 'fastify';
 import { api } from '#api/catalog.ts';
@@ -13,8 +13,8 @@ import { Route, Rpc } from '../../serving/decorators.ts';
 import { EventOperations, type OpenStream } from './events.ts';
 
 /**
- * Write at least this often. Proxies close connections that are silent for a minute, and clients notice a dead
- * connection when nothing comes.
+ * Send a keep-alive at least this often. Proxies close connections that are silent for a minute, and clients treat a
+ * long silence as a dead connection.
  */
 const silenceMaxMs = 10_000;
 
@@ -41,8 +41,8 @@ export class EventsController {
     try {
       await send(write, stream);
     } catch {
-      // The client has disconnected or is too slow, or no node can be read. It reconnects with the id of the last
-      // event, and gets the rest then.
+      // The client has disconnected or is too slow, or no node can be read. The error can be ignored: the client
+      // reconnects with the id of its last event, and then gets the remaining events.
     } finally {
       gone.abort();
       reply.raw.end();

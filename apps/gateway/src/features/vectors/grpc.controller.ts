@@ -129,7 +129,7 @@ export class VectorsGrpcController {
   }
 }
 
-/** Sorts a map. Its entries may come in another order when the same request is sent again. */
+/** Sorts a protobuf map for hashing. Its entries may come in another order when the same request is sent again. */
 const inOneOrder = (map: object): object =>
   Object.fromEntries(Object.entries(map).toSorted(([a], [b]) => (a < b ? -1 : 1)));
 
@@ -182,7 +182,8 @@ function showWrite({ results, consistency, token }: WriteAnswer): object {
 
 /**
  * Chooses the error for a call in which all items failed. A failed gRPC call has one status and no results. If some
- * items were committed, but on too few replicas, their error takes priority and carries all receipts.
+ * items were committed, but on too few replicas, their error is chosen. It then carries a receipt (id, version and
+ * confirming nodes) for each of these items.
  */
 function errorOfAll(errors: readonly PgquorumError[]): PgquorumError {
   const committed = errors.filter((error) => receiptOf(error) !== undefined);

@@ -102,7 +102,7 @@ function refuseIfAllFailed(errors: readonly (PgquorumError | null)[], results: r
 
 const showReads = (results: readonly ReadResult[]): object => ({ items: results.map(showItem) });
 
-/** As `showWrite`, for searches. */
+/** If all searches have failed, the whole request fails, with the status of the first error. */
 function showSearches(outcomes: readonly SearchOutcome[]): object {
   const results = outcomes.map((one) => (isPgquorumError(one) ? { error: showError(one) } : one));
   refuseIfAllFailed(

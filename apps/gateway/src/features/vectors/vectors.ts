@@ -1,6 +1,6 @@
 /**
- * The operations on vectors. Each checks the options and the body, and returns the results. Callers use plain ids. The
- * core uses stored ids, which include the tenant (collections/tenants.ts).
+ * The operations on vectors. Each checks the options and the body, and returns the results. Callers use "plain" ids,
+ * without the tenant. libs/core uses "stored" ids, which include the tenant (collections/tenants.ts).
  */
 import type { ReadRates } from '#core/shards/door.ts';
 import type { CollectionRow } from '#core/collections/catalog.pg.ts';
@@ -60,11 +60,11 @@ import { writeContextOf, type ContextParts } from './write-context.ts';
 
 export interface WriteAnswer {
   readonly results: readonly ItemResult[];
-  /** The level that all written items have reached. */
+  /** The consistency level that all written items have reached. */
   readonly consistency: Consistency;
   /**
    * A read with this token sees the whole write. Null if nothing was written, or if a node that wrote a part of a large
-   * batch does not report its position.
+   * batch does not report its WAL position.
    */
   readonly token: string | null;
 }

@@ -31,8 +31,8 @@ export async function writeContextOf(
   checkTenant(collection, caller.tenant);
   if (verb === 'upsert') checkVerb(collection, verb);
   const level = asked ?? collection.definition.consistency ?? settings.consistencyLevel;
-  // Patches go to the primary, so that each one sees the previous one. So do writes by filter, except at consistency
-  // ONE: then rows are changed on the node that found them.
+  // By default, patches go to the primary, so that each patch sees the previous one. Writes by filter also go to the
+  // primary, except at consistency ONE: then rows are changed on the node that found them.
   const isForPrimary = verb === 'patch' || (verb === 'by filter' && level !== 'one');
   const coordinator = chosen ?? (isForPrimary ? 'primary' : usualReplica(collection));
   const mayAskAll = idempotencyKey !== null && (verb === 'by filter' || (isRetry ?? verb === 'patch'));

@@ -1,6 +1,7 @@
 /**
- * Begins the archive of a backup on one node. The slot is created with an exported snapshot, in which the backup reads
- * its dumps. So each transaction is either in the dumps or in the archive.
+ * Begins the archive of a backup on one node: the log of all commits after the backup's snapshot. The replication slot
+ * is created with an exported snapshot, and the backup dumps the tables in that snapshot. So each transaction is either
+ * in the dumps or in the archive.
  *
  * The caller never has to clean up. The backup holds an advisory lock until it is done or killed. After that, the
  * node's replicator keeps the archive if the backup has a manifest, and otherwise drops the slot (keeper.pg.ts).
@@ -25,7 +26,7 @@ export interface ArchiveRequest extends Omit<SlotWait, 'node'> {
   readonly node: ClusterNode;
   /** The id of the backup. It must be a backup of all collections. */
   readonly backup: string;
-  /** `BackupTarget.place`. */
+  /** The folder or S3 URL of the backup target (`BackupTarget.place`). */
   readonly place: string;
 }
 
@@ -33,7 +34,7 @@ export interface ArchiveRequest extends Omit<SlotWait, 'node'> {
 export interface BegunArchive extends AsyncDisposable {
   /** For `set transaction snapshot` and `pg_dump --snapshot`. It is valid until this object is disposed of. */
   readonly snapshot: string;
-  /** `position` and `at` belong in the manifest. */
+  /** The WAL position and the time (`at`) of the snapshot. The caller writes both into the backup's manifest. */
   readonly position: Position;
   readonly at: Date;
 }
@@ -43,7 +44,8 @@ const application = 'pgquorum archive snapshot';
 export async function beginArchive(request: ArchiveRequest): Promise<BegunArchive> {
   const { cluster, node, backup, place } = request;
   const slot = archiveSlot(cluster, node.number, randomHex(4));
-  // This connection understands only simple queries, and its next query would end the exported snapshot.
+  // A replication connection accepts only simple queries. After it has created the slot, it must run no further query,
+  // because that would end the exported snapshot.
   const holder = await connect(node.address, { application, replication: true });
   try {
     await requireConfirmedOn(holder, node, request.signal);

@@ -1,4 +1,4 @@
-/** Turns the rows that a slot sends into entries of an archive. It reads no table, and holds no row. */
+/** Turns the rows that a slot sends into entries of an archive. It reads no table, and buffers no rows. */
 import type pg from 'pg';
 import { versionKeyName } from '../../collections/key-sql.ts';
 import { readKeyText, Tuple, type Relation } from '../../changelog/door.ts';
@@ -11,13 +11,17 @@ interface Followed {
   readonly table: ArchivedTable;
   readonly image: TableImage;
   readonly keyAt: readonly number[];
-  /** False if the replica identity is another index. The WAL then does not show whether a row had another key. */
+  /**
+   * False if the replica identity is an index other than the primary key. The WAL then does not show whether an update
+   * has changed the key.
+   */
   readonly showsFormerKey: boolean;
   readonly hasNamed: boolean;
 }
 
 /**
- * pgquorum's own tables whose rows describe the commit that writes them. Only pgquorum's role can write these tables.
+ * Decoders for pgquorum's own tables whose rows carry information about the commit that writes them. Only pgquorum's
+ * role can write these tables.
  */
 const notes = new Map<string, (tuple: Tuple) => ArchiveEntry | null>([
   ['transaction_writers', (tuple) => partEntry(tuple.at(0) as Buffer, tuple.at(1) as Buffer)],
@@ -50,7 +54,10 @@ export class RowDecoder {
     this.#tables = tables;
   }
 
-  /** Tables that the snapshot did not have are left out, even if they reuse the name of a table in the snapshot. */
+  /**
+   * Registers a table that the slot announces. Ignores tables that the snapshot did not have, even if they reuse the
+   * name of a table in the snapshot.
+   */
   describe(relation: Relation): void {
     const note = relation.schema === 'pgquorum' ? notes.get(relation.name) : undefined;
     if (note !== undefined) this.#notes.set(relation.id, note);
@@ -86,8 +93,8 @@ export class RowDecoder {
   }
 
   /**
-   * Throws if the transaction may have changed a key that the WAL does not show. Changing a key always leaves a
-   * tombstone, so a transaction without a tombstone has changed no key.
+   * Throws if the transaction may have changed the key of a row without the WAL showing the old key. Changing a key
+   * always leaves a tombstone, so a transaction without a tombstone has changed no key.
    */
   commit(): void {
     for (const collection of this.#unsure)

@@ -3,8 +3,8 @@
  *
  * A file is compressed with gzip and holds messages `pgquorum.v1.Change`, each after its length in four bytes. A
  * message is one row as the node wrote it: a row of a collection, of its version table, or of pgquorum.conflict. Rows
- * and versions are not joined, so a transaction of any size passes in little memory. A heartbeat message ends each
- * transaction, with the position and the time of its commit.
+ * are not joined with their versions, so archiving needs little memory for a transaction of any size. A heartbeat
+ * message ends each transaction, with the position and the time of its commit.
  *
  * The name of a file says where it begins and ends, so a listing shows every gap.
  */
@@ -15,11 +15,11 @@ import type { HlcValue, NodeNumber } from '../../model/clocks/dot.ts';
 import type { Epoch, ShardNumber, Version } from '../../model/versioning/version.ts';
 import type { Received } from './received.ts';
 
-/** A commit of the archived node, or its snapshot. A restore can stop there. */
+/** A point at which a restore can stop: a commit of the archived node, or the snapshot of the backup. */
 export interface RestorePoint {
   /** The end of the commit in the node's WAL. */
   readonly position: Position;
-  /** The latest commit time up to here, by the node's clock. It never decreases along an archive. */
+  /** The latest commit time up to `position`, by the node's clock. It never decreases along an archive. */
   readonly timeMs: number;
 }
 
@@ -76,9 +76,9 @@ export interface Chain {
 }
 
 /**
- * Finds the files that follow `start` without a gap. `listed` must be sorted by name. Files overlap if a writer that
- * was thought to be gone has finished one more file. The overlapping rows are equal, because they come from the same
- * WAL.
+ * Finds the files that follow `start` without a gap. `listed` must be sorted by name. Files overlap if an old archiving
+ * process, which was thought to be dead, has finished one more file. The overlapping rows are equal, because they come
+ * from the same WAL.
  */
 export function chainOf(listed: readonly ArchiveFile[], start: RestorePoint): Chain {
   const files: ArchiveFile[] = [];
@@ -124,7 +124,7 @@ const receivedTable: TableImage = {
   columns: [{ name: 'received', type: 'jsonb', isKey: false }],
 };
 
-/** The entry for the column `received` of a heartbeat row. */
+/** The entry that says how far the node had received its peers' writes: the column `received` of a heartbeat row. */
 export const receivedEntry = (value: Buffer): ArchiveEntry => ({
   kind: 'row',
   row: { table: receivedTable, values: [value] },

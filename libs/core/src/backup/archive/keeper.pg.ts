@@ -1,8 +1,9 @@
 /**
- * The loop `archive` of a replicator: it runs the writers of its node's archives, and ends those that must end.
+ * The loop `archive` of a replicator: it runs an `ArchiveWriter` for each archive of its node, and ends the archives
+ * that cannot continue or are no longer needed.
  *
- * Invariant: a round of this loop never waits for a backup target. All work with targets runs in the background. So a
- * target that hangs cannot keep the node from dropping a slot that holds too much WAL.
+ * Invariant: a round of this loop never waits for a backup target. All access to backup targets runs in the background.
+ * So a target that hangs cannot keep the node from dropping a slot that holds too much WAL.
  */
 import type pg from 'pg';
 import { dropSlots } from '../../cluster/control/door.pg.ts';
@@ -119,7 +120,8 @@ class Keeper implements AsyncDisposable {
   async round(): Promise<boolean> {
     const client = this.#client;
     const { rows: archives } = await client.query<Archive>({ name: 'archives', text: archivesSql });
-    // Use two statements, because the fingerprints must be read after the WAL position.
+    // Use two statements, because the fingerprints of the tables must be read after the WAL position. Unchanged
+    // fingerprints then show that no table was altered up to that position.
     const { rows: ends } = await client.query<{ position: string }>(
       `select (pg_current_wal_flush_lsn() - '0/0'::pg_lsn)::text as position`,
     );
@@ -184,7 +186,10 @@ class Task {
   }
 }
 
-/** Manages one archive. Its background tasks leave errors and the reason to end in fields, and `round` stores them. */
+/**
+ * Manages one archive. Its background tasks only set `#failure` and `#ended`; `round` writes these values to
+ * pgquorum.archive.
+ */
 class KeptArchive {
   readonly #options: KeeperOptions;
   readonly #client: pg.Client;
@@ -291,8 +296,8 @@ class KeptArchive {
   }
 
   /**
-   * Checks whether the backup is complete, once it has stopped running. It may have succeeded, failed or been killed,
-   * and only its manifest shows that it is complete.
+   * Checks whether a backup that has stopped running is complete. The backup may have succeeded, failed or been killed;
+   * only a manifest proves that it has succeeded.
    */
   async #checkBackup(signal: AbortSignal): Promise<void> {
     const { backup, place } = this.#archive;

@@ -1,5 +1,5 @@
 /**
- * Reads the archive of one node of a backup. It needs only the target, and no node.
+ * Reads the archive of one node of a backup. It needs only the backup target, and no running node.
  *
  * Invariant: whatever is returned follows the snapshot without a gap, and each row comes once. A missing or damaged
  * file is an error that names the last moment that can still be restored.
@@ -63,7 +63,7 @@ export async function listArchive({
   return files;
 }
 
-/** `gap` says what is missing after the end of the chain, or is null. */
+/** Lists the files that follow the snapshot without a gap. `gap` describes what is missing after them, or is null. */
 async function readChain(source: ArchiveSource): Promise<Chain & { readonly gap: string | null }> {
   const { target, backup, node, signal } = source;
   // Read the stored end position before listing the files, because the writer stores it after each file.
@@ -85,7 +85,10 @@ const missing = (what: string): PgquorumError =>
     `${what}. Put the file back, restore to an earlier moment, or use another backup`,
   );
 
-/** Lists the files, and reads none. A backup without an archive reaches only its snapshot. */
+/**
+ * Returns the range that can be restored, judging only by the names of the archive files. A backup without an archive
+ * can restore only its snapshot.
+ */
 export async function archiveReach(source: ArchiveSource): Promise<ArchiveReach> {
   const chain = await readChain(source);
   return { first: snapshotOf(source), last: chain.end, gap: chain.gap };
@@ -111,8 +114,8 @@ export async function pointBefore(source: ArchiveSource, timeMs: number): Promis
 }
 
 /**
- * The node's transactions from the snapshot up to the restore point, in the order of their commits and in pieces of any
- * size. Damage may show only at the end of a file, so nothing of the result may be used before the iteration has ended.
+ * The node's transactions from the snapshot up to the restore point, in commit order. A batch of entries may end inside
+ * a transaction. Damage may show only at the end of a file, so do not rely on any entry before the iteration has ended.
  */
 export async function* readArchive(
   source: ArchiveSource,

@@ -1,8 +1,8 @@
 /**
  * Calculates how complete an archive is, for health checks and restores. An archive has the commits of one node, and
  * that node may lack writes of its peers. So each heartbeat of the node says what the node has received
- * (pgquorum.received in migrations/000014_archive.sql). The heartbeat commits after those writes, so an archive that
- * has the heartbeat has the writes too. Pure.
+ * (pgquorum.received in migrations/000014_archive.sql). The heartbeat commits after the writes that it reports, so an
+ * archive that has the heartbeat has the writes too. Pure.
  */
 
 /** What a node has received from one origin. Times are in ms since 1970, by the origin's clock. 0 means unknown. */
@@ -14,7 +14,7 @@ export interface ReceivedFrom {
   readonly appliedMs: number;
   /** The reason why the node has not applied later changes. Null if it only waits for the change log. */
   readonly obstacle: 'parked' | 'dead_letter' | 'missed' | 'resync' | null;
-  /** The collections that the obstacle concerns. Null: all. The others are complete up to `readMs`. */
+  /** The collections that `obstacle` affects; null means all. Other collections are complete up to `readMs`. */
   readonly collections: readonly string[] | null;
 }
 
@@ -38,9 +38,9 @@ export interface Scope {
   /** Undefined: all collections. */
   readonly collections?: readonly string[];
   /**
-   * The time of the snapshot, or null if no collection has a replication factor. With a replication factor, a node
-   * skips the changes of shards that it does not hold. So a later write of a node that is not archived may be in no
-   * archive.
+   * The time of the snapshot if any collection has a replication factor, otherwise null. With a replication factor, a
+   * node skips the changes of shards that it does not hold. So if a node without an archive writes after this time, the
+   * write may be in no archive.
    */
   readonly inPartsSinceMs: number | null;
 }

@@ -1,7 +1,7 @@
 /**
- * Brings copies of a node's tables from the snapshot of a backup to a restore point of its archive. It repeats the
- * writes exactly as the node made them, so it merges nothing and needs no running cluster. A value that the WAL left
- * out is taken from the previous row.
+ * Rolls copies of a node's tables forward, from the snapshot of a backup to a restore point of its archive. It repeats
+ * the writes exactly as the node made them, so it merges nothing and needs no running cluster. A value that the WAL
+ * left out is taken from the previous version of the row.
  */
 import type pg from 'pg';
 import { readKeyText } from '../../changelog/door.ts';
@@ -29,7 +29,10 @@ export interface ReplayTables {
 }
 
 export interface ReplayPoint extends RestorePoint {
-  /** Commits after the restore point that are replayed too (restore/complete.ts). */
+  /**
+   * Commits after the restore point that are replayed too, to complete distributed transactions (restore/complete.ts).
+   * Each is identified by the position at which the previous commit ends.
+   */
   readonly later?: readonly string[] | undefined;
 }
 
@@ -37,7 +40,7 @@ const heldBytesMax = 8 * 1024 * 1024;
 /** Approximate memory of a row, without its values. */
 const rowBytes = 600;
 
-/** The entries up to the restore point, and those of the chosen commits after it. */
+/** The entries up to the restore point, followed by the entries of the commits that `later` names. */
 async function* entriesOf(
   source: ArchiveSource,
   { later = [], ...point }: ReplayPoint,
@@ -89,7 +92,8 @@ export async function replayArchive(
       if (heldBytes > heldBytesMax) await flush();
     }
   await flush();
-  // Deletes are not published, so the archive has only their tombstones. Delete the rows that have a tombstone.
+  // The publication does not include deletes, so the archive has only the tombstones in the version table. Delete the
+  // rows that have a tombstone.
   for (const { collection, keyColumns, rows, versions } of collections) {
     if (!byLabel.get(versionsLabel(collection))!.wasWritten) continue;
     const same = keyColumns.map((name) => `r.${quoteName(name)} = v.${quoteName(versionKeyName(name))}`);
@@ -125,7 +129,7 @@ class TableReplay {
    * it has dropped.
    */
   readonly #stage = `pg_temp.pgquorum_replayed_${(stages += 1)}`;
-  /** The columns of a table never change within an archive. */
+  /** The columns of the table, taken from its first row. They never change within an archive. */
   #image: TableImage | null = null;
   #keyAt: readonly number[] = [];
   #columns: readonly ReplayedColumn[] | null = null;
@@ -140,7 +144,7 @@ class TableReplay {
     return this.#image !== null;
   }
 
-  /** Returns the memory that the row takes. */
+  /** Buffers a write. Returns about how many bytes of memory it takes. */
   add({ table, values }: RowDelta, formerKey: KeyTexts): number {
     if (this.#image === null) {
       this.#image = table;
@@ -161,7 +165,8 @@ class TableReplay {
     const client = this.#client;
     const stage = this.#stage;
     const columns = (this.#columns ??= await this.#readColumns());
-    // `case` turns a domain into its base type, which allows the null that stands for a value that is left out.
+    // The staging table stores null for a value that the WAL left out. A domain may forbid null, so `case` turns the
+    // domain into its base type.
     const staged = columns.map(({ name, named }, at) =>
       named ? `null::text as c${at}` : `case when true then ${quoteName(name)} end as c${at}`,
     );

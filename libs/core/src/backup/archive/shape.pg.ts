@@ -1,6 +1,7 @@
 /**
- * The tables that an archive follows, as they were in the snapshot of its backup. A slot sends no DDL, and no changes
- * of a table that is not published. So the archive regularly compares these definitions with the node's current ones.
+ * The definitions of the archived tables, as they were in the snapshot of its backup. A slot sends no DDL, and no
+ * changes of a table that is not published. So the archive regularly compares these definitions with the node's current
+ * ones.
  */
 import type pg from 'pg';
 import { columnsFingerprintSql } from '../../postgres/expressions.ts';
@@ -10,14 +11,17 @@ import { publicationName } from '../../model/names.ts';
 export interface ArchivedColumn {
   readonly name: string;
   readonly type: string;
-  /** The type as SQL names it, if its values are oids of catalog objects. The archive has their names instead. */
+  /**
+   * The SQL name of the type if its values are oids of catalog objects (as in regclass), otherwise null. The archive
+   * stores the names of these objects instead of the oids.
+   */
   readonly named: string | null;
 }
 
 export interface ArchivedTable {
   readonly oid: number;
   readonly kind: 'rows' | 'versions' | 'conflicts';
-  /** Empty for the conflicts. */
+  /** Empty for the table pgquorum.conflict, which all collections share. */
   readonly collection: string;
   readonly keyColumns: readonly string[];
   readonly columns: readonly ArchivedColumn[];

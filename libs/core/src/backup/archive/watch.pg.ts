@@ -1,6 +1,6 @@
 /**
  * Watches the archives of all nodes for the backup schedule. It reports when archiving needs a new backup to continue.
- * When a newer archive has taken over, it sets the time at which the older ones end.
+ * When a newer archive has taken over, it sets the time at which the older archives end.
  */
 import type pg from 'pg';
 import { backoffMs } from '../../platform/backoff.ts';
@@ -36,8 +36,8 @@ interface Surveyed extends NodeArchives {
 }
 
 /**
- * A restart of a node or a replicator must not cause a new backup. So either may be away for this many archive
- * intervals.
+ * A restart of a node or a replicator must not cause a new backup. So a new backup is requested only after archiving
+ * has stalled for this many archive intervals.
  */
 const patienceIntervals = 2;
 const pauseMaxMs = 10 * 60_000;
@@ -54,8 +54,8 @@ export class ArchiveWatch {
   /** A reason for a new backup that may go away by itself, and the time when it first appeared. */
   #awaited: { readonly reason: string; readonly sinceMs: number } | null = null;
   /**
-   * Maps a node to the first backup that lacks it. If the next backup lacks the node too, the node cannot be dumped,
-   * and no further backup is requested for it.
+   * Maps a node to the first backup that has not dumped it, although it should have. If the next backup lacks the node
+   * too, the node cannot be dumped, and no further backup is requested for it.
    */
   #lacking = new Map<string, string>();
   /** The last backup that had to be replaced, and how many backups in a row had to be replaced. */
@@ -120,7 +120,8 @@ export class ArchiveWatch {
   }
 
   /**
-   * Sets the end of older archives to the first restorable moment of the newer backup, so that every moment is covered.
+   * Sets the end of older archives to the first restorable moment of the newer backup, so that every moment can be
+   * restored from one of the backups.
    */
   async #handOver(all: readonly BackupArchive[]): Promise<void> {
     const at = all.findIndex(({ wholeMs, broken, away }) => wholeMs !== null && !broken && away.length === 0);
@@ -136,8 +137,8 @@ export class ArchiveWatch {
   }
 
   /**
-   * Ends archives that nobody reads and that keep too much WAL. The replicator of such a node may be gone, and then
-   * nobody else would drop the slot.
+   * Ends archives whose replication slot has no reader and keeps too much WAL. The node's own replicator usually does
+   * this, but it may be gone.
    */
   async #limitUnread(all: readonly BackupArchive[]): Promise<void> {
     const { settings, logger } = this.#options;

@@ -2,8 +2,8 @@
  * Copies the changes of one node from the slot of an archive to its target. keeper.pg.ts starts and stops it.
  *
  * Invariants: a file is durable before its position is stored on the node, and that position is stored before the slot
- * is advanced. The files decide where writing continues, so a kill at any point loses and repeats nothing. The writer
- * holds about two files in memory, whatever the size of a transaction.
+ * is advanced. After a restart, writing continues at the end of the last file, so a crash at any point loses and
+ * repeats nothing. The writer holds about two files in memory, whatever the size of a transaction.
  */
 import { setImmediate as yieldToOthers } from 'node:timers/promises';
 import { promisify } from 'node:util';
@@ -70,7 +70,7 @@ export class Frontier {
     this.#wake?.();
   }
 
-  /** Makes the position the final limit, because a table was altered somewhere after it. */
+  /** Ends the archive at `position`, because a table was altered somewhere after that position. */
   endAt(position: Position): void {
     this.#position = position;
     this.#isFinal = true;
@@ -103,7 +103,9 @@ export interface WriterOptions {
   readonly slot: string;
   readonly tables: readonly ArchivedTable[];
   readonly snapshot: RestorePoint;
-  /** The restore point that the node has stored. The files in the target may reach further. */
+  /**
+   * How far the archive reaches, as stored on the node in pgquorum.archive. The files in the target may reach further.
+   */
   readonly stored: RestorePoint;
   readonly frontier: Frontier;
   /** Whether the backup is known to have a manifest. */
@@ -116,7 +118,7 @@ export interface WriterOptions {
 }
 
 const compress = promisify(gzip);
-/** The files are listed once in this many intervals, to find a gap. */
+/** Every this many intervals (`intervalMs`), the writer lists the archive's files to detect a missing file. */
 const intervalsPerCheck = 4;
 /** Yield after this many messages, because replication runs in the same process. */
 const messagesPerSlice = 200;
@@ -142,14 +144,14 @@ export class ArchiveWriter {
   #point: RestorePoint;
   /** The last commit that the target had when this writer began. */
   #archived: RestorePoint;
-  /** The end of the last file. */
+  /** The position in the WAL at which the last written file ends. */
   #written: Cursor;
   /** The complete transactions that are in no file yet, and the rows of the transaction that is being read. */
   #committed = new Frames();
   #open = new Frames();
   /**
-   * The value `received` of the last heartbeat. `#received` counts only complete transactions, and `#openReceived` also
-   * counts the transaction that is being read.
+   * What the node had received from its peers, according to its last heartbeat (received.ts). `#received` counts only
+   * complete transactions, and `#openReceived` also counts the transaction that is being read.
    */
   #received: Received | null = null;
   #openReceived: Received | null = null;
@@ -278,8 +280,8 @@ export class ArchiveWriter {
   }
 
   /**
-   * Writes the rows that a large transaction has so far. They get a separate file, so that every other file ends with a
-   * commit.
+   * Writes the rows of a large transaction whose commit has not been read yet. These rows get a separate file, so that
+   * every other file ends with a commit.
    */
   async #writeOpen(): Promise<void> {
     await this.#flush();

@@ -13,7 +13,7 @@
 import { z } from 'zod';
 import type { CollectionDefinition, CollectionTable } from '../../collections/definition.ts';
 
-/** The time at which the backup began, and a random part. Ids sort by time. */
+/** A backup id consists of the time at which the backup began, and a random part. Ids sort by time. */
 export const backupIdPattern = /^\d{8}T\d{9}Z-[0-9a-f]{6}$/;
 
 export const backupId = (at: Date, randomHex: string): string =>
@@ -21,7 +21,7 @@ export const backupId = (at: Date, randomHex: string): string =>
 
 export const manifestName = (id: string): string => `${id}/manifest.json`;
 
-/** The folder that `pg_restore` is given. */
+/** The folder of one dump. An operator can pass this folder to `pg_restore`. */
 export const dumpFolder = (id: string, collection: string, node: string): string =>
   `${id}/dumps/${collection}/${node}`;
 
@@ -54,7 +54,7 @@ const copiedSchema = z.object({
    * same checksum.
    */
   digest: count,
-  /** The digest covers this many of the first columns. The others may differ after a restore. */
+  /** The digest covers only the first `digestColumns` columns. The other columns may differ after a restore. */
   digestColumns: count,
 });
 
@@ -95,9 +95,9 @@ const collectionSchema = z.object({
    */
   ties: z.array(z.array(z.string())).optional(),
   /**
-   * A collection with a replication factor has a dump from each dumped node. Other collections have a dump from the
-   * first node. If the backup has an archive or transactions have run, they also have a dump from each other node,
-   * because a transaction over several collections is complete only on the node that wrote it.
+   * A collection with a replication factor has a dump from each dumped node. Any other collection has a dump from the
+   * first node. If the backup has an archive, or if distributed transactions have run, the collection also has a dump
+   * from each other node, because a transaction over several collections is complete only on the node that wrote it.
    */
   dumps: z.array(dumpSchema).min(1),
 });
@@ -107,8 +107,8 @@ const nodeSchema = z.object({
   number: count,
   /**
    * The position of the snapshot in the node's WAL, as a decimal number. With an archive the position is exact: the
-   * archive has the transactions that commit from here on. Without one, it is the end of the WAL when the snapshot was
-   * taken.
+   * archive has the transactions that commit from here on. Without an archive, the position is the end of the WAL when
+   * the snapshot was taken.
    */
   position: z.string().regex(/^\d+$/),
   /** The time of the snapshot, by the node's clock. */
@@ -116,7 +116,10 @@ const nodeSchema = z.object({
   postgres: z.string(),
 });
 
-/** A transaction that has committed between the snapshots, or was in doubt. `dumped` and `missing` are nodes. */
+/**
+ * A distributed transaction that committed between the snapshots of the nodes, or was in doubt. `dumped` lists the
+ * nodes whose part is in the dumps, and `missing` the nodes whose part is not.
+ */
 const splitSchema = z.object({ id: z.string(), dumped: z.array(simpleName), missing: z.array(simpleName) });
 
 export const manifestSchema = z.object({
@@ -125,7 +128,7 @@ export const manifestSchema = z.object({
   cluster: z.string(),
   startedAt: z.iso.datetime(),
   finishedAt: z.iso.datetime(),
-  /** False if the request named the collections. */
+  /** True for a backup of all collections. False if the request listed the collections to back up. */
   isOfAll: z.boolean(),
   /** Whether the backup schedule made this backup. */
   isScheduled: z.boolean(),
@@ -136,9 +139,11 @@ export const manifestSchema = z.object({
   /** The dumped nodes. The first one has a dump of every collection. */
   nodes: z.array(nodeSchema).min(1),
   collections: z.array(collectionSchema),
-  /** Maps each alias to one of `collections`. Missing if there are no aliases. */
+  /** Maps each alias to the name of a collection in `collections`. Missing if there are no aliases. */
   aliases: z.record(simpleName, simpleName).optional(),
-  /** Transactions that the dumps may contain only in part. The rest of each is in the archive. */
+  /**
+   * Transactions that the dumps may contain only in part. If the backup has an archive, the missing parts are there.
+   */
   splitTransactions: z.array(splitSchema),
   /** All files but the manifest and the archive. */
   files: z.array(fileSchema),

@@ -1,7 +1,7 @@
 /**
- * Extracts the table of contents for one table from the one that pg_dump wrote for the whole database. `pg_restore`
- * must be able to restore it into an empty database without an error. So it has the schema, extensions, types and
- * functions that the table needs, and nothing of pgquorum, no owner and no tablespace. Pure.
+ * Extracts the table of contents for one table from pg_dump's table of contents for the whole database. `pg_restore`
+ * must be able to restore the result into an empty database without an error. So the result has the schema, extensions,
+ * types and functions that the table needs, but no object of pgquorum, no owner and no tablespace. Pure.
  */
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { quoteName, quoteTable, quoteText, type TableName } from '../../postgres/identifier.ts';
@@ -11,7 +11,10 @@ import { sections, type Toc, type TocEntry } from '../../postgres/dump-toc.ts';
 export const rowsFile = 'rows.dat';
 
 const sessionKinds = ['ENCODING', 'STDSTRINGS', 'SEARCHPATH'];
-/** The tags of these entries begin with the name of their table. They may depend on other tables too. */
+/**
+ * Kinds of entries whose tag begins with the name of their table. The tag identifies that table, because such an entry
+ * may depend on other tables too.
+ */
 const taggedKinds = [
   'DEFAULT',
   'CONSTRAINT',
@@ -49,7 +52,7 @@ function partsOf(table: TocEntry, entries: readonly TocEntry[]): TocEntry[] {
 export const isPrimaryKey = ({ kind, create }: TocEntry): boolean =>
   kind === 'CONSTRAINT' && /\n +ADD CONSTRAINT ("(?:[^"]|"")+"|\S+) PRIMARY KEY \(/.test(create!);
 
-/** The partitions on all levels, and the entries that attach them. */
+/** The entries that create and attach the table's partitions, including partitions of partitions. */
 function partitionsOf(table: TocEntry, entries: readonly TocEntry[]): TocEntry[] {
   return entries
     .filter(({ kind, needs }) => kind === 'TABLE ATTACH' && needs.includes(table.id))
@@ -64,8 +67,9 @@ const findTable = (entries: readonly TocEntry[], name: TableName): TocEntry | un
   entries.find(({ kind, schema, tag }) => kind === 'TABLE' && schema === name.schema && tag === name.name);
 
 /**
- * Makes a partitioned table look like a plain one: its entry also creates the partitions, and the entry of its primary
- * key also creates their primary keys. Returns the entries, and the other parts of the partitions.
+ * Makes a partitioned table look like a plain table: its entry also creates the partitions, and the entry of its
+ * primary key also creates the partitions' primary keys. Returns all `entries` after this change, and in `parts` the
+ * other objects of the partitions, such as indexes.
  */
 function withPartitions(
   table: TocEntry,
@@ -135,7 +139,10 @@ function rowsEntry(table: TocEntry, id: number, columns: readonly string[]): Toc
   };
 }
 
-/** `columns` are those of the data file. `additions` are the statements that were left out (manifest.ts). */
+/**
+ * `columns` are the columns of the data file. The returned `additions` are the statements that were left out of the
+ * dump because they need other tables or roles.
+ */
 export function tableDump(
   database: Toc,
   name: TableName,

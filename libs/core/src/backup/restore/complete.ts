@@ -6,7 +6,7 @@
  *
  * Invariant: if the restore includes a commit, it also includes all other parts of that transaction, and all earlier
  * commits of the same node that wrote one of the same keys. So a completed transaction never lacks a transaction whose
- * rows it has overwritten, and no write replaces a later one. Clocks only decide how far the archives are read.
+ * rows it has overwritten, and no write replaces a later write. Clocks only decide how far the archives are read.
  */
 import { keyText, type KeyTexts } from '../../model/changes/change.ts';
 import { join, type Clock } from '../../model/clocks/clock.ts';
@@ -37,10 +37,10 @@ export interface Completion {
    * which the previous commit ends.
    */
   readonly later: Readonly<Record<string, string[]>>;
-  /** The keys that these commits write, as `keyOf` names them. */
+  /** The keys that the commits in `later` write, in the format of `keyOf`. */
   readonly keys: ReadonlySet<string>;
   readonly completed: string[];
-  /** Transactions of which a part is in no archive. */
+  /** The ids of transactions that cannot be completed, because one of their parts is in no archive. */
   readonly incomplete: string[];
   /** Nodes whose archive lacks their own latest writes, which their peers have already received. */
   readonly short: string[];
@@ -48,7 +48,7 @@ export interface Completion {
 
 /** The largest clock difference between nodes that a restore tolerates. */
 export const readAheadMs = 60_000;
-/** Limits the memory for the commits after the restore point of one node. */
+/** At most this many keys are read from the commits after one node's restore point, to limit memory use. */
 const keysAheadMax = 300_000;
 
 export const keyOf = (collection: string, key: KeyTexts): string =>
@@ -62,11 +62,11 @@ interface Commit {
   part: { readonly id: string; readonly nodes: readonly string[] } | null;
   /** The keys that the commit wrote, each with the vector clock of everything that its version has seen. */
   readonly keys: Map<string, Clock>;
-  /** The last earlier commit for each of these keys. */
+  /** For each key in `keys`: the previous commit of this node that wrote the key. It must be restored too. */
   readonly needs: Commit[];
 }
 
-/** The vector clock of all that a version has seen. Skips the first byte, the version of the jsonb format. */
+/** The vector clock of all writes that a row version has seen. Skips the first byte, jsonb's format number. */
 const seenBy = (version: ArchiveRow): Clock =>
   JSON.parse((valueOf(version, 'seen') ?? valueOf(version, 'clock'))?.toString('utf8', 1) ?? '{}') as Clock;
 
@@ -136,10 +136,10 @@ class Completer {
     return { target, backup: manifest.id, node, signal };
   }
 
-  /** Notes that the restore has this part. */
+  /** Records that the restore includes this node's part of the transaction, and updates `#lacking`. */
   #count({ id, nodes }: NonNullable<Commit['part']>, { name }: BackupNode): void {
     const dumped = this.#dumped.get(id);
-    // The manifest may name only some nodes of the transaction. The first part found in an archive names them all.
+    // The manifest may name only some nodes of the transaction. The first part found in an archive lists all nodes.
     const before = this.#dumped.delete(id) ? undefined : this.#lacking.get(id);
     const lacking = before ?? new Set(nodes.filter((node) => dumped?.includes(node) !== true));
     lacking.delete(name);
@@ -149,7 +149,7 @@ class Completer {
 
   /**
    * Finds the transactions that the restore has only in part. The archives are read in time order, side by side, so
-   * that only the transactions of one moment are in memory.
+   * that memory holds only the transactions that were under way at the same time.
    */
   async #findLacking(): Promise<void> {
     for (const { id, dumped, missing } of this.#cut.manifest.splitTransactions) {
@@ -241,8 +241,8 @@ class Completer {
   }
 
   /**
-   * Chooses the commits of the key that the clock `seen` covers. The restore has a version that has seen these commits,
-   * so it needs them too.
+   * Adds to `#chosen` the commits that wrote `key` and that the vector clock `seen` covers. The restore includes a row
+   * version that has seen these commits, so it must include the commits too.
    */
   #see(key: string, seen: Clock): void {
     for (const commit of this.#byKey.get(key) ?? []) {
@@ -253,7 +253,8 @@ class Completer {
 
   /**
    * Chooses the commits that lie after the restore point of their origin, but whose rows a replica had already
-   * received. The dumps need no such search: the manifest names all transactions that committed between the snapshots.
+   * received. Only the archives are searched, not the dumps: the manifest names all transactions that committed between
+   * the snapshots.
    */
   async #chooseSeen(): Promise<void> {
     const seen = new Map<string, Clock>();

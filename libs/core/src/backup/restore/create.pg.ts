@@ -1,9 +1,10 @@
 /**
  * Restores collections that the cluster does not have, with their versions, conflicts, CRDT fields and requests.
  *
- * Each node loads all of them in one transaction, before the tables are published. So no row travels between the nodes,
- * and a failure leaves nothing. When all nodes have committed, the cluster decides to create each collection, and the
- * nodes adopt the loaded tables (schema/create/loaded.pg.ts). A node that is down copies the rows when it returns.
+ * Each node loads all these collections in one transaction, before the tables are published. So no row travels between
+ * the nodes, and a failure leaves nothing. When all nodes have committed, the cluster decides to create each
+ * collection, and the nodes adopt the loaded tables (schema/create/loaded.pg.ts). A node that is down copies the rows
+ * when it returns.
  */
 import type pg from 'pg';
 import { collectionNamed, nextNumber, presentNodes, type Topology } from '../../cluster/topology/door.ts';
@@ -160,8 +161,8 @@ async function asOwnerOf(
 
 async function scriptOf({ name, source, table }: Creation, from: StageSource): Promise<TableScript> {
   const toc = await tocOf(from, source);
-  // Leave out the indexes that come from the collection's definition. Each node builds them for its own rows, and the
-  // dump may lack them.
+  // Leave out the indexes that come from the collection's definition. `completeTable` builds these indexes for the rows
+  // of this node, and the dump may lack them.
   const ofDefinition = toc.entries
     .map(({ tag }) => tag)
     .filter((tag) => source.definition.attached === undefined && isBuiltSeparately(source.table, tag));
@@ -202,8 +203,8 @@ const conflictIdSql = String.raw`encode(substr(sha256(convert_to($1::text, 'UTF8
   1, 16), 'hex')::uuid`;
 
 /**
- * Inserts the collection's rows into the tables that all collections share. Conflicts get `applied` set, so that they
- * are not replicated.
+ * Copies the collection's conflicts, requests and unfolded keys from the stage into the tables that all collections
+ * share. Conflicts get `applied` set, so that they are not replicated.
  */
 async function keepRecords(
   client: pg.Client,
@@ -220,7 +221,8 @@ async function keepRecords(
      select $1, r.key, r.request, r.origin, r.counter, r.hlc, r.clock, r.at from ${stage.requests} r`,
     `insert into pgquorum.unfolded (collection, key) select $1, u.key from ${stage.unfolded} u`,
   ];
-  // The archive has no rows of pgquorum.request. Take the request of each key's last write from its version.
+  // The archive has no rows of pgquorum.request. Rebuild them from the versions: each version has the request id of its
+  // key's last write.
   if (hasReplay(from)) {
     const hasFields = definition.conflicts.strategy === 'crdt';
     const sinceMs = Date.parse(from.manifest.startedAt) - 3_600_000;
@@ -284,8 +286,8 @@ export async function finishLoading(
 }
 
 /**
- * Has the cluster decide to create the collection, which `nodes` have loaded. The other nodes catch up later, as if
- * they had been down.
+ * Creates the collection in the cluster's topology, after `nodes` have loaded its tables. The other nodes catch up
+ * later, as if they had been down.
  */
 export async function decideCreation(
   nodes: readonly JobNode[],
@@ -306,9 +308,10 @@ export async function decideCreation(
 }
 
 /**
- * Raises the purge horizons so that they cover all writes under the node numbers of the old cluster. Purging waits only
- * for the writes of present nodes, so it would never remove a tombstone that has seen a write of the old cluster. This
- * is safe when every node has the restored states, because no more writes under the old numbers can arrive.
+ * Raises the purge horizons so that they cover all writes under the node numbers of the old cluster (the cluster that
+ * made the backup). Purging tracks only the writes of present nodes, so it would otherwise never remove a tombstone
+ * that has seen a write of the old cluster. Raising the horizons is safe when every node has the restored states,
+ * because no more writes under the old numbers can arrive.
  */
 export async function closeOldNumbers(
   client: pg.Client,

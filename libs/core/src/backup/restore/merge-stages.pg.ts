@@ -144,7 +144,10 @@ function concurrentSql({ table, dumps }: BackupCollection, { from, into }: Sides
     where not ${includesSql('v', 'f')} and not ${includesSql('f', 'v')}`;
 }
 
-/** The state of a key without its open losers. Losers never win a merge, and their records are already merged. */
+/**
+ * The state of a key, without the losers of its open conflicts. They are not needed: a loser never wins a merge, and
+ * `mergeStage` has already merged the conflict records.
+ */
 const stateOf = (side: Side, row: string | null): KeyState<string | null> => ({
   winner: { version: versionFrom(side.fields, side), row },
   seen: side.seen,
@@ -198,7 +201,8 @@ function mergeRows(collection: BackupCollection, rules: MergeRules, states: read
     version: asLoser(sides[at]!.version, lost),
   }));
   if (!merge.isNew) return { winner, seen, losers };
-  // Return no merged row: the stage gets the row of the greater version anyway.
+  // The merge would take its values from a deleted row. Return no merged row, because the stage gets the row of the
+  // greater version anyway.
   if (sides[merge.from]!.version.deleted) return { winner, seen, losers: [sides[merge.from]!] };
   const rows = sides.map(({ row }) => JSON.parse(row ?? '{}') as NonNullable<Outcome['row']>);
   const valueOf = (name: string): string | null => {

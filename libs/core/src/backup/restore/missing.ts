@@ -1,10 +1,11 @@
 /**
- * Finds out whether a restore may lack writes that were committed before its moment. A restore has what the archived
- * nodes had at their restore points. A write that reached them later is missing, although it is older than the moment.
+ * Finds out whether a restore may lack writes that were committed before its moment, the time to restore to. A restore
+ * has what the archived nodes had at their restore points. A write that reached them later is missing, although it is
+ * older than the moment.
  *
- * The last heartbeat before a restore point says up to when the node had everything (archive/received.ts). That is
- * always a little before the moment. So this code reads further, until a heartbeat shows that the remaining writes have
- * arrived, and checks those writes.
+ * The last heartbeat before a restore point says up to which time the node had received all writes of its peers
+ * (archive/received.ts). That time is always a little before the moment. So this code reads the archive past the
+ * restore point, until a heartbeat shows that the remaining writes have arrived, and checks those writes.
  */
 import {
   conflictsLabel,
@@ -23,7 +24,10 @@ import { readAheadMs, type Cut } from './complete.ts';
 export interface Missing {
   /** Each warning says which writes may be missing, and why. */
   readonly warnings: string[];
-  /** True if a node has no heartbeat before its restore point. Then the warnings of the backup itself still apply. */
+  /**
+   * True if a node has no heartbeat before its restore point. Then the warnings in the backup's manifest apply to the
+   * restore too.
+   */
   readonly isAtSnapshot: boolean;
   /** True if a warning may go away when the archive has grown. */
   readonly isUndecided: boolean;

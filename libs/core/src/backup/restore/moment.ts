@@ -1,9 +1,9 @@
-/** Reads the moment to which a caller wants to restore. Pure. */
+/** Parses the moment to which a caller wants to restore. Pure. */
 import { invalid, isTime } from '../../platform/requests/fields.ts';
 
 export interface MomentContext {
   readonly nowMs: number;
-  /** The time zone for a time that names none. If this is not set, such a time is refused. */
+  /** The default time zone. If it is not set, a time without a time zone is refused. */
   readonly zone?: string;
 }
 
@@ -16,7 +16,7 @@ const absolute =
 const forms = `must be a time such as '2026-12-20 14:05 UTC', '2026-12-20 14:05+01:00', '2026-12-20 14:05 \
 Europe/Berlin' or '10 minutes ago'`;
 
-/** Turns `to` of the API into `to` of the job. */
+/** Converts the field `to` of an API request into the job's argument `to`: a time, or `snapshot`. */
 export function parseTo(
   { time, snapshot = false }: { readonly time?: string | undefined; readonly snapshot?: boolean | undefined },
   nowMs: number,

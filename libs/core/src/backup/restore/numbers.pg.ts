@@ -1,10 +1,11 @@
 /**
- * Gives the nodes of an empty cluster numbers above all that a backup knows. The restored versions keep their dots, so
- * a new write must not get any of these dots, or a dot that the old cluster used after the restored moment.
+ * Gives the nodes of an empty cluster new node numbers, higher than every node number in a backup. The restored
+ * versions keep their dots, so a new write must not get any of these dots, or a dot that the old cluster used after the
+ * restored moment.
  *
  * This file only begins the renumbering. The replicator of each node finishes it, as it does for a node that was
- * restored from a physical backup (membership/identity/), and then restarts its loops. That ends the run of the job,
- * and the next run finds the work done.
+ * restored from a physical backup (membership/identity/), and then restarts its loops. The restart interrupts the
+ * restore job, and the job's next run finds the nodes renumbered.
  */
 import { TopologyStore, type PeerIdentity } from '../../cluster/control/door.pg.ts';
 import { nextNumber, nodeNamed } from '../../cluster/topology/door.ts';
@@ -35,7 +36,7 @@ export async function takeNumbersAbove(
     await store.propose({ kind: 'draw-number', name, number });
     drawn.push({ client, own: rows[0], number });
   }
-  // The spare number is retired too, so that the node gets a new one.
+  // Also retire the spare node number (reserved for after a server restore or promotion), so the node gets a new spare.
   await awaitAll(
     drawn.map(({ client, own, number }) =>
       startRenumbering(client, own, { number, former: own.spare === null ? [] : [own.spare], reason }),

@@ -1,7 +1,7 @@
 /**
  * Overwrites existing collections with their stages, the temporary tables that hold the restored rows. It uses ordinary
- * writes on one node: the triggers give them versions that supersede all that this node has, and replication takes them
- * to all replicas. Only rows that differ are written, so a second run writes nothing.
+ * writes on one node: the triggers give the rows new versions that supersede all versions on this node, and replication
+ * sends the rows to all replicas. Only rows that differ are written, so a second run writes nothing.
  *
  * One statement writes all collections. Foreign keys are checked at its end, so the order of tables does not matter.
  */
@@ -110,7 +110,10 @@ interface ActingKey {
   readonly pairs: readonly (readonly [child: string, parent: string])[];
 }
 
-/** The foreign keys with an action that refer to table $1, from other tables than those in $2. */
+/**
+ * The foreign keys with a cascade, set null or set default action that refer to table $1, from tables that are not in
+ * $2.
+ */
 const actingKeysSql = `select k.conname as name, k.conrelid::regclass::text as child,
     k.confdeltype in ('c', 'n', 'd') as "onDelete", k.confupdtype in ('c', 'n', 'd') as "onUpdate",
     (select json_agg(json_build_array(${columnNameSql('k.conrelid', 'u.child')},
@@ -185,8 +188,8 @@ const fieldsSql = ({ live }: Overwriting, state: string): string =>
 
 /**
  * SQL for the keys that differ. `__step` says what happens to the key, and `__fields` whether its CRDT fields differ. A
- * key that now has a later embedding model is not restored: its rank never goes down, and must name the model of its
- * embedding.
+ * key that now has a later embedding model is not restored. The reason: the `rank` of a version identifies the model of
+ * the row's embedding, and a rank can never decrease.
  */
 function differingKeysSql(overwriting: Overwriting & Pick<Difference, 'columns'>): string {
   const { live, stage, columns } = overwriting;
@@ -223,17 +226,21 @@ function differingKeysSql(overwriting: Overwriting & Pick<Difference, 'columns'>
   ) k where ${isWrittenSql(overwriting, 'k')}`;
 }
 
-/** The lock timeout is short, because users wait for the locks that the transaction already holds. */
+/**
+ * The lock timeout is short, because while the restore waits for a lock, it blocks users with the locks it already
+ * holds.
+ */
 const writeSettings = { lock_timeout: '10s', 'pgquorum.keeps_model': 'on' };
 
-/** Begins a transaction and writes. The caller commits. */
+/** Begins a transaction and writes the differing rows. The caller commits. */
 export async function writeDifferences(client: pg.Client, all: readonly Difference[]): Promise<void> {
   const differences = all.filter(({ counts }) => counts.inserted + counts.updated + counts.deleted > 0);
   await begin(client, { settings: writeSettings });
   try {
     await write(client, differences, false);
   } catch (cause) {
-    // Rows that have swapped unique values cannot be updated one by one. Try again, and delete and insert the rows.
+    // Rows that have swapped unique values cannot be updated one by one. So retry, this time with deletes and inserts
+    // instead of updates.
     if (!hasCondition(cause, 'unique_violation', 'exclusion_violation')) throw cause;
     await rollBack(client);
     await begin(client, { settings: writeSettings });
@@ -316,8 +323,9 @@ async function disableUsersTriggers(
 }
 
 /**
- * Gives the new versions the embedding model and the CRDT fields of the backup. No operation can lower a g-counter. So
- * the fields begin a new incarnation, as after a delete and an insert, and then get their values.
+ * Gives the new versions the embedding model and the CRDT fields of the backup. No operation can lower a g-counter (a
+ * grow-only counter). So the fields are first reset to a new incarnation, as after a delete and an insert, and then get
+ * the values of the backup.
  */
 async function restoreVersionParts(client: pg.Client, difference: Difference): Promise<void> {
   const { live, stage, keys } = difference;

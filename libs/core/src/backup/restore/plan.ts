@@ -76,7 +76,8 @@ export async function planRestore(request: RestoreRequest, planning: Planning): 
   ];
   warnings.push(...lacks);
   if (missing.isAtSnapshot) lacks.push(...manifest.warnings);
-  // Overwriting rows with an incomplete state would undo more writes than the caller has asked for.
+  // Do not overwrite existing collections if the backup may lack writes from before the moment. That would undo more
+  // writes than the caller has asked for.
   if (
     lacks.length > 0 &&
     request.allowIncomplete !== true &&
@@ -97,7 +98,8 @@ export async function planRestore(request: RestoreRequest, planning: Planning): 
   if (completion !== null) planning.onCompletion?.(completion);
   const completed = completion?.completed ?? null;
   const isEmpty = [...topology.collections.values()].every(({ live }) => live === null);
-  // If the cluster once had these collections, it most likely made the backup itself, and keeps its node numbers.
+  // Only a cluster that did not make the backup needs new node numbers (numbers.pg.ts). A cluster that once had one of
+  // the backup's collections most likely made the backup.
   const isOther = manifest.collections.every(({ name }) => !topology.collections.has(name));
   const [isComplete, takesNumbers] = [lacks.length === 0, isEmpty && isOther];
   return { backup: manifest.id, points, completed, collections, takesNumbers, isComplete, warnings };
@@ -168,8 +170,8 @@ async function candidateOf(
 ): Promise<Candidate> {
   const { target, signal } = planning;
   const collections = manifest.collections.filter(({ name }) => request.collections?.includes(name) ?? true);
-  // One node is enough, unless a collection has a replication factor or is leased. Then the parts of a transaction are
-  // on several nodes, and all dumps are needed.
+  // The dumps of one node are enough, unless a collection has a replication factor or is leased. Then the parts of a
+  // transaction are on several nodes, and all dumps are needed.
   const hasParts = collections.some(({ definition }) => isSpread(definition));
   const dumped = collections.flatMap(({ dumps }) => (hasParts ? dumps : dumps.slice(0, 1)));
   const used = manifest.nodes.filter(({ name }) => dumped.some(({ node }) => node === name));
@@ -223,8 +225,8 @@ const splitWarnings = ({ incomplete, short }: Completion): string[] => [
 ];
 
 /**
- * Chooses the restore point of each node. All nodes stop at the same time. Otherwise a node could have a part of a
- * transaction that the origin of that part does not have.
+ * Chooses the restore point of each node. All nodes are restored up to the same time. Otherwise one node's archive
+ * could supply replicated rows of a transaction that lies after the restore point of the node that wrote them.
  */
 async function pointsOf(
   { manifest, nodes, lastMs }: Candidate,

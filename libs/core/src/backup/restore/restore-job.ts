@@ -1,4 +1,4 @@
-/** The job `restore`. Gateways and the command start it, and restore.pg.ts runs it. Pure. */
+/** The job `restore`. Gateways and the command line start it, and restore.pg.ts runs it. Pure. */
 import type { CollectionDefinition } from '../../collections/definition.ts';
 import { defineJob } from '../../jobs/job.ts';
 
@@ -9,7 +9,7 @@ export interface RestoreRequest {
   readonly to?: string | undefined;
   /** Undefined: all collections of the backup. */
   readonly collections?: readonly string[] | undefined;
-  /** The name under which the only collection is restored. */
+  /** A new name for the restored collection. Allowed only if exactly one collection is restored. */
   readonly as?: string | undefined;
   readonly dryRun?: boolean | undefined;
   /** Overwrites rows even if writes from before the moment may be missing. */
@@ -56,8 +56,8 @@ export interface RestorePlan {
   /** The restore point of each node whose dumps are used, by node name. */
   readonly points: Readonly<Record<string, PlannedPoint>>;
   /**
-   * The ids of the split transactions that the restore completes. Null if the archives were not searched for them. If
-   * this is not null, the archives were already read and found undamaged.
+   * The ids of the split transactions that the restore completes. Null if the archives were not searched for split
+   * transactions. Otherwise the search has already read the archives and found them undamaged.
    */
   readonly completed: readonly string[] | null;
   readonly collections: readonly PlannedCollection[];
@@ -87,15 +87,15 @@ export interface PlannedCollection {
 
 export interface RestoreCheckpoint {
   readonly plan: RestorePlan;
-  /** Set when all files were checked. */
+  /** True once all needed files of the backup were read and found undamaged. */
   readonly isChecked: boolean;
-  /** The collections whose rows are committed. The cluster may not yet have decided to create the new ones. */
+  /** The collections whose rows are committed. The cluster may not yet have decided to create those that are new. */
   readonly done: readonly RestoredCollection[];
   readonly warnings: readonly string[];
 }
 
 export interface RestoreJob {
-  /** The replicator checks the target against its own settings again. */
+  /** The replicator that runs the job checks again that its own settings allow `target`. */
   readonly arguments: RestoreRequest & { readonly target: string };
   readonly unit: 'rows' | 'bytes';
   readonly checkpoint: RestoreCheckpoint;

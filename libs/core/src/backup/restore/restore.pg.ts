@@ -74,8 +74,8 @@ export interface RestorePlace {
   readonly placement?: PlacementSettings;
   readonly onCompletion?: Planning['onCompletion'];
   /**
-   * Without a job, the nodes keep their numbers and need no replicator. Use that only for nodes that get no writes
-   * later.
+   * The job in which the restore runs. Without a job, the nodes keep their node numbers (numbers.pg.ts) and need no
+   * replicator. Omit the job only for nodes that get no writes later, as in a trial restore.
    */
   readonly job?: Pick<JobHandle<RestoreJob>, 'id' | 'checkpoint' | 'report' | 'reportLast'>;
 }
@@ -145,7 +145,7 @@ interface Writer {
  */
 const arriveWithinMs = 30_000;
 const spreadWithinMs = 300_000;
-/** Users may take this many numbers from a sequence while the restore advances it. */
+/** Sequences are advanced by this many extra values, because users may call `nextval` at the same time. */
 const sequenceMargin = 1000;
 
 class Restore {
@@ -199,7 +199,7 @@ class Restore {
 
   /**
    * A collection that is created under its own name gets its aliases back. If the name of an alias is already in use,
-   * it is left as it is, because applications may rely on it.
+   * that name is not changed, because applications may rely on its current meaning.
    */
   async #restoreAliases(isDry: boolean): Promise<void> {
     const { store, manifest } = this.#run;
@@ -297,8 +297,8 @@ class Restore {
       ({ joining, change }) => joining !== null || change === 'leaving',
     );
     if (busy !== undefined) throw jobWaits(`node ${busy.name} is joining or leaving the cluster`);
-    // Some nodes must be up now. A node that returns later cannot create an attached table, and can copy rows only from
-    // replicas that have them.
+    // `isNeeded` selects the nodes that must be up during the restore. A node that returns later cannot create an
+    // attached table, and can copy rows only from replicas that have them.
     const isNeeded = (node: string): boolean =>
       this.#at.plan.takesNumbers ||
       creations.some(
@@ -321,7 +321,8 @@ class Restore {
       await target.check(file.name, file, { signal });
       await job?.report({ done: (done += file.bytes), total, unit: 'bytes' });
     }
-    // Decrypt one file of each dump to check the key. The checksums cover the encrypted bytes, and need no key.
+    // Decrypt one file of each dump to test the private key. The checksums do not test it, because they cover the
+    // encrypted bytes.
     for (const { toc } of dumps) await target.readWhole(toc, { signal });
     if (this.#at.plan.completed !== null) return;
     for (const node of manifest.nodes.filter(({ name }) => Object.hasOwn(points, name))) {
@@ -354,7 +355,10 @@ class Restore {
     }
   }
 
-  /** Each shard is written on one node: its writer if the collection is leased, or else its first replica. */
+  /**
+   * Each shard is written on one node: the shard's writer if the collection is leased, or else the first usable
+   * replica.
+   */
   async #writersOf({ name }: PlannedCollection, topology: Topology): Promise<Writer[]> {
     const { live, revision } = collectionNamed(topology, name);
     if (live === null)

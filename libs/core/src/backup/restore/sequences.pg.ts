@@ -5,8 +5,8 @@ import { inspectTable } from '../../schema/door.pg.ts';
 import { isRanged, openEnd } from '../../schema/door.ts';
 
 /**
- * Removes the upper limit of sequences that were restored with the range of one node, because the rows have numbers
- * from the ranges of all nodes. Must run in a transaction.
+ * Removes the upper limit of sequences that the dump limits to the range of the dumped node. The restored rows have
+ * values from the ranges of all nodes. Must run in a transaction.
  */
 export async function openRanges(client: pg.Client, table: TableName): Promise<void> {
   for (const { sequence } of (await inspectTable(client, '', table)).table!.columns)
@@ -51,8 +51,8 @@ export async function usedNumbers(
 }
 
 /**
- * Advances each sequence past the used numbers. It moves by multiples of its increment, so each node keeps its share of
- * the numbers. Users may take `margin` numbers meanwhile.
+ * Advances each sequence past the used numbers. A sequence moves by a multiple of its increment, so each node keeps its
+ * share of the numbers. It moves `margin` extra steps, because users may call `nextval` at the same time.
  */
 export async function advanceSequences(
   client: pg.Client,

@@ -40,7 +40,7 @@ export interface StageSource {
   readonly warn: (warning: string) => void;
 }
 
-/** The real tables of a collection that is created. The caller has created them, without indexes. */
+/** The permanent tables of a collection that the restore creates. The caller has created them, without indexes. */
 export interface Destination extends Pick<Stage, 'rows' | 'versions'> {
   /** The statements that add the primary keys of both tables. */
   readonly keys: readonly string[];
@@ -131,8 +131,8 @@ export const hasReplay = ({ manifest, points }: StageSource): boolean =>
   );
 
 /**
- * Drops check and not-null constraints, because somebody may have dropped one after the snapshot. Returns the
- * statements that add them again.
+ * Drops check and not-null constraints, because somebody may have dropped a constraint after the snapshot, and archived
+ * rows may then violate it. Returns the statements that add the constraints again.
  */
 async function dropChecks(client: pg.Client, table: string): Promise<string[]> {
   const { rows } = await client.query<{ drop: string; add: string }>(
@@ -149,7 +149,8 @@ async function dropChecks(client: pg.Client, table: string): Promise<string[]> {
 }
 
 /**
- * Runs the statements, but skips a constraint or a unique index that the rows violate, because the rows matter more.
+ * Runs the statements, but skips a constraint or a unique index that the rows violate, because restoring the rows
+ * matters more than the constraint.
  */
 export async function runIfRowsAllow(
   client: pg.Client,
@@ -195,8 +196,8 @@ async function loadDump(client: pg.Client, source: StageSource, wanted: Wanted, 
     const copied = dump[part as DumpPart];
     if (copied.rows === 0) continue;
     const chunks = readCopied(target, manifest, copied, { signal });
-    // `freeze` is allowed because the table is new in this transaction. With it, neither readers nor vacuum rewrite the
-    // pages later.
+    // `freeze` is allowed because the table is new in this transaction. With `freeze`, neither readers nor vacuum
+    // rewrite the pages later.
     const freeze = await mayFreeze(client, name);
     const text = `copy ${name} (${copied.columns.map(quoteName).join(', ')}) from stdin (freeze ${freeze})`;
     await copyIn(client, text, part in sharedTables ? chunks : counted(chunks, onLoaded));

@@ -1,5 +1,6 @@
 /**
- * Sorts the statements of a dump by when a restore runs them, and gives the table another name. Pure.
+ * Splits the statements of a dump into those that run before and after the rows are loaded. Can also rename the table.
+ * Pure.
  *
  * The statements come from the backup. They run in pgquorum's own sessions, with the rights of its role and no others.
  */
@@ -10,7 +11,7 @@ import { isPrimaryKey } from '../format/table-dump.ts';
 export interface TableScript {
   /** The schemas, types and functions that the table needs, and the table with its columns. */
   readonly before: readonly string[];
-  /** Undefined for a table under another name. */
+  /** The statement that adds the primary key. Undefined if the table is restored under another name. */
   readonly primaryKey?: string | undefined;
   /** Sequences, constraints, indexes, triggers and comments. */
   readonly after: readonly string[];

@@ -3,7 +3,7 @@
  *
  * A restore to a moment needs only the last backup before that moment, with the archive in its folder. So retention
  * finds the oldest backup that it must keep, and removes only whole backups that are older. It never removes a backup
- * that was made by hand, one of another cluster, one whose manifest it cannot read, or one that is held
+ * that was made by hand, belongs to another cluster, has an unreadable manifest, or is protected by a hold
  * (targets/hold.ts).
  */
 import { wallClockMs } from '../../platform/runtime.ts';
@@ -17,9 +17,9 @@ import type { BackupTarget, Cancellable } from '../targets/target.ts';
 export const leftoverAfterMs = 24 * 3_600_000;
 
 /**
- * The name of a flag file. Only backups that have it count for the retention limits: regular backups that have passed
- * their verification. Otherwise a series of bad backups, or of `alter table` statements that each begin a new backup,
- * would push out the good ones.
+ * The name of a flag file. Only backups with this file count for the retention limits: backups that ran at their
+ * regular time and have passed their verification. Otherwise a series of bad backups, or of extra backups after
+ * `alter table` statements, would make retention remove the good backups.
  */
 const countedName = (id: string): string => `${id}/counted`;
 
@@ -38,7 +38,7 @@ export interface RetainedBackup {
   readonly isCounted: boolean;
 }
 
-/** `backups` begins with the newest. Returns the ids of those that no limit keeps, oldest first. */
+/** `backups` begins with the newest. Returns the ids of the backups that no retention limit keeps, oldest first. */
 export function expiredBackups(
   backups: readonly RetainedBackup[],
   { count = 1, ageMs }: BackupRetention,
@@ -85,7 +85,7 @@ async function removeUnlessHeld(target: BackupTarget, id: string, signal?: Abort
   const manifest = await target.readWhole(manifestName(id), { signal });
   if (await isHeld(target, id, { signal })) return false;
   await target.remove(manifestName(id), { signal });
-  // Check again: a reader may have taken a hold and read the manifest since the first check.
+  // Check for holds again: a reader may have taken a hold and read the manifest since the first check.
   if (await isHeld(target, id)) {
     if (manifest !== null) await target.write(manifestName(id), manifest, { plain: true });
     return false;

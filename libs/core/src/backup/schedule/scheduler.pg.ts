@@ -1,9 +1,11 @@
 /**
- * The loop `backups` of a replicator. It runs the schedule while its node leads and it holds the lease
- * `pgquorum:backup-schedule`: it starts the job of a backup, then that of its verification, and applies retention.
+ * The loop `backups` of a replicator. It runs the schedule while its node is the leader and the replicator holds the
+ * lease `pgquorum:backup-schedule`. The loop starts a backup job, then a job that verifies the backup, and applies
+ * retention.
  *
  * Each step is a decision of the cluster (topology/backup-schedule.ts) that names the revision on which it is based. So
- * the next leader continues where this one was, and a former holder of the lease cannot start a second backup.
+ * the next leader continues where the previous leader stopped, and a former holder of the lease cannot start a second
+ * backup.
  */
 import { readTopology, TopologyStore } from '../../cluster/control/door.pg.ts';
 import { ownLeases } from '../../cluster/leases/door.pg.ts';
@@ -51,7 +53,10 @@ export interface SchedulerOptions {
   readonly settings: TargetSettings & WatchOptions['settings'];
   readonly logger: Logger;
   readonly onHappened: (happened: BackupHappening) => void;
-  /** Called in each round. Null while this process does not run the schedule. */
+  /**
+   * Called in each round with the state of the scheduled backups, or with null while this process does not run the
+   * schedule.
+   */
   readonly onRuns: (runs: BackupRuns | null) => void;
 }
 
@@ -100,7 +105,7 @@ class Scheduler {
   readonly #sessions: Sessions<ClusterNode>;
   readonly #archives: ArchiveWatch;
   #topology = noTopology;
-  /** Retention runs at this time, or as soon as the schedule changes. */
+  /** Retention runs next at `atMs`, or as soon as the schedule changes, which `since` detects. */
   #retention = { atMs: 0, since: '' };
 
   constructor(options: SchedulerOptions, lease: WriterLease, signal: AbortSignal) {
@@ -127,7 +132,8 @@ class Scheduler {
       await this.#follow(schedule);
       await this.#retain(schedule, archiving);
     } catch (cause) {
-      // Another holder of the lease has decided first. The next round reads that decision.
+      // `version_mismatch` means that another holder of the lease has stored its step first. The next round reads that
+      // step.
       const isOvertaken = hasCode(cause, 'version_mismatch');
       if (!isOvertaken && !this.#signal.aborted) throw cause;
     } finally {

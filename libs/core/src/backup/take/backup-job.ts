@@ -6,7 +6,7 @@ export type BackupResult = BackupView & { readonly target: string };
 
 export interface BackupJob {
   readonly arguments: {
-    /** The replicator checks the target against its own settings again. */
+    /** The replicator that runs the job checks again that its own settings allow this target. */
     readonly target: string;
     /** Undefined: all collections. */
     readonly collections?: readonly string[] | undefined;
@@ -15,7 +15,7 @@ export interface BackupJob {
     readonly archive?: boolean;
   };
   readonly unit: 'rows';
-  /** Stored when all files but the manifest are written. */
+  /** The checkpoint is stored when all files except the manifest are written. */
   readonly checkpoint: { readonly manifest: Manifest };
   /** Null for the run that cleans up after a cancellation. Nobody sees that result. */
   readonly result: BackupResult | null;

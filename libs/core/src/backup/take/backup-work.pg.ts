@@ -1,7 +1,8 @@
 /**
  * Runs the job `backup`. A snapshot ends with its connection, so a job that was interrupted begins again under a new
- * id, and removes what it had written. The manifest is stored in the checkpoint before it is written to the target. So
- * a process that has lost the job cannot write a manifest for files that the next process removes.
+ * backup id, and removes what it had written. The manifest is stored in the checkpoint before it is written to the
+ * target. Only the process that holds the job's lock can store a checkpoint. So a process that has lost the lock cannot
+ * write a manifest for files that the next process removes.
  */
 import { readTopology } from '../../cluster/control/door.pg.ts';
 import type { Topology } from '../../cluster/topology/door.ts';
@@ -63,8 +64,9 @@ export const backupWork =
       await writeManifest(target, finished);
       return resultOf(finished);
     }
-    // Remove the files of earlier attempts, whose backup ids end like the job's id. The ids are not stored in a
-    // checkpoint, because that would count as progress, and a job that fails again and again would never end.
+    // Remove the files of earlier attempts, whose backup ids have the same last six characters as the job id. The ids
+    // are not stored in a checkpoint, because that would count as progress, and a job that fails again and again would
+    // never end.
     const ending = job.id.slice(-6);
     for (const id of await backupFolders(target))
       if (id.endsWith(ending) && (await findManifest(target, id)) === null) await removeBackup(target, id);
@@ -169,8 +171,8 @@ async function openSnapshots(
   const onWaiting = (what: string) => logger.info({ backup: id }, `a backup waits: ${what}`);
   await using atOnce =
     hasArchive || nodes.length === 1 ? null : await exportAtOnce(nodes, { withinMs, signal });
-  // Open all snapshots in parallel, because pg_dump needs hundreds of round trips, and the tables of the first node are
-  // locked meanwhile.
+  // Open all snapshots in parallel, because pg_dump needs hundreds of round trips per node. Otherwise the tables of the
+  // first node would stay locked for all that time.
   const opening = nodes.map(async (node, at) => {
     const request = { cluster, node, backup: id, place: target.place, signal, onWaiting };
     const exportSnapshot = hasArchive
@@ -185,7 +187,7 @@ async function openSnapshots(
   return { snapshots, split };
 }
 
-/** The warning first lists the transactions that the dumps contain in part. */
+/** The warning lists the transactions with the most dumped parts first, because `idsText` shortens a long list. */
 function splitWarnings(split: readonly SplitTransaction[]): string[] {
   if (split.length === 0) return [];
   const ids = split.toSorted((a, b) => b.dumped.length - a.dumped.length).map(({ id }) => id);
@@ -206,7 +208,8 @@ async function writeDumps(
       const done = writer.rowsRead;
       await job.report({ done, total: Math.max(done, expected), unit: 'rows' });
     }
-    // If a report fails, the job has lost its lock or is cancelled. Its signal then ends the dumps.
+    // If a report fails, the job has lost its lock or is cancelled. The error can be ignored, because `job.signal` then
+    // aborts the dumps.
   })().catch(() => undefined);
   try {
     const dumped: BackupCollection[] = [];

@@ -1,7 +1,7 @@
 /**
  * Chooses the nodes that a backup dumps. It first waits for replication, so that the backup has the writes that were
- * acknowledged before it began. A backup is needed most when something is wrong, so a node that lags or is away gives a
- * warning and no error.
+ * acknowledged before it began. A backup is needed most when something is wrong, so a node that lags or is down causes
+ * a warning, not an error.
  */
 import { newestTopology } from '../../cluster/control/door.pg.ts';
 import { numbersOf, type DecidedCollection } from '../../cluster/topology/door.ts';
@@ -31,8 +31,8 @@ export interface ChoiceOptions {
 
 export interface Choice {
   /**
-   * The nodes to dump. The first node has all collections. Others follow only if a collection has a replication factor,
-   * or if a collection is leased and transactions have used two-phase commit.
+   * The nodes to dump. The first node has all collections. More nodes are dumped only if a collection has a replication
+   * factor, or if a collection is leased and transactions have used two-phase commit.
    */
   readonly nodes: readonly JobNode[];
   readonly nodeNumbers: number[];
@@ -111,8 +111,8 @@ interface NodeFacts {
   readonly changed: Record<string, string> | null;
   readonly waiting: string[];
   /**
-   * The time since the last heartbeat. Infinite while the node is prepared for pg_upgrade, because it gets no archive
-   * then.
+   * The time since the last heartbeat. Infinite while the node is prepared for pg_upgrade, so that the node is avoided:
+   * it gets no archive during the upgrade.
    */
   readonly silentMs: number;
   readonly hasTwoPhases: boolean;

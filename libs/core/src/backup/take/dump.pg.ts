@@ -38,7 +38,7 @@ interface Holding {
 export interface PlannedCollection {
   readonly collection: CollectionRow;
   readonly holdings: readonly Holding[];
-  /** Counted in the version tables, with each shard counted once. */
+  /** The number of rows, according to the version tables. A shard counts once, even if several snapshots have it. */
   readonly rows: number;
 }
 
@@ -139,7 +139,7 @@ export class DumpWriter {
   readonly #signal: AbortSignal;
   readonly #tallies: Tally[] = [];
 
-  /** The first error aborts `failure`, and with it `signal`, so that everything else ends too. */
+  /** The first error aborts `failure`, and with it `signal`, so that all other work of the backup stops too. */
   constructor(target: BackupTarget, id: string, ending: { failure: AbortController; signal: AbortSignal }) {
     this.#target = target;
     this.#id = id;
@@ -155,7 +155,8 @@ export class DumpWriter {
     const written = await inLanes(holdings, nodesAtOnce(rows), (holding) => this.#dump(collection, holding));
     const { name, epoch, table, definition } = collection;
     const dumps = written.map(({ dump }) => dump);
-    // Prefer the number of dumped rows to that of versions: a table that is being attached has rows without versions.
+    // Where possible, count the dumped rows instead of the versions: a table that is being attached has rows without
+    // versions.
     const counted = definition.replicationFactor === undefined ? dumps[0]!.rows.rows : rows;
     const ties = mergesColumns(definition.conflicts) && { ties: await readTies(holdings[0]!, collection) };
     return {

@@ -6,8 +6,8 @@
  * wait for a statement that waits for these locks. So once the tables are locked, the backup checks that they have not
  * changed since the snapshot.
  *
- * All locks are taken at the beginning, also those of pg_dump. A session that asked for one later could wait behind an
- * `alter table` that waits for this backup, and the server would not see that deadlock.
+ * All locks are taken at the beginning, including the locks of pg_dump. A session that asked for a lock later could
+ * wait behind an `alter table` that waits for this backup, and the server would not see that deadlock.
  */
 import type pg from 'pg';
 import { listCollections, type CollectionRow } from '../../collections/catalog.pg.ts';
@@ -156,7 +156,8 @@ async function lockTables(
 
 /**
  * SQL: the relations that do not belong to the dumped tables $1. pg_dump must exclude them, because pgquorum's role may
- * have no right to read them. With `--table` instead, it would leave out the types and functions that a table needs.
+ * have no right to read them. Selecting the dumped tables with `--table` is no alternative: pg_dump would then leave
+ * out the types and functions that a table needs.
  */
 const otherRelationsSql = `with dumped as (select unnest(pgquorum.tree_of(t)) as oid from unnest($1::regclass[]) t)
   select n.nspname as schema, c.relname as name from pg_class c join pg_namespace n on n.oid = c.relnamespace

@@ -1,9 +1,10 @@
 /**
  * Keeps transactions whole in a backup that dumps several nodes.
  *
- * A backup without an archive holds back the commits of transactions for a moment, and takes all snapshots then. A
- * backup with an archive cannot do that, because its slots wait for open transactions. It notes the transactions that
- * its snapshots may have split, and a restore takes the rest of them from the archive (restore/complete.ts).
+ * A backup without an archive blocks distributed commits for a moment, and takes all snapshots meanwhile. A backup with
+ * an archive cannot block commits, because creating its replication slots waits for open transactions. Instead it
+ * records the transactions that its snapshots may have split, and a restore takes the rest of them from the archive
+ * (restore/complete.ts).
  */
 import type pg from 'pg';
 import { preparedSql } from '../../cluster/transactions/door.pg.ts';
@@ -24,7 +25,7 @@ type Part = { readonly id: string; readonly node: string };
 export interface SnapshotsAtOnce extends AsyncDisposable {
   /** In the order of the nodes. */
   readonly exported: readonly Exported[];
-  /** Empty, unless a transaction has stayed in doubt. */
+  /** The transactions that the snapshots may contain only in part. Empty unless a transaction stayed in doubt. */
   readonly split: SplitTransaction[];
 }
 
@@ -72,8 +73,8 @@ export async function exportAtOnce(
   const gates = await openAll(gatesHeld, nodes, signal);
   const briefMs = Math.max(...nodes.map(({ address }) => answerTimeoutMs(address, closedWithinMs)));
   for (let tries = 0; tries < gateTries && (await awaitPrepared(gates, withinMs, signal)); tries += 1) {
-    // A transaction releases its lock on the gate when its first part commits. Its other parts are still prepared then,
-    // so wait for them too.
+    // A transaction releases its lock on pgquorum.commit_gate when its first part commits. Its other parts are still
+    // prepared then, so wait for them too.
     if ((await closeGates(gates, briefMs)) && (await awaitPrepared(gates, briefMs, signal))) break;
     await onAll(gates, 'rollback');
   }
@@ -104,8 +105,8 @@ async function closeGates(clients: readonly pg.Client[], withinMs: number): Prom
 }
 
 /**
- * Finds the split transactions of snapshots that were taken at different moments. Call it directly after the last
- * snapshot.
+ * Finds the transactions that the snapshots contain only in part, because the snapshots were taken at different
+ * moments. Call it directly after the last snapshot.
  */
 export async function findSplit(
   nodes: readonly JobNode[],
@@ -117,7 +118,10 @@ export async function findSplit(
   return await splitBy(inSnapshots, await openAll(held, nodes, signal));
 }
 
-/** The committed transactions that have a part which is in no snapshot. Both lists have a session on each node. */
+/**
+ * The committed transactions that have a part which is in no snapshot. Both arguments have one session per node:
+ * `inSnapshots` read in the backup's snapshots, and `present` read the current state.
+ */
 async function splitBy(
   inSnapshots: readonly pg.Client[],
   present: readonly pg.Client[],

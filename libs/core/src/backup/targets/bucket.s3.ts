@@ -2,7 +2,7 @@
  * Backups in a bucket of S3, or of a server that is compatible with it. Endpoint, region and credentials come from the
  * variables and files of the AWS SDK, never from a request. The SDK retries a request that fails in transit.
  *
- * The upload of the SDK (lib-storage) is not used. It reads the whole source after a part has failed, does not abort
+ * The SDK's upload helper (lib-storage) is not used. It reads the whole source after a part has failed, does not abort
  * its requests, and cannot grow its parts for a stream of unknown length.
  */
 import { createHash } from 'node:crypto';
@@ -104,13 +104,13 @@ export class BucketStorage implements Storage {
       await this.#doing('write', name, this.#client.send(complete, options));
     } catch (cause) {
       failed.abort();
-      // The first error is the one to report. If the abort fails, `removeUnfinished` removes the upload later.
+      // Throw the original error, even if the abort fails. In that case `removeUnfinished` removes the upload later.
       await this.#abort(name, UploadId, timeoutSignal(abortWithinMs)).catch(() => undefined);
       throw cause;
     }
   }
 
-  /** If the connection breaks, the read continues where it was, provided that the file is still the same. */
+  /** If the connection breaks, the read resumes at the same byte, provided that the file has not changed. */
   async *read(name: string, abortSignal?: AbortSignal): AsyncGenerator<Uint8Array, void> {
     let position = 0;
     let whole: { readonly tag: string | undefined; readonly bytes: number | undefined } | undefined;
@@ -306,7 +306,7 @@ function unlessEnded(cause: unknown): null {
 
 const bodyOf = (Body: Buffer) => ({ Body, ContentMD5: createHash('md5').update(Body).digest('base64') });
 
-/** All parts are full, except for the last one. That one may be empty. */
+/** All parts are full, except for the last one. The last part may be empty. */
 async function* inParts(content: AsyncIterable<Uint8Array>): AsyncGenerator<Buffer, void> {
   let number = 1;
   // A large buffer costs little at first: the operating system allocates its memory only as it is filled.

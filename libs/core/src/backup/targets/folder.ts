@@ -42,7 +42,7 @@ export class FolderStorage implements Storage {
         signal?.throwIfAborted();
         await rename(temporary, path);
       } catch (cause) {
-        // The first error is the one to report. If the file stays, `removeUnfinished` removes it later.
+        // Throw the original error, even if `rm` fails. In that case `removeUnfinished` removes the file later.
         await rm(temporary, { force: true }).catch(() => undefined);
         throw cause;
       }
@@ -176,7 +176,9 @@ export class FolderStorage implements Storage {
   }
 }
 
-/** A new name is durable only when its folder is flushed. This flushes `from` and its parents up to `to`. */
+/**
+ * The name of a new file is durable only when its folder is flushed. This flushes `from` and its parents up to `to`.
+ */
 async function syncFolders(from: string, to: string): Promise<void> {
   for (let path = from; ; path = dirname(path)) {
     await using folder = await open(path, 'r');

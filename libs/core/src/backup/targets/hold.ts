@@ -12,8 +12,8 @@ import type { BackupTarget, Cancellable } from './target.ts';
 
 const renewEveryMs = 60_000;
 /**
- * How long a hold lasts without renewal. This is longer than the pauses of a job, and than any difference between the
- * clocks of a server and of the storage.
+ * How long a hold lasts without renewal. This is longer than the pause before a failed job runs again, and than any
+ * difference between the clocks of a server and of the storage.
  */
 export const holdLastsMs = 30 * 60_000;
 

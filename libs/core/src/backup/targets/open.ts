@@ -22,8 +22,8 @@ export type TargetSettings = Partial<
 >;
 
 /**
- * Opens `wanted`, or else PGQUORUM_BACKUP_TARGET. It creates nothing and sends no request, and the target needs no
- * closing. Throws `backup_target_not_allowed`.
+ * Opens the target `wanted`, by default PGQUORUM_BACKUP_TARGET. Opening creates nothing and sends no request, and the
+ * target needs no closing. Throws `backup_target_not_allowed`.
  */
 export async function openTarget(settings: TargetSettings, wanted?: string | null): Promise<BackupTarget> {
   const { place, allowed } = allowedPlace(settings, wanted ?? settings.backupTarget);
@@ -53,7 +53,7 @@ function allowedPlace(settings: TargetSettings, text: string | undefined): { pla
         'replicators',
     );
   const place = parsePlace(text);
-  // The error does not quote the text, because an address of another form may contain a password.
+  // The error does not quote the text, because an invalid target may be a URL with a password.
   if (place === null) throw refuse(`a backup target must be ${placeForm}`);
   const [allowed] = [settings.backupTarget ?? [], settings.backupAllowedTargets ?? []]
     .flat()

@@ -18,14 +18,14 @@ export interface Storage {
   write(name: string, content: AsyncIterable<Uint8Array>, signal?: AbortSignal): Promise<void>;
   /** Throws `backup_file_missing` if there is no such file. */
   read(name: string, signal?: AbortSignal): AsyncIterable<Uint8Array>;
-  /** All files in the folder and below it. Those of one folder come in the order of their names. */
+  /** All files in the folder and below it. The files of one folder are sorted by name. */
   list(folder: string, signal?: AbortSignal): AsyncIterable<ListedFile>;
-  /** The names of the folders directly in this one, without a slash. */
+  /** The names of the folders directly in `folder`, without a slash. */
   folders(folder: string, signal?: AbortSignal): Promise<string[]>;
   /** Succeeds also if there is no such file. */
   remove(name: string, signal?: AbortSignal): Promise<void>;
   /** Removes all files in the folder and below it, also unfinished ones. */
   removeFolder(folder: string, signal?: AbortSignal): Promise<void>;
-  /** Removes the remains of writes that have made no progress since that time. Returns their number. */
+  /** Removes the remains of writes that have made no progress since `idleSince`. Returns how many were removed. */
   removeUnfinished(folder: string, idleSince: Date, signal?: AbortSignal): Promise<number>;
 }

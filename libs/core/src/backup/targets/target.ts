@@ -1,8 +1,9 @@
 /**
- * A place that holds backups, as files with names like `a/b/c`. This class adds to the storage all that is the same for
- * folders and S3: it checks names, computes and compares checksums, and encrypts.
+ * A place that holds backups, as files with names like `a/b/c`. This class wraps a `Storage` and does the work that is
+ * the same for folders and S3: it checks names, computes and compares checksums, and encrypts.
  *
- * Sizes and checksums are those of the stored bytes, so they can be checked without the key, and with `sha256sum`.
+ * Sizes and checksums are those of the stored bytes, so they can be checked without the private key, and with
+ * `sha256sum`.
  */
 import { createHash } from 'node:crypto';
 import { hasCode, PgquorumError } from '../../platform/errors/error.ts';
@@ -53,8 +54,8 @@ export class BackupTarget {
   }
 
   /**
-   * The file appears whole and durable, or not at all. It replaces a file of that name. An error of `content` is
-   * thrown as it is.
+   * The file appears whole and durable, or not at all. It replaces a file of that name. If reading `content` fails,
+   * that error is rethrown unchanged.
    */
   async write(name: string, content: Content, { plain, signal }: WriteOptions = {}): Promise<Checksum> {
     this.#checked(name);
@@ -85,7 +86,8 @@ export class BackupTarget {
     try {
       yield* this.#encryption.decrypt(this.#stored(name, options), `${this.place}/${name}`);
     } catch (cause) {
-      // A file with a damaged header looks as if it were encrypted for another key. The checksum shows which it is.
+      // A file with a damaged header looks as if it were encrypted for another key. So compare the checksum, and report
+      // a damaged file as damaged.
       if (options.expected !== undefined && hasCode(cause, 'backup_key_missing'))
         await this.check(name, options.expected, options);
       throw cause;
@@ -104,7 +106,7 @@ export class BackupTarget {
     return Buffer.concat(chunks);
   }
 
-  /** Reads the whole file and compares it with its checksum. That needs no key. */
+  /** Reads the whole file and compares it with its checksum. This needs no private key. */
   async check(name: string, expected: Checksum, { signal }: Cancellable = {}): Promise<void> {
     for await (const _chunk of this.#stored(name, { expected, signal }));
   }
@@ -114,7 +116,7 @@ export class BackupTarget {
     return this.#storage.list(this.#checkedFolder(folder), signal);
   }
 
-  /** The names of the folders directly in this one, sorted. A folder may be empty. */
+  /** The names of the folders directly in `folder`, sorted. A folder may be empty. */
   async folders(folder = '', { signal }: Cancellable = {}): Promise<string[]> {
     return (await this.#storage.folders(this.#checkedFolder(folder), signal)).filter(isName).sort();
   }
@@ -129,7 +131,7 @@ export class BackupTarget {
     await this.#storage.removeFolder(`${this.#checked(folder.replace(/\/$/, ''))}/`, signal);
   }
 
-  /** Removes temporary files and multipart uploads that have made no progress since that time. Returns their number. */
+  /** Removes temporary files and multipart uploads that have made no progress since `idleSince`. Returns the count. */
   async removeUnfinished(folder: string, idleSince: Date, { signal }: Cancellable = {}): Promise<number> {
     return this.#storage.removeUnfinished(this.#checkedFolder(folder), idleSince, signal);
   }

@@ -1,6 +1,7 @@
 /**
  * Restores a backup into a throw-away node, and compares the result with what the backup has read from the cluster. The
- * statements of a backup run as an ordinary role there, because somebody may have changed them in the target.
+ * backup's SQL statements run as an ordinary role, not as a superuser, because somebody may have tampered with the
+ * backup files.
  */
 import { finished } from 'node:stream/promises';
 import type pg from 'pg';
@@ -121,9 +122,9 @@ async function compareWithDump(
 
 /**
  * Compares a restored collection with the dumps of several nodes. These dumps are from different moments, so the
- * restored state equals none of them. The clock of each restored key must cover that key's version in every dump. The
- * key must also have the version and the row of one dump, unless the restore has taken it from the archive to complete
- * a transaction.
+ * restored state need not equal any single dump. The clock of each restored key must cover that key's version in every
+ * dump. The key must also have the version and the row of one dump, unless the restore has taken it from the archive to
+ * complete a transaction.
  */
 async function compareWithParts(
   client: pg.Client,

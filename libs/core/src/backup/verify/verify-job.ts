@@ -11,7 +11,7 @@ export interface BackupVerified {
   readonly archivedUntil: string | null;
   /** The collections that were restored and compared. Null if no trial restore was requested. */
   readonly restored: readonly { readonly name: string; readonly rows: number }[] | null;
-  /** As in the result of a restore. Empty without a trial restore. */
+  /** The ids of the split transactions that the trial restore has completed. Empty without a trial restore. */
   readonly completedTransactions: readonly string[];
   readonly warnings: readonly string[];
 }

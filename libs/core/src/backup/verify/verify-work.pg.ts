@@ -52,7 +52,7 @@ export const verifyBackupWork =
     }
   };
 
-/** Without the private key, the names of the files still show whether the archive has a gap. */
+/** Checks the archive of one node. Without the private key, checks only the file names for a gap. */
 async function verifyArchive(source: ArchiveSource): Promise<{ files: number; timeMs: number }> {
   try {
     const { files, last } = await checkArchive(source);

@@ -1,7 +1,7 @@
 /**
- * A buffer that is written from its end towards its beginning. When a length is written, the bytes that it counts are
- * already there, so nested messages need neither a first pass nor a copy. Callers write the last part first. No I/O; it
- * only keeps its own state.
+ * A buffer that is written from its end towards its beginning. When a length prefix is written, the bytes that it
+ * counts are already there, so nested messages need neither a first pass nor a copy. Callers write the last part first.
+ * No I/O; it only keeps its own state.
  */
 
 /**
@@ -63,7 +63,7 @@ export class BackwardBytes {
   }
 
   uint8(value: number): void {
-    const at = this.#take(1); // must come first, because it may replace the buffer
+    const at = this.#take(1); // call `#take` before reading `#buffer`: it may replace the buffer
     this.#buffer[at] = value;
   }
 

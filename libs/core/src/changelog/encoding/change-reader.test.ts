@@ -119,6 +119,6 @@ describe('the reader of common changes', () => {
   });
 });
 
-/** Whether no value has to be sent as bytes because it does not fit the type of its column. */
+/** Whether all columns have types whose values are always encoded in the same form, whatever their bytes are. */
 const formsAreTheTypes = ({ row }: WriteChange): boolean =>
   row!.table.columns.every(({ type: name }) => name === 'bytea' || name === 'numeric');

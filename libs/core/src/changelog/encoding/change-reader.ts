@@ -3,8 +3,8 @@
  * that protobufjs would create. No I/O; it only keeps its own state.
  *
  * Invariant: it returns either null or exactly what the generic protobufjs reader returns (change-reader.test.ts). It
- * accepts only known fields, in ascending order, each at most once. Everything else may be damaged or come from a newer
- * writer. It is left to the generic reader, which reads all messages and reports errors.
+ * accepts only known fields, in ascending order, each at most once. Any other message may be damaged or come from a
+ * newer writer, and is left to the generic reader, which reads all messages and reports errors.
  */
 import type { Root, Type } from 'protobufjs';
 import type { Epoch, ShardNumber, Version } from '../../model/versioning/version.ts';
@@ -24,7 +24,7 @@ interface KnownTable {
 
 const varint = 0;
 const delimited = 2;
-/** Field numbers never change. The test checks that they match the schema. */
+/** The protobuf tags are hard-coded, because field numbers never change. A test compares them with the schema. */
 const change = {
   id: tagOf(1, delimited),
   operation: tagOf(2, varint),
@@ -67,7 +67,7 @@ export class ChangeReader {
   readonly #delete: number;
   readonly #tables = new Map<string, KnownTable>();
 
-  /** In `schema`, text columns must have the type bytes. */
+  /** In `schema`, the field `ColumnValue.text` must have the type `bytes` (see `textAsBytes` in codec.ts). */
   constructor(schema: Root, writers: ProtoWriters, messages: ChangeMessages) {
     this.#messages = messages;
     this.#valueType = schema.lookupType('pgquorum.v1.ColumnValue');

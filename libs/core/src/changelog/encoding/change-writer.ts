@@ -1,8 +1,8 @@
 /**
- * A fast writer for the most common changes: writes of one key, as they come from the WAL. It writes them directly from
- * their parts, because building the plain objects that the generic writer needs costs more than writing all the bytes.
- * The result is the same, byte for byte (change-writer.test.ts). The generic writer encodes all other changes. No I/O;
- * it only keeps its own state.
+ * A fast writer for the most common changes: writes of one key, as they come from the WAL. It encodes a change
+ * directly, because building the plain objects that the generic writer (proto-writer.ts) needs costs more than writing
+ * all the bytes. Both writers give the same result, byte for byte (change-writer.test.ts). The generic writer encodes
+ * all other changes. No I/O; it only keeps its own state.
  *
  * Parts that all changes of a commit or all rows of a table share are encoded once and copied.
  */
@@ -65,7 +65,7 @@ export class ChangeWriter {
     this.#forms = formsOf(schema);
   }
 
-  /** False for whole states, deltas and operations, which the generic writer encodes. */
+  /** False for whole states of a key, partial rows (deltas) and CRDT operations. The generic writer encodes those. */
   static canWrite(change: WriteChange): boolean {
     if (change.delta !== undefined || change.shown !== undefined || change.base?.seen !== undefined)
       return false;
@@ -210,7 +210,10 @@ export class ChangeWriter {
   }
 }
 
-/** Each map entry is a message with these two fields. Both are always written, also if their value is 0. */
+/**
+ * Protobuf encodes each map entry as a message with these two fields. Both are always written, also if their value is
+ * 0.
+ */
 const entry = { key: tagOf(1, 0), value: tagOf(2, 0) } as const;
 
 function writeText(into: BackwardBytes, text: string, tag: number): void {
@@ -305,7 +308,10 @@ function formsOf(schema: Root): ReadonlyMap<string, WriteForm> {
   ]);
 }
 
-/** Set `versionBytes` to 1 for jsonb, whose text follows a version byte. That byte is 1, which is valid UTF-8 too. */
+/**
+ * Set `versionBytes` to 1 for jsonb, whose text follows a version byte. That byte is 1, which is valid UTF-8, so
+ * `isUtf8` can check the whole value.
+ */
 const textForm =
   (textTag: number, versionBytes: 0 | 1): WriteForm =>
   (value, into) => {

@@ -416,6 +416,6 @@ describe('changes that leave something out', () => {
     ],
   ])('a message keeps %s', (_, change) => {
     expect(roundTrip(change)).toStrictEqual(change);
-    expect(roundTrip(change)).toStrictEqual(change); // the reader of common changes knows the table now
+    expect(roundTrip(change)).toStrictEqual(change); // again, now with the table cached by the reader
   });
 });

@@ -150,8 +150,8 @@ export class ChangeHeaders {
   readonly #contentType: string;
   readonly #scratch = new BackwardBytes(256);
   /**
-   * The headers that were encoded last. They are the same for all changes of a commit to one collection with the same
-   * operation.
+   * A cache of the shared headers that were encoded last. Changes with the same commit, collection and operation reuse
+   * them.
    */
   #last: { commit: Commit; operation: string; collection: string | null; shared: SharedHeaders } | undefined;
 
@@ -191,8 +191,8 @@ export class ChangeHeaders {
 }
 
 /**
- * A copy of the schema in which text columns have the type bytes, which has the same encoding. Most texts are passed on
- * to Postgres unchanged, so they need not be decoded.
+ * A copy of the schema in which `ColumnValue.text` has the type `bytes` instead of `string`. Both types have the same
+ * encoding. Most texts are passed on to Postgres unchanged, so they need not be decoded.
  */
 function textAsBytes(schema: Root): Root {
   const copy = protobuf.Root.fromJSON(schema.toJSON());
@@ -208,7 +208,8 @@ export function eventId(change: Change, commit: Commit): string {
         .toString(16)
         .padStart(8, '0');
       const id = `${dotText(change.version.dot)}.${hash}`;
-      // An operation on CRDT fields keeps the version of the row, so the id also needs a hash of `seen`.
+      // An operation on CRDT fields keeps the version of the row, so the id needs a hash of the vector clock `seen` to
+      // be unique.
       return !hasFields(change.version.crdt) || change.seen === null ? id : `${id}.${clockHash(change.seen)}`;
     }
     case 'conflict': {
@@ -233,7 +234,10 @@ function clockHash(clock: Clock): string {
   return createHash('sha256').update(JSON.stringify(counters)).digest('hex').slice(0, 16);
 }
 
-/** The Kafka key. Heartbeats have the empty key of the empty collection, because a topic may require a key. */
+/**
+ * The Kafka key: the collection, a zero byte, and the row's key. A heartbeat has only the zero byte. Its key is not
+ * null, because a topic may require a key.
+ */
 export function messageKey(change: Change): string {
   if (change.kind === 'heartbeat') return '\0';
   // Each schema change and each request has its own key, so that compaction removes none of them.

@@ -17,8 +17,8 @@ export interface Int64 {
 }
 
 /**
- * Elements that were read are little-endian. Elements to be written are still in Postgres's byte order, and the writer
- * swaps them.
+ * The elements of a vector. In a decoded message they are little-endian. In a message to be written they are still in
+ * Postgres's byte order, and the writer swaps the bytes.
  */
 type Elements = Uint8Array | SwappedElements;
 
@@ -43,7 +43,7 @@ interface TypeForm<K extends keyof ValueForm> {
   readonly kind: K;
   /** Returns null if the form cannot represent the value exactly. */
   to(value: Buffer): ValueForm[K] | null;
-  /** Converts the result of `to` back. */
+  /** The reverse of `to`: converts the form to Postgres's binary format. */
   from(found: NonNullable<ValueForm[K]>): Buffer;
 }
 
@@ -157,7 +157,7 @@ const int8: TypeForm<'integer'> = {
   },
 };
 
-/** A NaN has many bit patterns, and JavaScript keeps only one. The others are sent as binary. */
+/** A NaN has many bit patterns, and JavaScript keeps only this one. NaNs with other patterns are sent as binary. */
 const CANONICAL_NAN = { float4: 0x7fc00000, float8: 0x7ff80000 };
 
 const float4: TypeForm<'number'> = {

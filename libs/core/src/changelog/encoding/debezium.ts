@@ -2,9 +2,9 @@
  * Encodes a write in the format that Debezium's consumers and sinks read: `before`, `after`, `source`, `op`, `ts_ms`.
  * The schema is optional. Kafka Connect's JsonConverter and Debezium's transforms need it. Pure.
  *
- * For an upsert `op` is `r`, as in Debezium's snapshots: this is the current row, whether or not the reader already has
- * one. The change log does not have the previous row, and some readers refuse `u` without `before`. A delete has `op`
- * `d` and the key in `before`. No message has a null value.
+ * For an upsert `op` is `r`, as in Debezium's snapshots: the message has the current row, whether or not the consumer
+ * already has a row with that key. The change log does not have the previous row, and some readers refuse `u` without
+ * `before`. A delete has `op` `d` and the key in `before`. No message has a null value.
  */
 import {
   keyText,
@@ -30,7 +30,7 @@ export interface KnownTable {
 }
 
 export interface DebeziumOptions {
-  /** The name of this log. Debezium calls it the topic prefix. */
+  /** The value of `source.name` in each message. Debezium calls it the topic prefix. */
   readonly name: string;
   readonly cluster: string;
   readonly withSchema: boolean;
@@ -74,7 +74,10 @@ export class DebeziumEncoder implements ChangeEncoder {
     };
   }
 
-  /** If the collection was dropped meanwhile, the table is derived from the row or the key. */
+  /**
+   * Returns the table of the change. If the collection was dropped meanwhile, derives the columns from the change's row
+   * or key.
+   */
   #table(change: WriteChange): KnownTable {
     const known = this.#options.tableOf(change.collection);
     if (known !== undefined) return known;
@@ -127,9 +130,9 @@ export class DebeziumEncoder implements ChangeEncoder {
   }
 
   /**
-   * Debezium's fields, followed by the fields that order the writes of a key from several nodes, and by the place in
-   * the transaction. Debezium's own `transaction` stays null: it cannot mark the end of a transaction without a
-   * separate topic.
+   * The `source` object: Debezium's fields, the fields that order the writes of a key from several nodes, and the
+   * change's place in its transaction. Debezium's own field `transaction` stays null, because Debezium cannot mark the
+   * end of a transaction without a separate topic.
    */
   #source(change: WriteChange, { commit, originName, table, place }: About): string {
     const { version, collection, shard } = change;
@@ -174,8 +177,8 @@ interface About {
 }
 
 /**
- * Creates the key from its canonical texts, in the column order of the table, so that a delete has exactly the same key
- * as the upserts before it.
+ * Creates the fields of the message key from `change.key`, not from the row. The fields are in the column order of the
+ * table, so that a delete has exactly the same key as the upserts before it.
  */
 function keyFields(change: WriteChange, image: TableImage, keyColumns: readonly string[]): Fields {
   return image.columns.flatMap(({ name, type }) => {
@@ -305,7 +308,7 @@ const sourceFields = [
   { ...field('later_columns', 'array', true), items: { type: 'string', optional: false } },
 ];
 
-/** The name ends in `.Envelope` because Debezium's transforms recognize such messages by it. */
+/** The schema name must end in `.Envelope`: Debezium's transforms recognize change messages by this suffix. */
 function envelopeSchema({ columns }: TableImage, name: string): object {
   const row = { type: 'struct', fields: columns.map(fieldOf), optional: true, name: `${name}.Value` };
   const transaction = ['id', 'total_order', 'data_collection_order'].map((one, at) =>

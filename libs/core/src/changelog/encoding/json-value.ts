@@ -57,9 +57,7 @@ function numericJson(value: Buffer, style: JsonStyle): string {
   return style === 'plain' && /^-?\d/.test(text) ? text : JSON.stringify(text);
 }
 
-/**
- * The scales to try: 3, 6, 8 and 10 decimal places. Numbers that people write need few, and model output needs many.
- */
+/** `singleText` tries 3, 6, 8 and 10 decimal places. Hand-written numbers need few places, and embeddings many. */
 const scales = [1e3, 1e6, 1e8, 1e10];
 /** Above this value, a double cannot hold all digits. */
 const scaledMax = 1e15;
@@ -85,7 +83,7 @@ export function singleText(value: number): string {
 
 const numbersJson = (values: readonly number[]): string => `[${values.map(singleText).join(',')}]`;
 
-/** Reads elements in either byte order. */
+/** Reads the elements of a vector. `SwappedElements` are big-endian, and plain bytes are little-endian. */
 function floats(values: Uint8Array | SwappedElements | undefined, kind: 'vector' | 'halfvec'): number[] {
   if (values === undefined) return [];
   const swapped = values instanceof SwappedElements;
@@ -137,8 +135,8 @@ const epochDays = 10_957; // days from 1970-01-01 to 2000-01-01
 const epochMicros = 946_684_800_000_000n;
 
 /**
- * Converts to io.debezium.time.Date and MicroTimestamp. Infinity stays the greatest number, and minus infinity the
- * least.
+ * Converts to io.debezium.time.Date and MicroTimestamp. Postgres stores infinity and -infinity as the greatest and the
+ * least integer. These two values are passed on unchanged.
  */
 function debeziumTime(type: string, value: Buffer): string | null {
   if (type === 'date' && value.length === 4) {

@@ -1,7 +1,7 @@
 /**
  * Converts changes to and from the plain objects that protobufjs encodes as `pgquorum.v1.Change`. Pure.
  *
- * Fields with their default value are left out, as in proto3. When a message is read, protobufjs fills them in.
+ * Fields with their default value are left out, as in proto3. When a message is read, protobufjs fills in the defaults.
  */
 import type { Enum, Root } from 'protobufjs';
 import { PgquorumError, unreachable } from '../../platform/errors/error.ts';
@@ -175,8 +175,8 @@ export class ChangeMessages {
   readonly #states: Words<ConflictState>;
   readonly #reasons: Words<RowByRow>;
   /**
-   * The newest table of each collection. All rows of a table share this object, so prepared statements for the table
-   * can be looked up by it.
+   * The last decoded table description of each collection. All rows of a table share this object, so it can serve as
+   * the cache key for the table's prepared statements.
    */
   readonly #tables = new Map<string, TableImage>();
 
@@ -439,8 +439,9 @@ function clockOf({ counters }: ClockMessage): Clock {
 }
 
 /**
- * Returns the message fields for the row or the delta. `shown` is the whole row that was read for consumers. The delta
- * may have been merged with another delta since then, so its values and its table override `shown`.
+ * Returns the message fields for the whole row, or for the delta (a row with some columns left out). `shown` is the
+ * whole row that was read later for consumers outside the cluster. The delta may have been merged with another delta
+ * since then, so the delta's values and table override `shown`.
  */
 function rowMessages(change: WriteChange): Partial<ChangeMessage> {
   const { row, delta, shown } = change;
@@ -454,8 +455,8 @@ function rowMessages(change: WriteChange): Partial<ChangeMessage> {
 }
 
 /**
- * The reverse of `rowMessages`. If a row has values of a later state (`laterColumns`), this restores the delta or the
- * CRDT operation that the WAL had.
+ * The reverse of `rowMessages`. If some columns of the row were read from a later state (`laterColumns`), this function
+ * rebuilds the delta or the CRDT operation that the WAL had.
  */
 function rowsOf(
   row: RowImage | null,

@@ -1,9 +1,9 @@
 /**
  * Reads a protobuf message field by field. Callers ask for fields in ascending order. If the next field in the message
- * is another one, the requested field is absent. No I/O; it only keeps its position.
+ * has another tag, the requested field counts as absent. No I/O; it only keeps its position.
  *
  * If the message is damaged, or encoded in a way that pgquorum does not use, `leave` or `finished` returns false at the
- * end. So callers must check these before they use any value.
+ * end. So callers must check that result before they use any value.
  */
 import { isUtf8 } from 'node:buffer';
 

@@ -3,7 +3,8 @@
  * Pure.
  *
  * The writers are created from the parsed schema, like protobufjs's own encoder, and the result is the same byte for
- * byte (proto-writer.test.ts). That encoder allocates memory for each field, and copies everything once more.
+ * byte (proto-writer.test.ts). protobufjs's encoder is not used, because it allocates memory for each field, and copies
+ * everything once more.
  */
 import type { Field, MapField, Type } from 'protobufjs';
 import { PgquorumError } from '../../platform/errors/error.ts';

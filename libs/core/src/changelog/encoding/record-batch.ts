@@ -1,7 +1,7 @@
 /**
- * Writes Kafka's record batches (message format version 2) backwards into the memory from which they are sent.
- * @platformatic/kafka builds each message from about a dozen small buffers, which makes each row two to three times as
- * expensive. Pure. https://kafka.apache.org/documentation/#recordbatch
+ * Writes Kafka's record batches (message format version 2) backwards into the memory from which they are sent. The
+ * encoder of @platformatic/kafka is not used: it builds each message from about a dozen small buffers, which makes each
+ * row two to three times as expensive. Pure. https://kafka.apache.org/documentation/#recordbatch
  */
 import { BackwardBytes } from './backward-bytes.ts';
 
@@ -38,14 +38,14 @@ function writeHeaders(values: Readonly<Record<string, string>>, into: BackwardBy
   return names.length;
 }
 
-/** The producer id and sequence number of a batch. Kafka drops a batch if it already has one with the same stamp. */
+/** The producer id and sequence number of a batch. Kafka drops a batch if it has already stored these values. */
 export interface Stamp {
   readonly producerId: bigint;
   readonly epoch: number;
   readonly sequence: number;
 }
 
-/** The index of a codec is its number in Kafka's format. */
+/** The compression codecs. The array index of a codec is its number in Kafka's format. */
 export const codecs = ['none', 'gzip', 'snappy', 'lz4', 'zstd'] as const;
 export type Codec = (typeof codecs)[number];
 const magic = 2;
@@ -55,7 +55,7 @@ const at = { crc: 17, attributes: 21, producerId: 43, epoch: 51, sequence: 53, r
 /** Bytes that the length of a batch does not count: its first offset and the length itself. */
 const uncounted = 12;
 
-/** Writes `count` records. `content` is called for the last one first. */
+/** Writes `count` records. `content` is called in reverse order, because the buffer is written backwards. */
 export function writeRecords(
   into: BackwardBytes,
   count: number,

@@ -1,9 +1,9 @@
 /**
- * Gives each change of one log its place in its transaction, for messages and events that are read one by one. No I/O;
- * it only keeps its own state.
+ * Gives each change of one log its place in its transaction: an index, and whether it is the last change. Consumers
+ * that read changes one by one need the place. No I/O; it only keeps its own state.
  *
- * The last batch of a transaction may have no change for the reader: capture had nothing left, or a filter removed it.
- * So the last change of each earlier batch is held back until it is known whether another one follows.
+ * The last batch of a transaction may have no change for the reader: the WAL had no further change, or a filter removed
+ * the changes. So the last change of each earlier batch is held back until it is known whether another change follows.
  *
  * Invariant: the changes of a transaction are numbered from 0 without a gap, and exactly the final one is `last`.
  */
@@ -34,7 +34,7 @@ export class TransactionPlaces<C extends Change = Change> {
   place(batch: Omit<LogBatch, 'changes'>, changes: readonly C[]): PlacedChange<C>[] {
     const ends = batch.position !== null;
     const all = this.#held === null ? changes : [this.#held, ...changes];
-    // The reason `size` means that readers must not buffer the transaction, so no other reason replaces it.
+    // Once `rowByRow` is `size`, keep that value: it means that readers must not buffer this large transaction.
     const rowByRow = this.#rowByRow === 'size' ? 'size' : (batch.rowByRow ?? this.#rowByRow);
     const isAlone = rowByRow === 'partitions';
     const ready = ends || isAlone ? all : all.slice(0, -1);

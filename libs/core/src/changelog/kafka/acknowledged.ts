@@ -2,8 +2,8 @@
  * Remembers up to which offsets a topic has acknowledged the messages of a writer.
  *
  * Kafka acknowledges messages before they are on disk. So a topic can lose messages at its end, after a power failure
- * or when a replica that was behind becomes the leader. Only the writer can notice this, because readers that were
- * behind see nothing wrong. No I/O; it only keeps its own state.
+ * or when a replica that was behind becomes the leader. Only the writer can reliably notice the loss, because a reader
+ * that had not yet read these messages sees nothing wrong. No I/O; it only keeps its own state.
  */
 import { PgquorumError } from '../../platform/errors/error.ts';
 import type { TopicExtent } from './offset-position.ts';
@@ -32,15 +32,15 @@ export class AcknowledgedOffsets {
     return this.#next.length;
   }
 
-  /** The end of everything acknowledged so far, as text. */
+  /** The offsets up to which Kafka has acknowledged all messages, as the JSON text of a `StoredEnd`. */
   get end(): string {
     const kept: StoredEnd = { generation: this.#generation, next: this.#next.map(String) };
     return JSON.stringify(kept);
   }
 
   /**
-   * Whether the topic, when it was opened, lacked messages before the given end. False for a recreated topic: readers
-   * notice it by its generation.
+   * Whether the topic had lost messages before `end` when this writer opened it. False for a recreated topic, because
+   * readers detect that case by the topic's new generation.
    */
   lacks(end: string): boolean {
     const { generation, next } = JSON.parse(end) as StoredEnd;
@@ -55,7 +55,8 @@ export class AcknowledgedOffsets {
    * because a gap must be detected before anything is appended after it.
    */
   async check(asked: () => Promise<TopicExtent>): Promise<void> {
-    // Copy the offsets, because other callers keep sending during this request.
+    // Copy the offsets first. Other callers keep sending during the request, and the answer may not include their
+    // messages.
     const before = [...this.#next];
     const { generation, partitions } = await asked();
     if ((generation ?? '') !== this.#generation)
@@ -64,7 +65,10 @@ export class AcknowledgedOffsets {
       this.#refuseLost(partition, partitions.get(partition)?.high ?? 0n, next);
   }
 
-  /** Records the offsets that Kafka gave to a batch. A batch that Kafka already had keeps its first offsets. */
+  /**
+   * Records the offsets that Kafka gave to a batch. For a batch that was sent twice, Kafka returns the original
+   * offsets.
+   */
   record(partition: number, { offset, count }: { readonly offset: bigint; readonly count: number }): void {
     const end = offset + BigInt(count);
     this.#refuseLost(partition, end, this.#next[partition] ?? 0n);

@@ -60,8 +60,8 @@ export class TopicConnection {
   }
 
   /**
-   * Sends a request to each leader, for the partitions that it led at the last `refresh`. Waits for all answers, then
-   * throws the first error.
+   * Sends a request to each leader broker, for those of `partitions` that the broker led at the last `refresh`. Waits
+   * for all answers, then throws the first error.
    */
   async ask<T>(
     partitions: readonly number[],
@@ -89,7 +89,7 @@ export class TopicConnection {
     });
   }
 
-  /** Requests that are running are rejected. */
+  /** Closes the sockets at once. Running requests are rejected. */
   destroy(): void {
     this.#destroyed = true;
     if (this.#admin === null) return;
@@ -118,11 +118,14 @@ export interface KafkaError extends Error {
   readonly hasStaleMetadata?: boolean;
 }
 
-/** The topic was deleted, or not every broker knows it yet. */
+/** Whether the error means that the topic was deleted, or that not every broker knows the topic yet. */
 export const isUnknownTopic = ({ apiId, code }: KafkaError): boolean =>
   apiId === 'UNKNOWN_TOPIC_OR_PARTITION' || code === 'PLT_KFK_USER';
 
-/** Called when something fails and the log retries automatically, so that status and logs can show it. */
+/**
+ * Callbacks for problems that the Kafka reader and writer handle themselves, so that status and logs can show these
+ * problems.
+ */
 export interface KafkaObserver {
   failed?(problem: {
     readonly topic: string;

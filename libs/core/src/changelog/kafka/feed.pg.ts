@@ -1,11 +1,12 @@
 /**
  * Feeds the change log of one origin: reads its WAL and appends the changes to the writer of the log.
  *
- * The position is stored on the origin, and only after the log has everything up to it. The position is confirmed to
- * the slot some time later (sent.pg.ts). So if someone recreates the slot, the feed notices.
+ * The WAL position is stored on the origin, but only after the log has all changes up to that position. The position is
+ * confirmed to the slot some time later (sent.pg.ts). So the slot is never ahead of the stored position, unless someone
+ * has recreated the slot. The feed detects that case.
  *
- * After a gap, every message names that gap. So a reader learns of it from the first message beyond it, in whatever
- * partition, and without asking the origin.
+ * After a gap (changes that are missing from the log), every message identifies that gap in a header. So a reader
+ * learns of the gap from the first later message in any partition, without asking the origin.
  */
 import type pg from 'pg';
 import type { NodeAddress } from '../../platform/config/settings.ts';
@@ -24,7 +25,7 @@ import { SentPositions, type SentOptions } from './sent.pg.ts';
 export interface FeedOptions {
   readonly origin: { readonly number: NodeNumber; readonly name: string; readonly address: NodeAddress };
   readonly openReader: (start: EdgeStart) => ChangeLogReader;
-  /** `control` is a connection to the origin, in which the writer may store why it cannot append. */
+  /** `control` is a connection to the origin, which the writer may use to record why it cannot append. */
   readonly openWriter: (control: Pick<pg.Client, 'query'>) => Promise<ChangeLogWriter>;
   readonly batchSize: number;
   readonly idleProgressMs: number;
@@ -147,8 +148,8 @@ class Feed {
   }
 
   /**
-   * Records a position only after everything before it is durable too. Never rejects: after a failure, the next batch
-   * stops the feed.
+   * Waits until an append and all earlier appends are durable, and then records the WAL position. Never rejects: after
+   * a failure, the next batch stops the feed.
    */
   private async advance(durable: Promise<unknown>, position: bigint | null, changes: number): Promise<void> {
     try {

@@ -1,6 +1,7 @@
 /**
- * Fetches messages from a partition leader with the request of the library. The answer is parsed here in order to
- * compare checksums, which the library does not do. A bit error on a disk or in memory must not change a row.
+ * Fetches messages from a partition leader with the request encoder of @platformatic/kafka. This file parses the answer
+ * itself in order to verify the checksums, which the library does not do. A bit error on a disk or in memory must not
+ * change a row.
  */
 import type * as KafkaLibrary from '@platformatic/kafka';
 import type { Connection, Reader, RecordsBatch } from '@platformatic/kafka';
@@ -108,7 +109,7 @@ const at = { length: 8, crc: 17, attributes: 21, records: 61 } as const;
 const uncounted = 12;
 
 /**
- * Returns the complete batches at the start. The data may end in the middle of a batch. Throws if a batch is damaged.
+ * Returns the complete batches in `bytes`, and ignores an incomplete batch at the end. Throws if a batch is damaged.
  */
 export function readBatches(
   bytes: Buffer,

@@ -1,10 +1,10 @@
 /**
  * Positions in a Kafka partition.
  *
- * An offset alone does not identify a message, because a partition that lost its end uses the same offsets again. The
- * offset together with the epoch of the leader that wrote the message does, because Kafka raises the epoch whenever a
- * partition gets a new leader. So a position is one number with the epoch in its high bits and the offset in its low
- * bits. It grows along the log, also where offsets went back. Pure.
+ * An offset alone does not identify a message, because a partition that lost its end uses the same offsets again. A
+ * message is identified by its offset together with the epoch of the leader that wrote it, because Kafka raises the
+ * epoch whenever a partition gets a new leader. So a position is one number with the epoch in its high bits and the
+ * offset in its low bits. Positions always grow along the log, even where offsets are used again. Pure.
  */
 import { PgquorumError } from '../../platform/errors/error.ts';
 import type { Position } from '../../model/changes/change.ts';

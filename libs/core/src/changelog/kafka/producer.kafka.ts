@@ -56,8 +56,8 @@ export class KafkaProducer {
   }
 
   /**
-   * Resolves when all batches are durable. After a rejection, `state` shows which batches are durable. The others may
-   * have been stored too.
+   * Resolves when all batches are durable. After a rejection, `state` shows which batches are durable. Kafka may have
+   * stored the other batches too.
    */
   async send(batches: readonly PartitionBatch[]): Promise<void> {
     const kafka = await kafkaLibrary();
@@ -78,8 +78,8 @@ export class KafkaProducer {
   }
 
   /**
-   * Rejects running requests. The next `send` opens a new connection and asks for the leaders again. Kafka still
-   * recognizes the batches that were sent.
+   * Rejects running requests. The next `send` opens a new connection and asks for the leaders again. The producer id
+   * stays, so Kafka still drops a batch that is sent twice.
    */
   disconnect(): void {
     this.#open?.destroy();
@@ -87,8 +87,8 @@ export class KafkaProducer {
   }
 
   /**
-   * The next `send` gets a new producer id, and sequence numbers start at 0. Kafka no longer recognizes the batches
-   * that were sent.
+   * The next `send` gets a new producer id, and sequence numbers start at 0. Kafka then cannot detect a repeated batch,
+   * and may store it twice.
    */
   forget(): void {
     this.disconnect();
@@ -147,8 +147,8 @@ async function newIdentity(connection: TopicConnection): Promise<Identity> {
 }
 
 /**
- * The request of the library, but with batches that were encoded here. Version 7 is the first version in which brokers
- * accept zstd, and all brokers since 2.1 support it.
+ * Sends a Produce request like the library does, but with batches that pgquorum has encoded itself. Version 7 is the
+ * first version in which brokers accept zstd, and all brokers since 2.1 support it.
  */
 function produce(
   leader: Connection,
@@ -178,7 +178,7 @@ function produce(
     false,
   );
   return api.async(leader).catch((error: unknown) => {
-    // The response has both the refused and the durable batches.
+    // The library throws if any batch was refused. Return the response anyway, because other batches may be durable.
     if (error instanceof ResponseError && 'response' in error)
       return error.response as produceV7.ProduceResponse;
     throw error;

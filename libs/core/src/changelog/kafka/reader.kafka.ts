@@ -1,12 +1,12 @@
 /**
- * Reads all partitions of an origin's topic. There is no consumer group: the consumer stores the offsets. Fetches ahead
- * up to a limit in bytes, and decodes messages when the consumer asks for them. It returns a transaction when its end
- * has arrived (transactions.ts). Reconnects automatically, for as long as it takes.
+ * Reads all partitions of an origin's topic. No Kafka consumer group is used: the consumer (the caller of `read`)
+ * stores the offsets. Fetches ahead up to a limit in bytes, and decodes messages when the consumer asks for them. It
+ * returns a transaction when its end has arrived (transactions.ts). Reconnects automatically, for as long as it takes.
  *
  * No gap stays unnoticed. `position_lost` is thrown if offsets have expired, if the topic was recreated, or if a
  * partition that was never read has lost its first messages. This is checked on each new connection, after each error,
- * and every 30 seconds. If a partition gets another leader, it refuses fetches until the next check. Messages that
- * compaction removed leave gaps between offsets, which are detected too.
+ * and every 30 seconds. If a partition gets another leader, the broker refuses fetches with the old leader epoch, which
+ * causes a new check. Messages that compaction removed leave gaps between offsets, which are detected too.
  *
  * A partition may lose its last messages, because a broker acknowledges them before they are on disk. Then the
  * partition is read again from its new end, because the writer sends the lost messages again (sent.pg.ts).
@@ -41,8 +41,9 @@ export interface KafkaLogReaderOptions {
   readonly origin: NodeNumber;
   readonly codec: ChangeCodec;
   /**
-   * The generation of the topic to which the positions belong, as `generation` returned it when they were stored. If it
-   * is unknown, a recreated topic that has grown beyond the positions cannot be distinguished from the old one.
+   * The generation of the topic to which the positions belong, as the getter `generation` returned it when the
+   * positions were stored. If the generation is unknown, a recreated topic that has grown beyond the positions cannot
+   * be distinguished from the old one.
    */
   readonly generation?: string | null | undefined;
   /** How many bytes may be fetched ahead of the consumer. Default: 8 MiB. A single message may exceed the limit. */
@@ -59,7 +60,7 @@ export interface KafkaLogReaderOptions {
 
 const bytesAheadMaxDefault = 8 * 1024 * 1024;
 const wholeBytesMaxDefault = 8 * 1024 * 1024;
-/** How long the broker waits if there is nothing new. An abort does not wait for this time to pass. */
+/** How long the broker waits if there is nothing new. Aborting the read interrupts this wait. */
 const fetchWaitMs = 500;
 const partitionBytesMax = 1024 * 1024;
 const checkEveryMs = 30_000;
@@ -312,8 +313,8 @@ export class KafkaLogReader implements ChangeLogReader {
   }
 
   /**
-   * Whether a transaction ends between the two positions. If none does, readers stay at `from` until the feed sends
-   * more. If the origin is lost, the feed never does.
+   * Whether a transaction ends between the two positions. If none does, readers stay at `from` until the feed
+   * (feed.pg.ts) sends the rest of the transaction. If the origin is lost, the rest never comes.
    */
   async hasTransaction(between: {
     from: Positions;

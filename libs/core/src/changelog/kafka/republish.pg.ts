@@ -1,10 +1,10 @@
 /**
  * Publishes the changes of an origin's topic again, in a format for other consumers and in a separate topic. Nodes read
- * only the first topic, so problems with the second one do not affect them.
+ * only the first topic, so problems with the second topic do not affect them.
  *
  * The position is stored on the origin after the second topic has acknowledged everything up to it. So delivery is at
- * least once, and for each key in the order of the first topic. A session lock makes sure that one process at a time
- * does this for each origin and format.
+ * least once, and the changes of each key keep the order of the first topic. A session lock makes sure that only one
+ * process at a time publishes for each origin and format.
  *
  * The second topic may lose messages that it has acknowledged (acknowledged.ts). So positions of the last minutes are
  * kept too. After a loss, publishing continues from the newest position whose messages the topic still has.
@@ -37,12 +37,13 @@ export interface RepublishOptions {
 const catalogEveryMs = 5000;
 const saveEveryMs = 500;
 /**
- * The interval between two positions that are kept. In this time, the messages of the older position reach the disk.
+ * How often a position is kept as a fallback in case the second topic loses messages. Within this time, Kafka flushes
+ * the messages of the previous kept position to disk.
  */
 const keepEveryMs = 60_000;
 const appendsAhead = 4;
 
-/** Makes each kept position one step older. Age 0 is the newest. */
+/** SQL that rotates the kept positions: age 2 is deleted, age 1 becomes 2, and age 0 (the newest) is copied to 1. */
 const ages = [
   'delete from pgquorum.published where format = $1 and age = 2',
   'update pgquorum.published set age = 2 where format = $1 and age = 1',
@@ -131,7 +132,10 @@ class Republishing {
     };
   }
 
-  /** Returns the start for the first run: everything that the first topic still has. Nobody expects older changes. */
+  /**
+   * Returns the start positions for the first run: the oldest messages that the first topic still has. Older changes do
+   * not count as lost, because no consumer expects them.
+   */
   async #earliest(reader: ChangeLogReader): Promise<Positions> {
     const held = [...(await reader.positions())].filter(([, { first }]) => first >= 0n);
     return new Map(held.map(([stream, { first }]) => [stream, first]));

@@ -3,10 +3,10 @@
  * time when the log had everything up to that position.
  *
  * Kafka acknowledges messages before they are on disk, and can lose them in a power failure. So the slot keeps the WAL
- * for some more time, and lost messages are sent again from there.
+ * for some more time, and lost messages are sent again from that WAL.
  *
- * Invariant: a position is confirmed to the slot only when it is old enough. If the log has lost even older messages,
- * all its readers copy the states of the origin.
+ * Invariant: a position is confirmed to the slot only when it is older than `keepMs` or exceeds `keptMax`. If the log
+ * has lost messages whose WAL the slot no longer keeps, all readers of the log resync from the origin.
  */
 import type pg from 'pg';
 import { monotonicMs } from '../../platform/runtime.ts';
@@ -20,8 +20,8 @@ export interface SentOptions {
   /** How long the log may take to flush acknowledged messages to disk. */
   readonly keepMs?: number | undefined;
   /**
-   * Called if the log had lost messages at its end. `lacksMore` says whether it also lost messages that the slot no
-   * longer has.
+   * Called if the log had lost messages at its end. `lacksMore` says whether the log also lost messages that cannot be
+   * sent again, because the slot no longer keeps their WAL.
    */
   readonly onLost?: ((lacksMore: boolean) => void) | undefined;
 }
@@ -29,8 +29,9 @@ export interface SentOptions {
 /** Linux writes memory to disk after about 30 seconds, and Kafka relies on that. */
 const keepMsDefault = 60_000;
 /**
- * Limits for positions that are not confirmed yet. Beyond them the oldest is confirmed early. Otherwise a feed that
- * restarts again and again would never confirm anything, and a heavy load would keep too much WAL.
+ * Limits for positions that are not confirmed yet. When a limit is exceeded, the oldest position is confirmed early.
+ * Otherwise a feed that restarts again and again would never confirm anything, and a heavy load would keep too much
+ * WAL.
  */
 const keptMax = { positions: 600, bytes: 2n * 1024n ** 3n };
 

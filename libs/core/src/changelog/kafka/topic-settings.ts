@@ -1,7 +1,7 @@
 /**
- * The topic options with which no change is lost unnoticed. A topic that the broker or someone else created may have
- * other options. pgquorum sets those that were not set explicitly for the topic. It never changes explicit options, but
- * reports them if they can lose changes. Pure.
+ * The topic options that pgquorum needs so that no change is lost unnoticed. A topic that the broker or someone else
+ * created may have other options. pgquorum sets an option only if nobody has set it explicitly for the topic. pgquorum
+ * never changes explicit options, but reports them if they can lose changes. Pure.
  */
 
 export interface TopicSettings {
@@ -17,7 +17,10 @@ export interface TopicSettings {
 
 const dayMs = 86_400_000;
 const retentionMsDefault = 7 * dayMs;
-/** A vector with 16,000 dimensions has 64 kB, but metadata and text may be much larger. */
+/**
+ * The largest message that a topic must accept. A vector with 16,000 dimensions has only 64 kB, but metadata and text
+ * may be much larger.
+ */
 export const messageBytesMax = 64 * 1024 * 1024;
 
 export type TopicConfig = Readonly<Record<string, string>>;
@@ -33,7 +36,7 @@ export const configOf = (
   // expire before anyone read them.
   'message.timestamp.type': 'LogAppendTime',
   'max.message.bytes': String(messageBytesMax),
-  // One replica may be down. An acknowledged change is on all replicas that are up.
+  // Writes continue while one Kafka replica is down. An acknowledged change is on all in-sync replicas.
   'min.insync.replicas': String(Math.max(1, replicas - 1)),
   'unclean.leader.election.enable': 'false',
   'compression.type': 'producer',

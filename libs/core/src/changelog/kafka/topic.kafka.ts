@@ -3,7 +3,7 @@
  * change. A position is an offset with its leader epoch.
  *
  * Kafka gives each topic an id when it is created. Positions are useless in another topic with the same name, so
- * everyone who stores positions stores this id with them. It is called the generation here.
+ * everyone who stores positions stores this id with them. The code calls this id the generation.
  */
 import type { Admin } from '@platformatic/kafka';
 import { PgquorumError } from '../../platform/errors/error.ts';
@@ -30,8 +30,8 @@ import {
 const visibleWithinMs = 15_000;
 
 /**
- * Creates the topic if it is missing. Returns its extent. An existing topic may have another number of partitions than
- * `settings` asks for.
+ * Creates the topic if it is missing. Returns its generation and the offsets that it has. An existing topic may have
+ * another number of partitions than `settings` asks for.
  */
 export const ensureTopic = (
   address: KafkaAddress,
@@ -52,7 +52,7 @@ const exists = async (connection: TopicConnection): Promise<boolean> =>
 
 /**
  * Waits until the topic is usable. Right after its creation, some brokers do not know it yet, and a new leader may not
- * know that it is one.
+ * know yet that it leads its partition.
  */
 const extentOnceVisible = (connection: TopicConnection): Promise<TopicExtent> =>
   retry(() => inspectTopic(connection), {
@@ -75,7 +75,7 @@ async function createTopic(connection: TopicConnection, settings: TopicSettings)
   }
 }
 
-/** Sets the options that the topic lacks, and reports explicitly set options with which changes can be lost. */
+/** Sets the options that the topic lacks, and reports options that someone has set to a value that can lose changes. */
 async function reconcileConfig(
   connection: TopicConnection,
   settings: TopicSettings,
@@ -163,7 +163,10 @@ export class TopicStatus {
   }
 }
 
-/** If a partition has not lost anything yet, `first` is the position before the first message. */
+/**
+ * Converts the offsets of each partition to positions. `first` is the position before the oldest message that the
+ * partition still has.
+ */
 export const heldPositions = (partitions: TopicExtent['partitions']): HeldPositions =>
   new Map(
     [...partitions].map(([partition, { low, lowEpoch, high, leaderEpoch }]) => [
@@ -211,8 +214,8 @@ export async function inspectTopic(connection: TopicConnection): Promise<TopicEx
 }
 
 /**
- * Maps each partition to the offset after the last message of the given epoch or an earlier one. -1 if the leader does
- * not know an epoch as high as that.
+ * Maps each partition to the offset after the last message of the given leader epoch or an earlier one. The offset is
+ * -1 if the given epoch is newer than any that the leader knows.
  */
 export async function epochEnds(
   connection: TopicConnection,

@@ -1,16 +1,17 @@
 /**
  * Collects the messages of one partition into the transactions of their origin. No I/O; it only keeps its own state.
  *
- * Record batches and fetches end anywhere, and so does a feed that crashes. The next feed begins at an earlier commit.
- * So a part of a transaction may be followed by:
+ * Record batches and fetches may end in the middle of a transaction. So may the feed, which writes the origin's changes
+ * to the topic: after a crash, the next feed begins at an earlier commit. So a part of a transaction may be followed
+ * by:
  * - earlier transactions. The topic had them before the part, and they are skipped;
  * - the same transaction, or some of its messages again. Each change counts once;
  * - any other transaction. Then the end of the part never comes, and the part is dropped. Its origin has lost the
  *   transaction, or had nothing left to send of it, or has a new slot, after which all nodes copy its rows.
  *
  * Invariant: a position is returned only at the end of a transaction, so a reader that continues from it gets whole
- * transactions. No change is returned before the end of its transaction has arrived, unless it goes row by row because
- * of its size.
+ * transactions. No change is returned before the end of its transaction has arrived, unless the transaction is so large
+ * that it is applied row by row.
  */
 import {
   changeBytes,
@@ -40,8 +41,8 @@ export interface Message extends DecodedChange {
 const batchChangesMax = 1000;
 const batchBytesMax = 4 * 1024 * 1024;
 /**
- * The tolerance for commit times. A transaction takes its commit time a moment before it gets its LSN, so the two
- * orders differ slightly.
+ * The tolerance for commit times. A transaction takes its commit time a moment before it gets its LSN, so the order by
+ * time differs slightly from the order by LSN.
  */
 const commitOrderSlackMs = 1000;
 
@@ -74,7 +75,8 @@ class Open {
     this.position = position;
     this.afterGap = afterGap;
     this.hasStart ||= (place?.index ?? 0) === 0;
-    // The reason `size` overrides any earlier reason: readers then stop waiting for the end of the transaction.
+    // The reason `size` overrides any earlier reason for `rowByRow`: readers then stop waiting for the end of the
+    // transaction.
     const reason = place === undefined ? 'partitions' : place.rowByRow;
     this.rowByRow = reason === 'size' ? reason : (this.rowByRow ?? reason);
     if (this.#isRepeated(change, place?.index ?? 0)) return;
@@ -86,8 +88,8 @@ class Open {
   }
 
   /**
-   * Whether the change has arrived before. This compares ids, not indexes: a feed that re-reads rows may send different
-   * changes than the previous feed did.
+   * Whether the change has arrived before. This compares ids, not indexes in the transaction: a feed that re-reads rows
+   * may send different changes than the previous feed did.
    */
   #isRepeated(change: Change, index: number): boolean {
     if (this.rowByRow === 'size' || this.rowByRow === 'partitions') return false;
@@ -109,8 +111,8 @@ const isSame = (one: Commit, other: Commit): boolean =>
   one.commitLsn === other.commitLsn && one.origin === other.origin;
 
 /**
- * Whether `one` is an earlier transaction that was sent again. The LSN alone is not enough: if the WAL of the origin
- * has gone back, a new transaction has a lower LSN too, but a later commit time.
+ * Whether `one` is an earlier transaction that was sent again. The LSN alone is not enough: if the origin was restored
+ * to an earlier LSN, a new transaction has a lower LSN too, but a later commit time.
  */
 const isEarlier = (one: Commit, other: Commit): boolean =>
   one.origin === other.origin &&
@@ -146,8 +148,8 @@ export class PartitionTransactions {
 
   /** Called when another transaction begins before the open one has ended. */
   *#leave(open: Open): Generator<LogBatch, void, void> {
-    // Parts of the open transaction may have been returned. End it, so that they are not taken for parts of the next
-    // one.
+    // Parts of the open transaction may have been returned. End that transaction, so that readers do not mistake these
+    // parts for parts of the next transaction.
     if (open.rowByRow === 'partitions' || open.rowByRow === 'size') return yield* this.#end(open);
     this.#open = null;
     const changes = open.parts.reduce((sum, part) => sum + part.changes.length, 0);

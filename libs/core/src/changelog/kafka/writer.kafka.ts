@@ -143,7 +143,10 @@ export class KafkaLogWriter implements ChangeLogWriter {
   }
 }
 
-/** The largest request. With half this size, each row costs the broker a third more. Twice the size is not faster. */
+/**
+ * The largest produce request. With half this size, the broker has a third more work for each row. Twice the size is
+ * not faster.
+ */
 const requestBytesMax = 512 * 1024;
 const requestMessagesMax = 500;
 /** The largest buffer that is kept for the next request. Only a large row needs a larger one. */
@@ -194,7 +197,7 @@ class Lane {
     this.#queue.push(item);
     if (this.#sending) return;
     this.#sending = true;
-    // Start after the caller has added the rest of its changes.
+    // Start sending after the caller has added the rest of its changes.
     queueMicrotask(
       () =>
         void this.#drain().catch((error: unknown) =>
@@ -314,8 +317,8 @@ class Lane {
   #gapOf(item: Item): Item {
     const { change } = item;
     // A request record is sent without its content instead. The gateway has already sent the whole record to as many
-    // nodes as the consistency level needs. The truncated record gets another name, so that a node that has it can
-    // still store the whole record.
+    // nodes as the consistency level needs. The truncated record gets another name, so that it does not keep a node
+    // from storing the whole record later.
     if (change.kind === 'request' && change.record.content !== null) {
       const record = { ...change.record, name: `${change.record.name} cut`, content: null };
       return { ...item, change: { ...change, record } };
@@ -336,7 +339,7 @@ class Lane {
     if (signal.aborted) return;
     if (left.some(({ batch }) => isSequence(batch.state))) this.#producer.forget();
     // Either some brokers do not know the topic yet, or it was deleted. A deleted topic is created again, and the
-    // producer notices that it is another topic. If creating it fails, the next attempt reports the error.
+    // producer notices that the topic id has changed. If creating it fails, the next attempt reports the error.
     if (isUnknownTopic(cause)) await ensureTopic(kafka, topic, settings).catch(() => undefined);
   }
 }

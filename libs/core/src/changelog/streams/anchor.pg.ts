@@ -1,10 +1,11 @@
 /**
- * Manages the anchor: a slot on an origin that keeps its recent changes for streams, if the change log is the WAL.
- * Nobody reads this slot itself. Streams read temporary copies of it, so any number of processes can read, from any
- * position that it still has. It is created when the first stream asks for it, so it costs nothing until then.
+ * Manages the anchor: a replication slot that keeps the recent changes of an origin for the change streams of clients,
+ * if the change log is the WAL. Nobody reads this slot itself. Streams read temporary copies of it, so any number of
+ * processes can read, from any position that the anchor still has. The anchor is created for the first stream, so it
+ * costs nothing until then.
  *
- * Its size is limited: replicators advance it so that it keeps `keptBytes` of WAL, and drop it if no stream was open
- * for `unusedMs`.
+ * The WAL that the anchor keeps is limited: replicators advance the anchor so that it keeps `keptBytes` of WAL, and
+ * drop it if no stream was open for `unusedMs`.
  */
 import type pg from 'pg';
 import { lsnFromText } from '../lsn.ts';
@@ -89,7 +90,7 @@ export async function ensureAnchor(
   });
 }
 
-/** Records that streams are open. */
+/** Records that change streams use the anchor, so that it is not dropped as unused. */
 export async function touchAnchor(client: Client): Promise<void> {
   await client.query('update pgquorum.change_anchor set used_at = clock_timestamp()');
 }
@@ -123,8 +124,8 @@ export async function limitAnchor(
 }
 
 /**
- * Delete the row before the slot. A slot without a row is created again with a new generation, so positions of the old
- * slot are never used with the new one.
+ * Deletes the row of the anchor. Call this before dropping the slot. A slot without a row is created again with a new
+ * generation, so positions of the old slot are never used with the new one.
  */
 async function dropAnchor(client: Client): Promise<void> {
   await client.query('delete from pgquorum.change_anchor');

@@ -113,7 +113,7 @@ test('one who takes nothing holds up the others for a while only, and gets every
   expect(await take(slow, 1)).toHaveLength(1);
   for (const counter of numbers(2, 200)) append(counter, 1000);
   expect(await take(quick, 201)).toEqual(numbers(0, 200));
-  // It gets an error because it was too slow, and returns with its last position.
+  // The slow reader gets an error, and then follows the channel again.
   await expect(take(slow, 200)).rejects.toMatchObject({ code: 'overloaded' });
   const again = channel.follow(beginning(), stop.signal);
   expect(await take(again, 201)).toEqual(numbers(0, 200));

@@ -22,7 +22,7 @@ export interface ChannelOptions {
 
 const bufferBytesDefault = 16 * 1024 * 1024;
 const slowMsDefault = 10_000;
-/** How often a separate reader checks whether it is close enough to the end to become the shared one. */
+/** How often a separate reader checks whether it is close enough to the end of the log to start the shared reader. */
 const askEveryMs = 1000;
 
 interface Tail {
@@ -76,8 +76,8 @@ export class ChangeChannel {
   }
 
   /**
-   * Whether the follower is close to the end of the log. If not, it must not start the shared reader, because others
-   * would have to wait until it has caught up.
+   * Whether the follower is close to the end of the log. A follower that is far behind must not start the shared
+   * reader, because other followers would have to wait until that reader has caught up.
    */
   async #isNear(held: Positions): Promise<boolean> {
     const { end } = await this.source.held();
@@ -193,7 +193,7 @@ export class ChangeChannel {
   #covers(tail: Tail, generation: string, held: Positions): boolean {
     const cursor = tail.generation === generation ? tail.buffer.join(held) : null;
     // This only checks whether joining is possible. The follower joins after its own reader has ended, and until then
-    // the buffer keeps nothing for it.
+    // the buffer keeps no batches for the follower.
     cursor?.leave();
     return cursor !== null;
   }

@@ -17,7 +17,7 @@ export interface OriginPosition {
   readonly positions: Positions;
 }
 
-/** By name of the origin. */
+/** Maps the name of each origin to how far its log was read. */
 export type StreamPosition = ReadonlyMap<string, OriginPosition>;
 
 /** The part of an origin's change log that a stream can read now. */
@@ -35,8 +35,8 @@ const positionMax = 2n ** 63n - 1n;
 const beforeAll = -1n;
 
 /**
- * Uses only characters that need no escaping in URLs and headers. Positions are in base 36, in the order of the
- * streams. A position that is missing or before the first message is empty.
+ * Converts a position to text. Uses only characters that need no escaping in URLs and headers. Positions are in base
+ * 36, in the order of the streams. A position that is missing or before the first message is empty.
  */
 export function positionText(place: StreamPosition): string {
   const parts = [...place].map(([name, { generation, positions }]) => {

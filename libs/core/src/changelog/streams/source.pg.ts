@@ -24,8 +24,8 @@ export interface WalSourceOptions {
   readonly cluster: string;
   readonly node: OriginNode;
   /**
-   * The other nodes. A reader may also copy their slots on the origin, which are closer to the end of the WAL than the
-   * anchor.
+   * The other nodes. A reader may also copy the slots that these nodes have on the origin. Those slots are closer to
+   * the end of the WAL than the anchor slot, so less WAL has to be decoded.
    */
   readonly peers: readonly Pick<ClusterNode, 'number' | 'address'>[];
   readonly transactionBytesMax: number;

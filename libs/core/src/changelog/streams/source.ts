@@ -1,6 +1,6 @@
 /**
- * The interface between streams and the change log: it provides the changes of one origin to readers that are not
- * nodes.
+ * The interface between the change streams of clients and the change log: it provides the changes of one origin to
+ * readers that are not nodes.
  */
 import type { ChangeLogReader } from '../port.ts';
 import type { HeldLog, OriginPosition } from './position.ts';
@@ -15,8 +15,8 @@ export interface ChangeSource {
   /** Returns what the log has now. If the log cannot be reached, throws an error that can be retried. */
   held(): Promise<HeldLog>;
   /**
-   * Opens a reader after `place`. Call `held` first to check that the place still exists. If it has expired meanwhile,
-   * reading throws `position_lost`.
+   * Opens a reader after `place`. Call `held` first to check that the log still has this position. If the position has
+   * expired meanwhile, reading throws `position_lost`.
    */
   open(place: OriginPosition): Promise<ChangeLogReader>;
   close(): Promise<void>;

@@ -37,11 +37,12 @@ export interface OpenOptions {
   /** The text of a position, `now` or `earliest`. */
   readonly from: string;
   readonly signal: AbortSignal;
-  /** Identifies the caller, because all callers share a limited number of readers for catching up. */
+  /** Identifies the caller, so that the limited number of readers for catching up is divided among the callers. */
   readonly caller?: Claimant | undefined;
   /**
-   * Returns a barrier for each origin: a position in its WAL. The stream ends when it has all commits before these
-   * barriers. To detect that, every partition of the log must get a commit after the barrier, such as a heartbeat.
+   * Returns a barrier for each origin: a position in its WAL. The stream ends when it has returned all commits before
+   * these barriers. To detect that, every partition of the log must get a commit after the barrier, such as a
+   * heartbeat.
    */
   readonly until?: (() => Promise<ReadonlyMap<string, bigint>>) | undefined;
 }
@@ -79,7 +80,7 @@ export class ChangeStreams {
 
   /**
    * Call this after nodes were added or removed. Open streams do not include the changes of new nodes. So they end with
-   * the same error that a client gets if it returns with its old position.
+   * `position_expired`, the same error that a client gets if it reconnects with its old position.
    */
   replace(channels: readonly ChangeChannel[]): void {
     const before = this.#channels;
@@ -140,7 +141,7 @@ export class ChangeStreams {
     await Promise.all(
       this.#channels.map(async ({ origin, source }) => {
         const held = await source.held().catch((cause: unknown): HeldLog | null => {
-          // The position is checked again when the origin can be read.
+          // If the origin cannot be read now, skip the check. `pump` checks the position again before it reads.
           if (isTemporary(cause) || hasCondition(cause, ...busy)) return null;
           throw cause;
         });
@@ -217,7 +218,7 @@ interface Pump extends Pick<OpenOptions, 'signal' | 'caller'> {
   readonly waiting: Map<string, string>;
 }
 
-/** Never rejects. A permanent error ends the stream. */
+/** Copies the batches of one origin into the queue. Never rejects. A permanent error ends the stream. */
 async function pump({ channel, position, queue, waiting, signal, caller }: Pump): Promise<void> {
   const { origin } = channel;
   const held = new Map(position.positions);

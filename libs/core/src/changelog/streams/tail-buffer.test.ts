@@ -95,7 +95,7 @@ test('a cursor gets all batches of a transaction or none, and no position before
   const buffer = new TailBuffer({ from: new Map(), bytesMax: 10_000 });
   const cursor = buffer.join(new Map([[0, 5n]]))!;
   for (const position of [null, 1n, null]) buffer.put(batch(0, position));
-  // The end of the second transaction has not arrived, so it may be a new one.
+  // The second transaction has no end yet, so it may lie after the cursor's position and must be returned.
   expect((await cursor.next(never))?.position).toBe(null);
   for (const position of [null, 2n, 3n, null, 6n]) buffer.put(batch(0, position));
   expect((await taken(cursor)).map(({ position }) => position)).toEqual([null, 5n, null, 6n]);

@@ -1,9 +1,9 @@
 /**
- * Buffers the newest batches of one origin's log, so that one reader can serve all followers in a process. No I/O; it
- * keeps only its own state and the callers that wait.
+ * Buffers the newest batches of one origin's log, so that one reader can serve all followers (client streams) in a
+ * process. No I/O; it keeps only its own state and the callers that wait.
  *
  * Invariant: a cursor gets every batch after the positions with which it joined, or an error. No batch is left out. The
- * buffer keeps all batches that a cursor has not taken yet, until `drop` gives up that cursor.
+ * buffer keeps all batches that a cursor has not taken yet, until `drop` disconnects that cursor.
  */
 import type { LogBatch, Position } from '../../model/changes/change.ts';
 import type { Positions } from '../port.ts';
@@ -204,8 +204,8 @@ export class TailCursor {
 
   /**
    * Returns null if the follower already has the batch. A transaction is returned with all its batches or not at all.
-   * Until its end has arrived, it is unknown whether the follower already has it. So it may be delivered again, but
-   * never with a position before the follower's own.
+   * Only the last batch has a position, which shows whether the follower already has the transaction. If that batch has
+   * not arrived yet, the transaction may be delivered again, but never with a position before the follower's own.
    */
   #wanted(batch: LogBatch): LogBatch | null {
     const { stream, position } = batch;

@@ -1,6 +1,6 @@
 /**
- * Reads the origin's catalog for capture: which role each published relation has in replication, and how SQL reads its
- * rows in binary format.
+ * Reads the origin's catalog for the WAL reader: which role each published relation has in replication, and how SQL
+ * reads the relation's rows in binary format.
  */
 import type pg from 'pg';
 import type { TableImage } from '../../model/changes/change.ts';
@@ -28,7 +28,7 @@ export interface PublishedCollection {
   readonly keyColumns: readonly string[];
   readonly keyTypes: readonly string[];
   readonly columns: readonly ReadColumn[];
-  /** See columnsFingerprintSql. */
+  /** Shows whether the columns have changed since they were read. See columnsFingerprintSql. */
   readonly columnsFingerprint: string;
   readonly image: TableImage;
   /** Oid of the version table. If a version table is dropped and created again under the same name, its oid differs. */
@@ -57,7 +57,7 @@ class TableGone extends PgquorumError {
 
 /**
  * The table no longer has the columns that were used to read it. Without this error, values of new columns would be
- * missing from the rows, although the versions say that they are complete.
+ * missing from the rows, although the rows would be sent as complete.
  */
 export class ColumnsChanged extends PgquorumError {
   constructor({ collection }: PublishedCollection) {
@@ -90,7 +90,7 @@ type FormerTable = Pick<KnownCollection, 'collection' | 'keyColumns'> & { readon
 
 /**
  * Maximum age of the snapshot of the cached catalog. Transaction ids in the WAL have 32 bits and wrap around, but no
- * server uses half of them in this time.
+ * server uses half of the ids in this time. So `hasSeen` can compare them with the snapshot.
  */
 const snapshotMsMax = 600_000;
 
@@ -119,8 +119,8 @@ interface CatalogRow {
 }
 
 /**
- * Do not call functions that look up names here. If one schema cannot be used any more, they would fail the statement
- * for all collections.
+ * This statement must not call functions that look up objects by name. If one schema cannot be used any more, such a
+ * function would fail the statement for all collections.
  */
 const catalogSql = `select c.name, c.table_schema, c.table_name, c.key_columns, r.oid::text as table_oid,
    v.oid::text as versions_oid, s.snapshot,
@@ -138,7 +138,7 @@ export class OriginCatalog {
   private collections = new Map<string, PublishedCollection>();
   private known = new Map<string, KnownCollection>();
   private types: Map<number, string> | null = null;
-  /** For the oid of a type, whether its values name database objects. */
+  /** Maps the oid of a type to whether its values refer to catalog objects, as those of regclass do. */
   private naming = new Map<number, boolean>();
   private former: Map<number, FormerTable[]> | null = null;
   private loaded: { readonly snapshot: string; readonly atMs: number } | null = null;
@@ -150,9 +150,9 @@ export class OriginCatalog {
   }
 
   /**
-   * Call this after each relation message: its table may be new or altered. It queries the origin only if the cached
-   * catalog is older than the transaction. So a migration of many tables, or a backlog of migrations, costs one round
-   * trip.
+   * Call this after each relation message: the table in the message may be new or altered. This method queries the
+   * origin only if the cached catalog is older than the transaction. So a migration of many tables, or a backlog of
+   * migrations, costs one round trip.
    */
   async reloadFor(xid: number): Promise<void> {
     if (!this.shows(xid)) await this.reload();
@@ -253,7 +253,7 @@ export class OriginCatalog {
 
   /**
    * Whether one of the types has oids of catalog objects as values, like regclass. The types come from the WAL message,
-   * because the table may have been dropped or altered since. A type that no longer exists counts as such a type.
+   * because the table may have been dropped or altered since. A type that no longer exists gives true as well.
    */
   private async nameObjects(types: readonly number[]): Promise<boolean> {
     if (!types.every((oid) => this.naming.has(oid))) {
@@ -283,8 +283,8 @@ export class OriginCatalog {
 
   /**
    * Finds the collection and the key that a relation had when the WAL was written. A schema change may have dropped the
-   * relation since, or changed its key. Its rows still have to reach the other nodes, because the schema changes in
-   * between may need them.
+   * relation since, or changed its key. The old rows still have to reach the other nodes, because schema changes that
+   * follow them in the log may need them.
    */
   private async ownerOf(
     relation: Relation,
@@ -334,8 +334,8 @@ export class OriginCatalog {
     // For columns such as regclass, the WAL has oids instead of names. So such rows are read from the table, like all
     // rows for which only the version is known.
     const named = await this.nameObjects(relation.columns.map(({ typeOid }) => typeOid));
-    // If a key column was renamed or has another type now, the key cannot be read from these rows. Their versions still
-    // have the key in its old type, so the rows are read again by that key.
+    // If a key column was renamed or has another type now, the key cannot be read from these rows. The rows of the
+    // version table still have the key in its old type, so the rows are read from the table by that key.
     return !named && keyAt.every((column) => column !== undefined && isKeyType(columns[column]!.type))
       ? { kind: 'rows', table, keyAt }
       : { kind: 'other' };

@@ -1,7 +1,7 @@
 /**
  * Checks whether a node may be read from. After a server start, changes written since then may leave the node only
- * after the database was confirmed to be the one that its peers remember (identity.ts). Usually this takes only
- * moments, so readers wait for it.
+ * after the database was confirmed to be the one that its peers remember (identity.ts). The confirmation usually takes
+ * only moments, so readers wait for it.
  *
  * A confirmation holds only for the connection on which it was checked: the server may restart before the next
  * connection. So each reader checks on the connection that it reads from.
@@ -19,7 +19,10 @@ const answerWithinMs = 10_000;
 
 type Named = Pick<ClusterNode, 'name' | 'number'>;
 
-/** An early check, to avoid starting work that would be refused later. Throws like `requireConfirmedOn`. */
+/**
+ * Checks the confirmation early, on a new connection, to avoid starting work that would be refused later. Throws like
+ * `requireConfirmedOn`.
+ */
 export async function requireConfirmed(node: ClusterNode, signal?: AbortSignal): Promise<void> {
   await withConnection(
     node.address,
@@ -29,8 +32,8 @@ export async function requireConfirmed(node: ClusterNode, signal?: AbortSignal):
 }
 
 /**
- * Throws `not_ready` unless the node has the number that the caller knows, and was confirmed to be the same database
- * since its server started.
+ * Throws `not_ready` unless the node has the node number that the caller expects, and was confirmed to be the same
+ * database since its server started.
  */
 export async function requireConfirmedOn(
   client: pg.Client,

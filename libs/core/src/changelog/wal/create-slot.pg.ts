@@ -2,7 +2,8 @@
  * Creates a slot when a cluster is created or when a slot was lost.
  *
  * The server finishes a slot only after all transactions that were running have ended. This includes prepared
- * transactions, which may have been forgotten. So this reports what the server waits for, and the caller can cancel.
+ * transactions, which may have been forgotten. So this module reports which transaction the server waits for, and the
+ * caller can cancel.
  */
 import type pg from 'pg';
 import type { NodeAddress } from '../../platform/config/settings.ts';
@@ -25,7 +26,7 @@ export interface NewSlot {
 
 export const reportEveryMs = 3000;
 
-/** From Postgres 17 on it is a failover slot, which a standby can keep a copy of. */
+/** Creates a logical slot. From Postgres 17 on, it is a failover slot, so a standby can keep a copy of it. */
 export async function createSlot(client: pg.Client, slot: string, wait: SlotWait): Promise<NewSlot> {
   const server = await client.query(`select where current_setting('server_version_num')::integer >= 170000`);
   const failover = server.rowCount === 1 ? ', failover => true' : '';
@@ -39,7 +40,10 @@ export async function createSlot(client: pg.Client, slot: string, wait: SlotWait
   return { lsn: rows[0]!.lsn, position: BigInt(rows[0]!.position) };
 }
 
-/** `create` creates a slot on the connection `client`. */
+/**
+ * Runs `create`, which creates a slot on `client`. Meanwhile reports the blocking transaction, and cancels the creation
+ * if the signal aborts.
+ */
 export async function watchSlotCreation<T>(
   client: pg.Client,
   wait: SlotWait,
@@ -81,7 +85,10 @@ async function watch(pid: number, { node, signal, onWaiting }: SlotWait, done: A
   if (!done.aborted) await ask('select pg_cancel_backend($1)::text as what');
 }
 
-/** Describes the session of a transaction. Health derives its advice from this text (health/problems/causes.ts). */
+/**
+ * SQL: a text that names the process or the prepared transaction with this xid. The health check derives its advice
+ * from this text (health/problems/causes.ts).
+ */
 export const transactionTextSql = (xid: string): string => `coalesce(
   (select format('the prepared transaction %L in database %I is neither committed nor rolled back', p.gid, p.database)
   from pg_prepared_xacts p where p.transaction = ${xid}),

@@ -1,6 +1,6 @@
 /**
  * Writes the heartbeat row of this node, so that its peers can show the true lag while nobody writes. The heartbeat
- * also tests whether the node can write: pgquorum.unwritable finds its session by `application_name`.
+ * also tests whether the node can write: pgquorum.unwritable finds the session of the heartbeat by `application_name`.
  */
 import type pg from 'pg';
 import type { NodeAddress } from '../../platform/config/settings.ts';
@@ -10,15 +10,17 @@ import { hasCondition } from '../../postgres/sqlstate.ts';
 
 const application = 'pgquorum heartbeat';
 /**
- * Page counts for pgquorum.disk_test: written per heartbeat (`usual`), written after the disk was full (`afterFull`),
- * and kept before a truncate (`kept`). A disk that was full needs more than a few free pages to count as usable.
+ * Page counts for pgquorum.disk_test: pages written per heartbeat (`usual`), written after the disk was full
+ * (`afterFull`), and kept before a truncate (`kept`). A disk that was full needs more than a few free pages to count as
+ * usable.
  */
 export const testPages = { usual: 1, afterFull: 512, kept: 256 };
 
 /**
- * Updates the heartbeat, and records the current WAL position and dot counter. Every probe reads these records, so few
- * are kept, for one hour at most: all from the last minute, those from the start of each earlier minute, and the
- * oldest. Records more than one hour in the future are deleted too; they exist if the clock was set back.
+ * Updates the heartbeat, and records the current WAL position and dot counter in pgquorum.pulse. Every status probe
+ * reads these records, so few are kept, for one hour at most: all from the last minute, those from the start of each
+ * earlier minute, and the oldest. Records more than one hour in the future are deleted too; they exist if the clock was
+ * set back.
  */
 const beatSql = `with beat as (
     update pgquorum.heartbeat h set at = clock_timestamp(),

@@ -1,12 +1,12 @@
 /**
- * Joins the last row and the last version of each key that one transaction of the origin wrote. No I/O; it only keeps
- * its own state.
+ * For each key that one transaction of the origin wrote, joins the last row with the last version, which the WAL has in
+ * separate messages. No I/O; it only keeps its own state.
  *
  * Invariant: a change leaves this class only with a row and a version that belong together. The WAL leaves out TOASTed
  * values that did not change. Such a value is taken from an earlier message of the same row, or the change becomes a
- * delta (model/changes/delta.ts). If neither is exact, the key is returned for re-reading, and columns from two reads
- * are never mixed. `bytesMax` limits the memory in use. Beyond that limit, rows are dropped, and keys are returned for
- * re-reading in chunks while the transaction continues.
+ * delta (model/changes/delta.ts). If neither gives the exact row, the key is returned for re-reading from the table.
+ * Columns from two reads are never mixed. `bytesMax` limits the memory in use. Beyond that limit, rows are dropped, and
+ * keys are returned for re-reading in chunks while the transaction continues.
  *
  * A re-read row has the current columns, which may not match the schema at its place in the WAL. So a node that
  * replicates schema changes moves the rows of a large transaction to a file instead of dropping them.
@@ -47,7 +47,7 @@ export type RelationRole =
       readonly at: Readonly<Record<string, number>>;
     }
   | { readonly kind: 'conflicts'; readonly table: TableImage; readonly at: Readonly<Record<string, number>> }
-  /** Lists collections for which some changes were not published. */
+  /** The table pgquorum.gap, which lists collections for which some changes were not published. */
   | { readonly kind: 'gaps'; readonly at: Readonly<Record<string, number>> }
   | { readonly kind: 'schema' | 'requests'; readonly table: TableImage }
   | { readonly kind: 'heartbeat' }
@@ -59,7 +59,9 @@ export interface Reread {
   readonly version: Version;
   /** The state that is read again must have a `seen` that covers this clock. Null means the clock of `version`. */
   readonly seen: Clock | null;
-  /** The delta or the operation from the WAL. Set if the key is read again only to get the whole row for it. */
+  /**
+   * The delta or the operation from the WAL. Set if the key is read again only to attach the whole row to this change.
+   */
   readonly change?: WriteChange;
 }
 
@@ -97,8 +99,8 @@ interface VersionEntry {
   /** Whether a value was missing in the version message itself. */
   readonly incomplete: boolean;
   /**
-   * Set if the key has seen more writes than the clock of its version covers. An ordinary write resets it to null. An
-   * operation on CRDT fields sets it, because it changes the state without a new version.
+   * Set if the key has seen more writes than the clock of its version covers. An ordinary write resets `seen` to null.
+   * An operation on CRDT fields sets `seen`, because the operation changes the state without a new version.
    */
   readonly seen: Clock | null;
   /**
@@ -122,7 +124,7 @@ type HeldRow = { readonly row: RowDelta; readonly bytes: number } | 'reread';
 export interface JoinOptions {
   readonly bytesMax: number;
   readonly chunkKeys: number;
-  /** Without `deltas`, a change that lacks its row is returned for re-reading. */
+  /** If false, a change that lacks its whole row (a delta or a CRDT operation) is returned for re-reading. */
   readonly deltas: boolean;
   /** Returns empty storage for rows beyond `bytesMax`, or null if they are to be dropped. */
   readonly spill?: () => SpilledRows | null;
@@ -268,8 +270,8 @@ export class TransactionJoin {
 
   /**
    * Collections with rows that have no version in this transaction. Transactions that apply replicated changes do not
-   * count: they may write a row back unchanged, which needs no version. They are recognized by versions with `applied`
-   * set.
+   * count: they may write a row back unchanged, which needs no version. Those transactions are recognized by versions
+   * with `applied` set.
    */
   private unversioned(): string[] {
     if (this.dropped) return [];
@@ -339,7 +341,8 @@ function rowOf(
   const values = tuple.values();
   if (values === null) return null;
   if (!tuple.incomplete) return { table, values };
-  // If the replica identity is another index, the WAL does not show whether the row had another key before.
+  // If the replica identity is not the key of the collection, the WAL does not show whether the row had another key
+  // before.
   if (tuple.before === null || !keyAt.every((at) => table.columns[at]!.isKey)) return null;
   const formerKey = tuple.before === 'same' ? key : keyText(keyOf(table, keyAt, tuple.before));
   const former = rows.get(formerKey);
@@ -378,8 +381,8 @@ function joinOne(collection: string, entry: VersionEntry, held: HeldRow | undefi
 }
 
 /**
- * Whether the transaction ran only operations on CRDT fields. They keep the version of a live row, and add their dots
- * to `seen`.
+ * Whether the transaction ran only operations on CRDT fields. Such operations keep the version of a live row, and add
+ * their dots to `seen`.
  */
 const isOperation = ({ before, version, seen }: VersionEntry): boolean =>
   before?.deleted === false &&
@@ -388,8 +391,8 @@ const isOperation = ({ before, version, seen }: VersionEntry): boolean =>
   !includes(before.seen ?? version.clock, seen!);
 
 /**
- * The state that a target must have before it applies the operation. If the key has no losers, the winner is enough,
- * because the change contains the earlier operations.
+ * The state that a target must have before it applies the operation. If the key has no losers, the target needs only
+ * the winning version, because the change contains the earlier operations.
  */
 const baseOfOperation = ({ before, version, hasNoLosers }: VersionEntry): Base => ({
   dot: version.dot,
@@ -425,7 +428,10 @@ const readDot = (at: Readonly<Record<string, number>>, tuple: Tuple): Dot => ({
   counter: Number(tuple.message.readBigInt64BE(tuple.startOf(at.counter))),
 });
 
-/** Whether this very update set the column `unopposed`. A value from an earlier update may be out of date. */
+/**
+ * Whether this update set the column `unopposed`, which means that a CRDT operation found no open conflict of the key.
+ * A value from an earlier update may be out of date.
+ */
 function isUnopposed(column: number | undefined, tuple: Tuple): boolean {
   const { before } = tuple;
   if (column === undefined || !tuple.has(column) || before === null || before === 'same') return false;

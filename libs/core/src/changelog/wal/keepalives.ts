@@ -1,13 +1,14 @@
 /**
  * Limits the keepalives of a slot. A server sends one after each commit that has nothing for the slot: writes to other
  * tables and databases, and the changes that replication has applied. While keepalives come fast, the reader mutes them
- * and asks for the position at an interval instead. So their cost does not grow with the number of such commits. A
- * reader that is idle mutes them too, and does not ask: the heartbeats of the origin bring positions.
+ * and asks for the position at an interval instead. So the cost of keepalives does not grow with the number of such
+ * commits. An idle reader mutes them too, but does not ask, because it gets positions with the heartbeats of the
+ * origin.
  */
 import { clearTimer, monotonicMs, setRepeatingTimer, type Timer } from '../../platform/runtime.ts';
 
 export interface KeepaliveControl {
-  /** The server sends keepalives only on request, until its WAL is beyond `lsn`. */
+  /** Makes the server send keepalives only on request, until its WAL is beyond `lsn`. */
   mute(lsn: bigint, wantsReply: boolean): void;
   unmute(): void;
 }

@@ -2,8 +2,8 @@
  * The change log of an origin, read directly from its WAL. It reads the messages of a slot, joins them by transaction,
  * and returns them as batches.
  *
- * There is one stream, number 0. Positions are the end LSNs of commits, because LSNs inside transactions are not
- * monotonic, or the LSNs of keepalives, with which an idle reader advances.
+ * There is one stream, number 0. A position is the end LSN of a commit, or the LSN of a keepalive, with which an idle
+ * reader advances. LSNs inside transactions are not used, because they are not monotonic.
  */
 import type { LogBatch, Position } from '../../model/changes/change.ts';
 import type { NodeNumber } from '../../model/clocks/dot.ts';
@@ -45,13 +45,13 @@ export interface WalOptions extends OriginSessionOptions {
   readonly confirmed?: boolean;
   /** See SlotOptions. */
   readonly keepsBefore?: boolean;
-  /** How many bytes the stream may buffer ahead of its consumer, without the transaction that is being joined. */
+  /** How many bytes the stream may buffer ahead of its consumer, not counting the transaction that is being joined. */
   readonly aheadBytesMax?: number;
   /** Limits the reading speed. */
   readonly limiter?: Limiter | undefined;
   /**
-   * Set for readers outside the cluster. They also get rows that the origin has deleted because other nodes now hold
-   * the shard.
+   * Set for readers outside the cluster. If the origin has deleted a row because the shard has moved, the row is then
+   * read from another replica.
    */
   readonly fallback?: ReplicaFallbackOptions;
   /** Called with keys whose row was removed without firing the triggers. */
@@ -172,7 +172,7 @@ class Reading {
   private readonly types = new Map<number, string>();
   private transaction: OpenTransaction | null = null;
   private spilled: SpilledRows | null = null;
-  /** The newest position that the stream has passed but not yet reported to the consumer. */
+  /** The newest position that was reached without any change to return, and is not yet reported to the consumer. */
   private passed: Position | null = null;
   /**
    * The newest position that was returned, or that waits in the rereader. While the origin is idle, keepalives may
@@ -216,7 +216,7 @@ class Reading {
       if (this.rereader.isFull) yield* this.rereader.drain();
       let message = stream.poll();
       if (message === null && !this.rereader.isEmpty) {
-        yield* this.rereader.drain(); // the messages that arrive meanwhile share the next read
+        yield* this.rereader.drain(); // messages that arrive meanwhile share the next re-read query
         continue;
       }
       if (message === null) {
@@ -227,7 +227,7 @@ class Reading {
       }
       failed.throwIfAborted();
       if (message === null || signal.aborted) return;
-      // On an idle stream, heartbeats make sure that this check runs.
+      // On an idle stream, the heartbeats of the origin wake this loop, so the publication is still checked.
       this.published.startIfDue(monotonicMs());
       if (message.kind === 'keepalive') {
         if (this.transaction === null && message.lsn > this.reached) this.passed = message.lsn;
@@ -339,7 +339,10 @@ const isEmpty = (joined: Joined): boolean =>
   !joined.heartbeat &&
   !joined.tooLarge;
 
-/** If a row cannot be read, its collection gets a gap. The other collections continue. */
+/**
+ * If a row cannot be read, records a gap for its collection, so that the readers copy that collection. The other
+ * collections continue.
+ */
 function addRow(join: TransactionJoin, role: RelationRole, tuple: Tuple): void {
   try {
     join.add(role, tuple);

@@ -22,7 +22,8 @@ export interface OriginSessionOptions {
 }
 
 /**
- * The lock timeout. If a table is locked for longer, its collection is copied later, so that the others do not wait.
+ * The lock timeout. If a table is locked for longer, its collection is copied later, so that the other collections do
+ * not wait.
  */
 const lockedMs = 10_000;
 const idleMs = 30_000;
@@ -66,7 +67,10 @@ export class OriginSession implements AsyncDisposable {
     if (this.#opening === null) this.own().catch(() => undefined);
   }
 
-  /** Runs a short statement that only reads the catalog. It may run twice. */
+  /**
+   * Runs a short statement that only reads the catalog. The statement may run twice: if it fails on the status session,
+   * it is repeated on the reader's own session.
+   */
   async short<T>(work: (client: Querying) => Promise<T>): Promise<T> {
     this.#running += 1;
     try {

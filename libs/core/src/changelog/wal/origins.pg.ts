@@ -3,8 +3,8 @@
  * nodes already have them.
  *
  * But users may have subscriptions of their own. If a trigger writes to a collection when such a subscription applies a
- * row, that is a new write, and it has the tag of the subscription. So a slot may leave out tagged changes only if no
- * one but pgquorum uses replication origins.
+ * row, the trigger's write is new to the other nodes, but has the tag of the subscription. So a slot may leave out
+ * tagged changes only if no one but pgquorum uses replication origins.
  */
 import type pg from 'pg';
 

@@ -29,7 +29,7 @@ const absentLength = { sqlNull: -1, unchanged: -2, text: -3 } as const;
 
 /**
  * The columns of a row, inside the message that contains them. A slice is made only for columns that are read, because
- * making it costs as much as reading it.
+ * making a slice costs as much as reading the value.
  */
 export class Tuple {
   readonly message: Buffer;

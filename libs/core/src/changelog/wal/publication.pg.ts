@@ -1,8 +1,8 @@
 /**
  * Keeps the tables of all collections in the publication. A server silently skips the changes of a table that is not in
- * it. If someone has removed a table, it is added again, and a row in pgquorum.gap tells all readers of the change log
- * to copy the collection. The transaction that adds the table also writes this row. So every reader gets it at the
- * position from which the changes are published again.
+ * the publication. If someone has removed a table, it is added again, and a row in pgquorum.gap tells all readers of
+ * the change log to copy the collection. The transaction that adds the table also writes this row. So every reader gets
+ * the gap at the position from which the changes are published again.
  *
  * `pgquorum.collection.published` has the oids of the publication memberships that were last seen. If someone removed a
  * table and added it again, at any time, its membership has another oid.
@@ -54,7 +54,7 @@ export async function reconcilePublication(client: pg.Client): Promise<readonly 
 }
 
 /**
- * Call this in a transaction that holds the lock of the collections. Set `emitsEvent` to false if the readers copy
+ * Call this in a transaction that holds the lock of `lockCollections`. Set `emitsEvent` to false if the readers copy
  * everything anyway; then no gap is written.
  */
 export async function publishMissing(
@@ -100,10 +100,10 @@ const publishedSql = `select n.name, ${publicationsIdSql} as id, p.pubinsert and
 export const publishedFingerprintSql = `(select sum(hashtextextended(p::text, 0)) from (${publishedSql}) p)`;
 
 /**
- * Checks that the publication is the one for which the slot was created, and that it has pgquorum's own tables, which
- * every reader needs. If something is not published, the server skips its changes, with at most a warning in its log.
- * So this is checked while the stream runs, or the loss would never be noticed. `reconcilePublication` checks the
- * tables of collections.
+ * Checks that the publication is the one for which the slot was created, and that the publication has pgquorum's own
+ * tables, which every reader needs. If something is not published, the server skips its changes, with at most a warning
+ * in its log. So this is checked while the stream runs, or the loss would never be noticed. `reconcilePublication`
+ * checks the tables of collections.
  */
 export class PublicationCheck {
   private readonly session: OriginSession;
@@ -133,14 +133,14 @@ export class PublicationCheck {
     this.skipsReplicated = options.stream.skipsReplicated;
   }
 
-  /** Aborts with the error of a check that ran in the background. */
+  /** A signal that aborts when a check in the background fails. Its reason is the error. */
   get failed(): AbortSignal {
     return this.failure.signal;
   }
 
   /**
-   * Starts a check in the background if one is due. The reader need not wait for it: changes that pass meanwhile are
-   * valid, and after `position_lost` everything is copied, whatever position the reader had reached.
+   * Starts a check in the background if one is due. The reader need not wait for it: changes that it returns meanwhile
+   * are valid, and after `position_lost` everything is copied, whatever position the reader had reached.
    */
   startIfDue(nowMs: number): void {
     if (nowMs - this.atMs < publicationCheckMs) return;
@@ -152,9 +152,10 @@ export class PublicationCheck {
   /**
    * Throws `position_lost` if changes may have been skipped.
    *
-   * That includes writes under a replication origin that someone has just created. If that origin belongs to a
-   * subscription that cannot write to a collection, no copy is needed, so this throws only `not_ready`. In both cases
-   * the reader starts again, and then also gets the changes that are tagged with an origin.
+   * Changes are also skipped if they are tagged with a replication origin that someone has just created. If that
+   * replication origin belongs to a subscription that cannot write to a collection, no copy is needed, so this throws
+   * only `not_ready`. In both cases the reader starts again, and then also gets the changes that are tagged with a
+   * replication origin.
    */
   async run(nowMs: number): Promise<void> {
     const lost = (why: string) =>

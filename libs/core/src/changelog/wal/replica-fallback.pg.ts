@@ -1,9 +1,9 @@
 /**
  * Reads changes from other replicas if their rows are no longer on the origin.
  *
- * Capture sometimes has to read a row again. If the origin has given up the shard meanwhile, the origin has deleted the
- * row. All replicas of the shard have the change, so other nodes need nothing. But readers outside the cluster would
- * never get it. For them, the current state of the key is read from one of the replicas.
+ * The WAL reader sometimes has to read a row from its table. If the origin has given up the shard meanwhile, the origin
+ * has deleted the row. All replicas of the shard have the change, so other nodes need nothing. But readers outside the
+ * cluster would never get it. For them, the current state of the key is read from one of the replicas.
  */
 import type pg from 'pg';
 import { keyText, type WriteChange } from '../../model/changes/change.ts';
@@ -21,9 +21,9 @@ export interface ReplicaFallbackOptions {
   /** All nodes except the origin. */
   readonly nodes: readonly NodeAddress[];
   /**
-   * Called with changes that no replica could return within a few seconds. They are then left out, because nodes read
-   * the same log and it must not stop for one change. Without this callback the reader waits for the changes, and fails
-   * with `replicas_unavailable` after a minute.
+   * Called with changes that no replica could return within a few seconds. These changes are then left out, because
+   * nodes read the same log, and replication must not stop for one change. Without this callback the reader waits for
+   * the changes, and fails with `replicas_unavailable` after a minute.
    */
   readonly onMissed?: (collection: string, keys: readonly string[]) => void;
 }
@@ -56,7 +56,7 @@ export class ReplicaFallback {
       signal.throwIfAborted();
       // The shard may have moved since the last attempt.
       const places = await findReplicas(origin, collection, missing);
-      missing = missing.filter((one) => places.has(keyText(one.key))); // skips a dropped collection
+      missing = missing.filter((one) => places.has(keyText(one.key))); // empty if the collection was dropped
       for (const node of this.#options.nodes) {
         const here = missing.filter((one) => places.get(keyText(one.key))!.includes(node.name));
         if (here.length === 0 || monotonicMs() < (this.#retryAtMs.get(node.name) ?? 0)) continue;

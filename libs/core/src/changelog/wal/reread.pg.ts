@@ -4,8 +4,8 @@
  *
  * Row, version and open losers come from the snapshot of one statement, and are never mixed with anything else. Two
  * things could go wrong:
- * - With synchronous replication, the WAL is decoded before the commit is visible. Then `seen` does not cover the dot
- *   of the change. So the reader waits and reads again.
+ * - With synchronous replication, the WAL is decoded before the commit is visible. Then the key's clock `seen` does not
+ *   yet cover the dot of the change. So the reader waits and reads again.
  * - A commit with `synchronous_commit = off` is visible before it is durable. After a crash, its dot would be used
  *   again for another write. So the states are returned only after the WAL is flushed up to the insert position that
  *   was taken after the read.
@@ -61,8 +61,8 @@ const deletedAfterMs = 5000;
 export interface RereadResult {
   readonly states: Map<Reread, WriteChange>;
   /**
-   * Keys whose version says that the row exists, but whose row is gone. It was removed without firing the triggers.
-   * There is nothing to publish.
+   * Keys whose version says that the row exists, but whose row is gone. The row was removed without firing the
+   * triggers. There is nothing to publish.
    */
   readonly rowless: KeyTexts[];
   /** Changes whose rows were deleted because the node gave up their shard. See replica-fallback.pg.ts. */
@@ -122,8 +122,8 @@ export const isRowless = ({ image }: PublishedCollection, { row }: WriteChange):
 
 /**
  * Reads the current conflict records. The WAL is sent before its commit is visible to others. So a record that has not
- * reached the state named in the WAL is read again. Otherwise its old state would be published instead of the new one,
- * which is never sent again.
+ * reached the state named in the WAL is read again. Otherwise its old state would be published instead of the new
+ * state, and the WAL would not bring the new state again.
  */
 export async function rereadConflicts(
   client: pg.Client,
@@ -166,8 +166,8 @@ export async function rereadConflicts(
 }
 
 /**
- * Removes changes that are under the purge horizon. All nodes have merged them, and their versions may be gone. This
- * happens when an old part of the WAL is read again.
+ * Removes changes that are under the purge horizon. All nodes have merged them, and their versions may be gone. Such
+ * changes appear when an old part of the WAL is read again.
  */
 async function withoutPurged(
   client: pg.Client,
@@ -193,8 +193,9 @@ async function withoutPurged(
 }
 
 /**
- * Finds out when all commits that the WAL may have contained at the first call are visible to new statements. From then
- * on, a key that is absent is really absent, and not just part of a commit that is not visible yet.
+ * Detects when all transactions that were running at the first call of `isReached` have ended, so that their commits
+ * are visible to new statements. From then on, a key that is absent is really absent, and not just part of a commit
+ * that is not visible yet.
  *
  * `isReached` returns true only one call after it has found this out, because the states that the caller read before
  * may have been read too early.
@@ -223,8 +224,8 @@ class EarlierCommits {
 }
 
 /**
- * Finds changes that were deleted here because this node does not hold their shard any more. Every replica of the shard
- * has them (replication/purging/cleaner.pg.ts).
+ * Finds changes whose rows the origin has deleted because it no longer holds their shard. Every replica of the shard
+ * has these changes (replication/purging/cleaner.pg.ts).
  */
 async function findCleaned(
   client: pg.Client,
@@ -259,10 +260,16 @@ export function withRequest(state: WriteChange, { version }: Reread): WriteChang
 type StateRow = unknown[];
 
 export const latestRequestsMax = 16;
-/** No index sorts the requests of a key by time. So the latest are chosen among at most this many. */
+/**
+ * No index sorts the requests of a key by time. So the query reads at most this many requests, and takes the latest of
+ * them.
+ */
 const searchedRequestsMax = 200;
 
-/** Remembered requests of a key, except that of its version. `own` is the SQL for `ReadOptions.request`. */
+/**
+ * SQL: the gateway requests that have written a key, except the request that wrote its current version. `own` is the
+ * SQL for `ReadOptions.request`.
+ */
 function requestsSql(
   which: ReadOptions['requests'],
   { collection, key, own }: { readonly collection: string; readonly key: string; readonly own: string },
@@ -280,11 +287,12 @@ type RequestJson = [request: string, origin: number, counter: string, hlc: strin
 
 interface ReadOptions {
   /**
-   * Which requests of overwritten writes a state includes. A key may have one for each write of a whole day.
+   * Selects which gateway requests of overwritten writes a state includes. A key may have one request for each write of
+   * a whole day.
    * - `all`: for copying states, where no particular write is being sent.
    * - `none`: for re-reads. The log contains each request anyway.
-   * - `latest`: for states that arrive ahead of the log. Includes the latest requests with an idempotency key, and
-   *   always `request`.
+   * - `latest`: for states that reach a node before the log brings them. Includes the latest requests with an
+   *   idempotency key, and always `request`.
    */
   readonly requests: 'all' | 'none' | 'latest';
   readonly request?: string | undefined;
@@ -349,7 +357,7 @@ interface WantedKeys {
   readonly more: string;
 }
 
-/** The parts of the query for states. `fields` are all values but the columns of the row `t`. */
+/** The parts of the query for states. `fields` are all selected values except the columns of the row `t`. */
 function statesSql(
   source: PublishedCollection,
   wanted: Omit<WantedKeys, 'values'>,
@@ -402,8 +410,8 @@ async function readWanted(
 }
 
 /**
- * Like `readStates` with all requests, for many keys. The values travel as bytes, which base64 would make a third
- * longer. It sends its single statement at once, so calls can be pipelined.
+ * Like `readStates` with all requests, for many keys. The values are read in binary with COPY, because base64 would
+ * make them a third longer. This function sends its single statement at once, so calls can be pipelined.
  */
 export async function copyOutStates(
   client: Queryable,
@@ -519,10 +527,10 @@ const rememberedOf = ([request, origin, counter, hlc, clock]: RequestJson): Reme
  * Decides which gateway request is sent with a whole state that was read again for a write. Pure; the simulation uses
  * it too.
  *
- * The write may have been overwritten since, and its request with it. Then the state does not show that a write of
- * another node with the same request is the same write. On nodes that received only the state, that write would stay an
- * open conflict. The request of this write is enough: requests of other writes are sent with those writes, at their own
- * positions in the log.
+ * The write may have been overwritten since, and its request with it. Another node may have run the same request too. A
+ * node that receives only the state could not recognize that write as a duplicate, and would keep it as an open
+ * conflict. Sending the request of the given write is enough: requests of other writes are sent with those writes, at
+ * their own positions in the log.
  */
 export function overwrittenRequest(
   written: Version,

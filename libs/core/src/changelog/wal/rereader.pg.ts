@@ -1,10 +1,10 @@
 /**
- * Completes transactions for which the WAL is not enough, by reading from the origin's tables. One read serves many
+ * Completes transactions for which the WAL is not enough, by reading from the origin's tables. One query serves many
  * consecutive transactions, so a reader that is far from its origin does not pay round trips for each of them.
  *
  * Readers outside the cluster need whole rows, but the nodes that read the same topic need exactly what a transaction
- * wrote. So a delta stays a delta, and the whole row is attached to it as `shown`. If the row is gone, consumers get
- * its delete, which carries the delta as `original`.
+ * wrote. So a delta stays a delta, and the whole row is attached to it as `shown`. If the row is gone, outside readers
+ * get the delete of the row, which carries the delta as `original`.
  *
  * Invariant: transactions are returned in the order in which they came. At most about `bytesMax` bytes of states are in
  * memory.
@@ -80,7 +80,10 @@ export class Rereader {
     return this.#keys >= keysMax || this.#bytes >= bytesMax || this.#held.length >= keysMax;
   }
 
-  /** Returns the batch at once if it needs no query and nothing waits before it. Otherwise `drain` returns it. */
+  /**
+   * Returns the transaction as a batch at once if it needs no query and no earlier transaction waits. Otherwise returns
+   * null, and `drain` returns the batch later.
+   */
   add(transaction: JoinedTransaction): LogBatch | null {
     const { joined, position } = transaction;
     const keys = joined.reread.length + joined.rereadConflicts.length;
@@ -116,8 +119,8 @@ export class Rereader {
   }
 
   /**
-   * Rows without versions cannot be sent. The origin records them, and health reports them
-   * (collections/unversioned-writes.ts).
+   * Rows without versions cannot be sent. This records their collections on the origin, and the health check reports
+   * them (collections/unversioned-writes.ts).
    */
   async #noteUnversioned(held: readonly JoinedTransaction[]): Promise<void> {
     const latest = new Map<string, number>();
@@ -127,7 +130,10 @@ export class Rereader {
       await (await this.#options.sql()).query(noteUnversionedSql, [[collection], new Date(atMs)]);
   }
 
-  /** Maps ids to conflict records. Each has reached the last state that the transactions name. */
+  /**
+   * Maps ids to conflict records. Each record has reached at least the last state that the WAL shows for it in these
+   * transactions.
+   */
   async #records(held: readonly JoinedTransaction[]): Promise<ReadonlyMap<string, ConflictChange>> {
     const refs = new Map(held.flatMap(({ joined }) => joined.rereadConflicts).map((ref) => [ref.id, ref]));
     if (refs.size === 0) return new Map();

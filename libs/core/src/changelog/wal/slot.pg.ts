@@ -3,8 +3,8 @@
  * that their order is kept. Messages are copied before they are queued, because the driver uses its buffer again.
  *
  * Invariants: a slot has one reader, which holds an advisory lock on the replication connection. The stream never
- * confirms more than its caller did. It buffers about `aheadBytesMax` at most: beyond that it pauses the socket, but
- * still answers the server.
+ * confirms more than its caller did. The stream buffers about `aheadBytesMax` at most: beyond that it pauses the
+ * socket, but still answers the server.
  */
 import pg from 'pg';
 import { publicationName, publicationNames, thinPublicationName, type EdgeKind } from '../../model/names.ts';
@@ -56,7 +56,7 @@ export interface SlotOptions {
   readonly sole?: boolean | undefined;
   /** If set, the stream reads only from a server that was confirmed to be this node since it started. */
   readonly confirmed?: Pick<ClusterNode, 'name' | 'number'> | undefined;
-  /** If set, the slot also keeps the WAL before `from` until something is confirmed. */
+  /** If set, the slot also keeps the WAL before `from` until the caller confirms a position. */
   readonly keepsBefore?: boolean | undefined;
   /** If set, the stream also has the writes that replication applied. */
   readonly withApplied?: boolean | undefined;
@@ -67,7 +67,7 @@ export interface SlotOptions {
   readonly limiter?: Limiter | undefined;
 }
 
-/** How long another reader may take to end after it was terminated. */
+/** How long to wait for a leftover reader of the slot to end after it was terminated. */
 const leftReaderWithinMs = 10_000;
 /**
  * How long the start of the stream may take, with all checks before it. The limit is needed because no error arrives if
@@ -191,11 +191,12 @@ export class SlotStream {
     await this.lock(client);
     await this.checkSlot(client);
     this.skipsReplicated = this.options.withApplied !== true && (await maySkipReplicated(client));
-    // Never ask for `messages`. Every role can emit a logical message, with any content and of up to 1 GB.
+    // Never set the pgoutput option `messages`. Every role can emit a logical message, with any content and of up to 1
+    // GB.
     const publication = this.options.kind === 'thin' ? thinPublicationName : publicationName;
     const options = [`proto_version '1'`, `publication_names '${publication}'`, `binary 'true'`];
     // If no other program uses replication origins, the server need not send what replication applied. This only saves
-    // bytes: the versions of such writes have `applied` set anyway.
+    // bytes: the reader would skip such writes anyway, because their versions have `applied` set.
     if (this.skipsReplicated) options.push(`origin 'none'`);
     const command = `START_REPLICATION SLOT ${quoteName(slot)} LOGICAL ${lsnText(from)} (${options.join(', ')})`;
     await startReplication(
@@ -325,7 +326,8 @@ export class SlotStream {
   }
 
   /**
-   * Counts bytes that were read for this stream, here or elsewhere, and pauses reading if the speed limit requires it.
+   * Counts bytes that were read for this stream, from the slot or by re-reading rows, and pauses reading if the speed
+   * limit requires it.
    */
   spend(bytes: number): void {
     this.options.limiter?.spend(bytes);
@@ -437,8 +439,8 @@ export class SlotStream {
 
   /**
    * Whether the walsender is busy. A server sends nothing while it decodes one change, which takes minutes if the
-   * change is huge. If the reader left then, decoding would start again from the beginning. A walsender that lost its
-   * reader without notice is not busy: it waits for the reader.
+   * change is huge. If the reader disconnected then, decoding would start again from the beginning. A walsender whose
+   * connection has silently broken does not count as busy, because it waits for the client.
    */
   private async serverWorks(): Promise<boolean> {
     const options = { application: 'pgquorum sign of life', answerWithinMs: 5000 };
@@ -486,8 +488,8 @@ export class SlotStream {
 /* Recognizes the errors of a server that cannot decode the next change of a slot. */
 
 /**
- * SQLSTATE classes of errors that do not go away. Examples: a value whose text would be too long, or a type that has no
- * text form or was dropped with its extension.
+ * SQLSTATE classes of decoding errors that a retry does not fix. Examples: a value whose text would be too long, or a
+ * type that has no text form or was dropped with its extension.
  */
 const lasting: readonly Condition[] = [
   'any_feature_not_supported',

@@ -10,8 +10,8 @@ import { binarySql, type PublishedCollection } from './catalog.pg.ts';
 const measured = new Set(['text', 'varchar', 'bpchar', 'bytea']);
 
 /**
- * SQL expression for the bytes of the state with version v and row t. Compressed values of other types have to be
- * decompressed for it.
+ * SQL expression for the bytes of the state with version v and row t. Compressed values of types that are not in
+ * `measured` have to be decompressed to measure them.
  */
 export function stateSizeSql(source: PublishedCollection): string {
   const { collection, columns } = source;

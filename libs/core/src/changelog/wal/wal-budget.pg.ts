@@ -21,7 +21,10 @@ export interface Released {
   readonly bytes: number;
 }
 
-/** $1 is the prefix of slot names, $2 the names of the peers. A slot keeps its name when a node gets another number. */
+/**
+ * Finds the peers' slots that have no reader. $1 is the prefix of slot names, $2 the names of the peers. Former node
+ * numbers match too, because a slot keeps its name when a node gets another number.
+ */
 const unreadSql = `select r.slot_name as slot, m.name from pg_replication_slots r
   join pgquorum.member m on r.slot_name ~ ('^' || $1 || '[0-9]+_' || m.number || '$')
    where m.name = any($2::text[]) and not r.active and r.database = current_database()`;

@@ -1,7 +1,7 @@
 /**
- * Handles a peer that has changed its number. The old number is marked as retired, and everything that this node stores
- * for it (progress, pauses, parked changes) moves to the new number. The peer may have lost the end of its history, so
- * this node also starts a resync from it. All of this happens in one transaction, and only once.
+ * Handles a peer that has changed its node number. The old number is marked as retired, and everything that this node
+ * stores for it (progress, pauses, parked changes) moves to the new number. The peer may have lost the end of its
+ * history, so this node also starts a resync from it. All of this happens in one transaction, and only once.
  */
 import type pg from 'pg';
 import { transaction } from '../../postgres/transaction.pg.ts';
@@ -15,7 +15,8 @@ export interface PeerIdentity {
 }
 
 /**
- * Returns true if the number was new and has been adopted. `continues`: the peer has lost nothing, so no resync begins.
+ * Returns true if the peer's node number was new and has been adopted. Set `continues` if the peer has lost no writes;
+ * then no resync begins.
  */
 export async function adoptNumber(
   client: pg.Client,
@@ -28,7 +29,8 @@ export async function adoptNumber(
     [peer.number],
   );
   const here = rows[0];
-  // A node that has never been a member gets its first numbers when it is initialized, not here.
+  // A node that has never been a member gets its first rows of pgquorum.member when it is initialized, not in this
+  // function.
   if (here === undefined || here.known || !here.initialized) return false;
   const olds = await client.query<{ number: number }>(
     'select number from pgquorum.member where name = $1 and not spare and not retired',
@@ -64,8 +66,8 @@ export async function adoptNumber(
 }
 
 /**
- * Records the number of a node, and its spare number if there is one. All other numbers that the node has used are
- * marked as retired.
+ * Records the number of a node, and the spare number that is reserved for it, if any. All other numbers that the node
+ * has used are marked as retired.
  */
 export async function recordNumbers(
   client: pg.Client,

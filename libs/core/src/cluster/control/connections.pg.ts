@@ -1,6 +1,6 @@
 /**
  * One connection to each node, for the control plane of a process. Raft's storage, its messages and the proposals all
- * share it, so nobody may begin a transaction on it or wait for a lock. A lost connection is opened again.
+ * share this connection, so nobody may begin a transaction on it or wait for a lock. A lost connection is opened again.
  */
 import type pg from 'pg';
 import type { NodeAddress } from '../../platform/config/settings.ts';
@@ -18,7 +18,10 @@ const options = {
   byKey: true,
 } as const;
 
-/** An unused connection is closed after this time. After an election, a follower needs only the one to the leader. */
+/**
+ * An unused connection is closed after this time. After an election, a follower needs only the connection to the
+ * leader.
+ */
 const unusedMs = 20_000;
 
 interface Ready {
@@ -60,7 +63,8 @@ export class ControlConnections implements AsyncDisposable {
     this.#usedAtMs.set(name, monotonicMs());
     const open = this.#opened.get(name);
     if (open !== undefined) return open;
-    // These connections do not count towards the limit of a gateway: a decision must not wait for other work.
+    // These connections do not count towards the connection limit of a gateway: a cluster decision must not wait for
+    // other work.
     const server = { name, url: address.url, expected: address.expected };
     const forget = (): void => void (this.#opened.get(name) === opening && this.#opened.delete(name));
     const lending =
@@ -92,7 +96,8 @@ export class ControlConnections implements AsyncDisposable {
   }
 
   /**
-   * Returns the open connections to `KeptConnections`, if they came from there. Never call it after Raft has used them.
+   * Returns the open connections to `KeptConnections`, if they came from there. Never call this after a Raft member has
+   * used the connections.
    */
   giveBack(): void {
     for (const [name, opening] of this.#opened) {
@@ -104,7 +109,7 @@ export class ControlConnections implements AsyncDisposable {
   async close(name: string): Promise<void> {
     const opening = this.#opened.get(name);
     this.#opened.delete(name);
-    await opening?.then(closeClient, () => undefined); // it never opened
+    await opening?.then(closeClient, () => undefined); // ignore a connection that failed to open
   }
 
   async [Symbol.asyncDispose](): Promise<void> {

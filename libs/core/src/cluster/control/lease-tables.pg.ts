@@ -14,9 +14,9 @@ export const sessionJsonSql = `jsonb_build_object('id', s.id::text, 'opened', s.
   'touched', s.touched)`;
 
 /**
- * $1 the new index, $2 the index that the node must have, $3 the leases to write, $4 the sessions to write, $7 the
- * number of writer generations. If a lease ends, the statement takes the lease lock before it changes anything. A
- * witness stores no events, because nobody would read or delete them.
+ * $1 is the new log index, $2 the log index that the node must have now, $3 the leases to write, $4 the sessions to
+ * write, $7 the number of the last writer generation. If a lease ends, the statement takes the lease lock before it
+ * changes anything. A witness stores no events, because nobody would read or delete them.
  */
 const storeSql = (gone: { readonly leases: string; readonly sessions: string }): string => `with given as (
     select g.lease ->> 'resource' as resource, g.lease ->> 'holder' as holder, (g.lease ->> 'epoch')::bigint as epoch,
@@ -77,7 +77,10 @@ export async function leaseCounts(client: Client): Promise<Pick<LeaseState, 'ind
   return rows[0] ?? { index: Infinity, generations: 0 };
 }
 
-/** Does nothing if the node has this state or a newer one. If it has `before`, only the changes are written. */
+/**
+ * Does nothing if the node has this state or a newer one. If the node has the state `before`, only the changes are
+ * written.
+ */
 export async function storeLeases(client: Client, state: LeaseState, before?: LeaseState): Promise<void> {
   const { index, generations, leases, sessions } = state;
   const write = async (statement: typeof change, expected: number, rows: unknown[][], names: string[][]) => {

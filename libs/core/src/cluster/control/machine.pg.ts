@@ -1,7 +1,8 @@
 /**
  * The state machine of a node's Raft member: the topology, the leases and the decisions about transactions. It keeps
  * them in memory, and writes each change to the node's tables. Leases and transactions change far more often, so they
- * are separate: they neither wake the readers of the topology, nor push its decisions out of the history.
+ * are stored apart from the topology. That way they neither wake the readers of the topology, nor push older decisions
+ * out of the topology's history.
  */
 import type pg from 'pg';
 import type { StateMachine } from '../../raft/ports.ts';
@@ -42,8 +43,8 @@ export class ControlMachine implements StateMachine {
   transactions = new TransactionDecisions();
   readonly #client: pg.Client;
   /**
-   * The indexes that the tables had at the start. The log is replayed from the last snapshot, and entries up to these
-   * indexes are not stored again.
+   * The log indexes that the tables had when this member started. The log is replayed from the last snapshot, and
+   * entries up to these indexes are not stored again.
    */
   readonly #atStart: Stored;
 
@@ -71,7 +72,8 @@ export class ControlMachine implements StateMachine {
   }
 
   /**
-   * Replaces the contents of the tables as a whole. They may still have the effects of commands that the log has lost.
+   * Begins a new Raft generation (raft/core/recovery.ts). Rewrites the tables as a whole, because they may still have
+   * the effects of commands that the log has lost.
    */
   async beginGeneration(index: number, leaps: number): Promise<void> {
     ({ topology: this.topology, leases: this.leases } = inNewGeneration(this, index, leaps));

@@ -4,7 +4,7 @@
  * (voters.ts), and watches the other nodes (watcher.ts).
  *
  * The caller holds the node's lock `control`. The lock only chooses the process that runs the member. If two processes
- * run it anyway, the storage stops the earlier one (raft/storage.pg.ts).
+ * run it anyway, the Raft storage refuses the writes of the earlier process (raft/storage.pg.ts).
  */
 import type pg from 'pg';
 import type { NodeAddress, Settings } from '../../platform/config/settings.ts';
@@ -56,7 +56,10 @@ import type { LentConnection } from '../../postgres/status-session.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import { commandOf, requireProposable } from '../topology/cluster-version.ts';
 
-/** NOTIFY wakes the member for each proposal. This interval only limits how late it notices a silent database. */
+/**
+ * NOTIFY wakes the member for each proposal. This interval only limits how late the member notices that its database no
+ * longer answers.
+ */
 const pollEveryMs = 2000;
 
 /** After an operator asks a member to resume, it still waits this long for the other voters. */
@@ -80,11 +83,14 @@ export interface MemberOptions {
   readonly node: NodeAddress;
   readonly connections: ControlConnections;
   readonly settings: ControlSettings;
-  /** Remembers the last Raft write. If unset, the member must ask the other voters after each start of its server. */
+  /**
+   * Remembers the last Raft write. If unset, the member cannot prove after a server start that its database has lost
+   * nothing, and must ask the other voters.
+   */
   readonly memory?: RaftMemory;
   /**
-   * If unset, the member does not watch the liveness of other nodes. A stand-in (stand-ins.pg.ts) runs too briefly for
-   * that.
+   * If unset, the member does not watch the liveness of other nodes. A stand-in (stand-ins.pg.ts) leaves it unset,
+   * because it runs only for one decision.
    */
   readonly watch?: WatchOptions;
   /** The member stops when its node cannot write, except for the reason given here. */
@@ -144,8 +150,8 @@ export class ControlMember {
   #failure: Error | undefined;
   #hint = new AbortController();
   /**
-   * The topology in the node's tables, which may be newer than that of the log. A member that was away finds the
-   * address of a new leader here.
+   * The topology in the node's tables, which may be newer than the topology in the member's Raft log. A member that was
+   * away finds the address of a new leader in this topology.
    */
   #stored: Topology;
   #reported = '';
@@ -237,10 +243,13 @@ export class ControlMember {
 
   async stop(): Promise<void> {
     this.#end();
-    await this.ended.catch(() => undefined); // as above
+    await this.ended.catch(() => undefined); // the caller gets the error when it waits for `ended`
   }
 
-  /** Lends the Raft connection to a peer for status queries, if it is open (nodes/borrowed-session.pg.ts). */
+  /**
+   * If this member has an open Raft connection to `peer`, lends that connection for status queries
+   * (nodes/borrowed-session.pg.ts).
+   */
   lend(peer: NodeAddress): LentConnection | undefined {
     const { node, connections, settings } = this.#options;
     const { appliedIndex: index, leaderId } = this.raft;
@@ -314,10 +323,12 @@ export class ControlMember {
     });
     const { index, epoch, proposals } = rows[0]!;
     const { unwritable } = rows[0]!;
-    // An idle member writes nothing. Without this check it would stay the leader, or count as up.
+    // An idle member writes nothing. Without this check it would stay the leader, or count as up, although its node
+    // cannot write.
     if (unwritable !== null && unwritable !== this.#options.endures)
       throw cannotWrite(this.#options.node.name, unwritable);
-    // A member without a leader writes nothing, so no failing write would reveal the takeover.
+    // A member without a leader writes nothing, so no failing write would show that another process has taken it over.
+    // So compare the epoch of the Raft storage.
     if (epoch !== this.#storage.epoch)
       throw new PgquorumError('lock_lost', `another process has taken over Raft member ${this.raft.id}`);
     for (const proposal of proposals) void this.#propose(proposal);
@@ -332,12 +343,14 @@ export class ControlMember {
   }
 
   /**
-   * Records what the member waits for, and resumes when the wait is over. The wait begins when a majority has answered.
+   * After a restart of its server, a member waits for the other voters. This records what the member waits for, and
+   * resumes when the waiting time is over. That time begins when a majority has answered.
    */
   async #resumeIfDue({ isContradicted, majority }: Waiting): Promise<void> {
     const { settings, logger } = this.#options;
     const { resumeAfterMs = 0 } = settings;
-    // The tables also get decisions from other nodes. If no Raft log has such a decision, the logs have lost it.
+    // The node's tables may have a topology that was copied from another node. If it is newer than the Raft logs of the
+    // majority, those logs have lost a decision.
     const lacksDecision = majority !== null && this.#topology.index > majority.index;
     const { rows } = await this.#client.query<{ isAsked: boolean; hasLost: boolean }>(waitingSql, [
       isContradicted,
@@ -358,11 +371,15 @@ export class ControlMember {
     this.raft.resume();
   }
 
-  /** Only logs a failure. The proposer polls for the decision, and proposes again if there is none. */
+  /**
+   * Proposes a command to Raft. A failure is only logged. The proposer polls for the decision, and proposes again if
+   * there is none.
+   */
   async #propose(proposal: Proposal | TransactionCommand): Promise<void> {
     try {
       requireProposable(this.#topology, commandOf(proposal));
-      // Try the command before proposing it. If applying it throws, it would stop every member permanently.
+      // Try the command before proposing it. A command that throws when it is applied would stop every member
+      // permanently.
       if (isTransactionCommand(proposal)) {
         const machine = this.raft.stateMachine;
         new TransactionDecisions().apply(proposal, 1, machine);
@@ -403,7 +420,10 @@ export class ControlMember {
     await this.#noteGeneration();
   }
 
-  /** Proposes the next change that brings the voters for leases in line with the voters of the Raft group. */
+  /**
+   * Proposes the next change that makes the voters for leases, which the topology lists, match the voters of the Raft
+   * group.
+   */
   async #noteVotes(): Promise<void> {
     const { topology } = this.raft.stateMachine;
     const note = nextVoteNote(topology, this.raft.membership.voters);
@@ -466,7 +486,7 @@ export class ControlMember {
     if (step === null) return;
     const { kind, member } = step;
     try {
-      // A leader does not change its own vote. It hands over, and the next leader makes the change.
+      // A leader does not change its own vote. It hands over the leadership, and the next leader makes the change.
       if (member === raft.id)
         await raft.transferLeadership(
           raft.membership.voters.find((id) => id !== member && raft.isCaughtUp(id))!,
@@ -483,7 +503,10 @@ export class ControlMember {
   }
 }
 
-/** A follower polls for heartbeats as often as they are sent, so its timeout must cover three of them. */
+/**
+ * A follower polls for heartbeats as often as they are sent, so the election timeout must cover three heartbeat
+ * intervals.
+ */
 export const controlSettings = (
   settings: Pick<
     Settings,
@@ -498,7 +521,10 @@ export const controlSettings = (
   resumeAfterMs: settings.resumeAfterMs,
 });
 
-/** Members that start together should not all want to lead at the same moment. */
+/**
+ * A member starts its first election after a random delay up to this time, so that members that start together do not
+ * all campaign at the same moment.
+ */
 const firstCampaignWithinMs = 200;
 
 const checking = { application: 'pgquorum control', patience: 'brief', answerWithinMs: 5000 } as const;
@@ -515,7 +541,8 @@ export async function runControlMember(
   const { signal } = schedule;
   await withConnection(options.node, checking, (client) => requireWritable(client, options.node.name));
   const onStandby = (): void => {
-    // Another process runs the member now. Our last nonce no longer proves that the database has all its votes.
+    // Another process runs the member now. So the nonce of this process's last Raft write no longer proves that the
+    // database has lost no votes.
     if (options.memory !== undefined) options.memory.nonces = [];
     schedule.healthy?.();
   };

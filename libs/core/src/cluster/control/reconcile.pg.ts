@@ -1,9 +1,9 @@
 /**
  * Reconciles one node with the nodes, edges and shard maps of the topology. Writers and appliers lock the rows of
- * pgquorum.member and pgquorum.shard_role, so changing them may have to wait. So reconciling is a separate step after
- * the log is applied. The proposer of a command reconciles the node at once. If that fails, the replicator of the node
- * does it later (schema/reconcile-node.pg.ts). Both may do it at the same time, and neither can go back to an older
- * topology.
+ * pgquorum.member and pgquorum.shard_role, so changing these rows may have to wait. For that reason, reconciling is a
+ * separate step after the Raft log is applied. The proposer of a command reconciles the node at once. If that fails,
+ * the replicator of the node does it later (schema/reconcile-node.pg.ts). Both may do it at the same time, and neither
+ * can go back to an older topology.
  */
 import type pg from 'pg';
 import { adoptEntries } from '../../collections/shard-map.pg.ts';
@@ -20,7 +20,7 @@ export const reconcileConnection = {
   answerWithinMs: 60_000,
 } as const;
 
-/** The wait is short, because new writers queue behind a change that waits for a lock. */
+/** The lock timeout is short, because new writers queue behind a statement that waits for a lock. */
 const briefWait = { settings: { lock_timeout: '2s' } };
 
 /** Throws SQLSTATE 55P03 if a long transaction is in the way. A node that was removed is left as it is. */
@@ -38,7 +38,7 @@ export async function reconcilePlacement(
   const { rows } = await client.query<{ collection: string; epoch: string }>(
     'select c.collection, c.epoch from pgquorum.reconciled c',
   );
-  // A node that still has an earlier collection of the name must not get the map of the new one.
+  // A node that still has an earlier collection with the same name must not get the shard map of the new collection.
   const same = rows.filter(
     ({ collection, epoch }) => collectionNamed(topology, collection).epoch === Number(epoch),
   );
@@ -60,7 +60,10 @@ function memberRows({ name, zone, number, spare, former, change, removed }: Topo
   ];
 }
 
-/** A used number never becomes spare again, and a retired one stays retired. The topology may lag behind the node. */
+/**
+ * Upserts the rows of pgquorum.member. The topology may lag behind the node, so this never makes a used node number
+ * spare again, and never reactivates a retired number.
+ */
 const putMembersSql = `insert into pgquorum.member as m (number, name, zone, spare, retired, change)
   select * from jsonb_to_recordset($1::jsonb)
     as g(number smallint, name text, zone text, spare boolean, retired boolean, change text)

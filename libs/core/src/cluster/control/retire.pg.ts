@@ -1,11 +1,11 @@
 /**
- * Makes a node forget another node that was removed. The numbers of the removed node are retired forever, and
+ * Makes a node forget another node that was removed. The node numbers of the removed node are retired forever, and
  * everything that was stored for the edges from and to it is deleted.
  *
  * The steps run in this order, so that no deleted row is written again:
- * 1. The numbers are retired. Then processes stop using the node, and positions for it are refused
+ * 1. The numbers are retired. Then processes stop using the node, and no new position in its log is stored
  *    (replication/resync/pin-position.pg.ts).
- * 2. Its sources are deleted, so that no edge can begin.
+ * 2. Its rows in pgquorum.source are deleted, so that no edge from it can begin.
  * 3. The sessions of edges that still run are ended, and what they may have written since is deleted.
  *
  * Dead letters and conflict records stay, because they contain rows of users. All steps are safe to repeat.
@@ -24,13 +24,17 @@ const endWithinMs = 5000;
 const slotsWithinMs = 60_000;
 const slotPauseMs = 50;
 
-/** Runs in a transaction on each remaining node. A later node of the same name has higher numbers, and stays. */
+/**
+ * Runs in a transaction on each remaining node. A later node of the same name has higher node numbers, and is not
+ * affected.
+ */
 export async function retireNumbers(
   client: pg.Client,
   { name, highest, change }: TopologyNode,
 ): Promise<void> {
   const lost = change === 'lost';
-  // Also update the numbers that the node has used earlier, because an old copy of its database may return with one.
+  // Also update the numbers that the node has used earlier, because an old copy of its database may return with one of
+  // those numbers.
   const numbers = [name, highest];
   await client.query('update pgquorum.member set change = $3 where name = $1 and number <= $2', [
     ...numbers,
@@ -54,14 +58,17 @@ export async function retireNumbers(
     await emitEvent(client, 'replica-status', { replica: number, status: 'removed', lost });
 }
 
-/** Locks the row, so that the node cannot finish joining before the transaction ends. */
+/**
+ * Whether this node is joining. Locks its row in pgquorum.node, so that the node cannot finish joining before the
+ * transaction ends.
+ */
 const joins = async (client: pg.Client): Promise<boolean> =>
   (await client.query('select from pgquorum.node where joining_since is not null for update')).rows.length >
   0;
 
 /**
  * Runs in a transaction on a joining node, and makes it copy again. The writes of the lost node now exist only on the
- * remaining nodes. Such a write may have arrived there after the joining node had copied its key.
+ * remaining nodes. Such a write may have reached those nodes after the joining node had copied its key.
  */
 export async function copyAnew(client: pg.Client, lost: string): Promise<void> {
   const { rows } = await client.query<{ origin: number; log: string }>(
@@ -78,8 +85,8 @@ export async function copyAnew(client: pg.Client, lost: string): Promise<void> {
 }
 
 /**
- * The lock of an edge shares its session with other locks. Deleting its row in pgquorum.lock keeps further sessions
- * from becoming members of that lock.
+ * Deletes the locks of the edges from the removed node from pgquorum.lock. The session that holds such a lock also
+ * holds other locks. Without the row, no further session can join the lock as a member (postgres/node-lock.pg.ts).
  */
 const forgetKeysSql = `delete from pgquorum.lock l using pgquorum.member m, unnest(array['wal', 'kafka']) log
   where m.name = $1 and l.resource = 'edge ' || log || ' ' || m.number`;

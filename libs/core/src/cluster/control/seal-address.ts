@@ -1,6 +1,6 @@
 /**
- * Seals (encrypts) the password in an address before the address is stored. sealed-address.ts explains why, and
- * decrypts it.
+ * Seals (encrypts) the password in an address before the address is stored. topology/sealed-address.ts explains why,
+ * and decrypts the password.
  */
 import { createCipheriv, randomBytes } from 'node:crypto';
 import {

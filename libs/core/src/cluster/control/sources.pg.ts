@@ -37,7 +37,10 @@ const openSql = `insert into pgquorum.source (origin, log, state, slot, generati
   from (${peersSql}) p, pgquorum.node n
   on conflict (origin, log) do update set kind = excluded.kind where source.kind <> excluded.kind`;
 
-/** A node that joins gets its first sources together with its collections (membership/startup/join.pg.ts). */
+/**
+ * Skips a joining node that has no sources yet. That node gets its first sources together with its collections
+ * (membership/startup/join.pg.ts).
+ */
 export async function reconcileSources(client: pg.Client, topology: Topology, name: string): Promise<void> {
   const { rowCount } = await client.query(
     `select from pgquorum.node n where n.edges_index < $1 and (n.joining_since is null or n.edges_index >= 0)`,
@@ -46,7 +49,7 @@ export async function reconcileSources(client: pg.Client, topology: Topology, na
   if (rowCount === 1) await transactionWith(client, briefWait, () => putSources(client, topology, name));
 }
 
-/** Call this in a transaction. The node must know the members of this topology. */
+/** Call this in a transaction. pgquorum.member must already list the nodes of this topology. */
 export async function putSources(client: pg.Client, topology: Topology, name: string): Promise<void> {
   const { index = 0, peers = {} } = topology.edges.get(name) ?? {};
   const { rows } = await client.query<{ cluster: string }>(

@@ -1,7 +1,7 @@
 /**
  * A stand-in is a Raft member that this process runs for one decision, if too few replicators run to make a majority.
  * So an operator can create a collection or remove a node whenever most databases are up. A replicator that starts
- * meanwhile waits for the lock of its node, as it would for another replicator.
+ * meanwhile waits for the `control` lock of its node, as it would if another replicator held that lock.
  */
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { monotonicMs } from '../../platform/runtime.ts';
@@ -13,7 +13,7 @@ import { raftNodeDefaults } from '../../raft/raft-node-settings.ts';
 import { type ControlSettings, ControlMember } from './member.pg.ts';
 import { type ControlConnections } from './connections.pg.ts';
 
-/** Timers hardly matter here: a stand-in asks for votes at once, and notifications announce messages. */
+/** The Raft timers hardly matter for a stand-in: it asks for votes at once, and NOTIFY wakes it for each message. */
 const settings: ControlSettings = {
   heartbeatIntervalMs: 100,
   electionTimeoutMinMs: 1500,
@@ -39,7 +39,7 @@ export class StandIns {
     return this.#nodes.length > 0;
   }
 
-  /** Skips nodes whose member another process runs. */
+  /** Starts a stand-in for each of these nodes. Skips nodes whose member another process runs. */
   async standIn(nodes: readonly NodeAddress[]): Promise<void> {
     this.#nodes = [...new Set([...this.#nodes, ...nodes])];
     await awaitAll(nodes.filter(({ name }) => !this.#members.has(name)).map((node) => this.#start(node)));
@@ -71,7 +71,7 @@ export class StandIns {
     if (monotonicMs() < this.#campaignAtMs) return;
     members[this.#campaigns % members.length]!.raft.campaign();
     this.#campaigns += 1;
-    // A new campaign would discard the votes that are still on their way to the previous one.
+    // Wait before the next campaign, because it would discard the votes that are still on their way for this campaign.
     const electionMs = spreadTimeoutMs(this.#nodes, 'election', firstElectionMs);
     this.#campaignAtMs = monotonicMs() + electionMs * this.#campaigns;
   }

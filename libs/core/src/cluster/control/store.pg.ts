@@ -6,13 +6,14 @@
  * - `read` returns the newest topology that a reachable node has. It needs no leader, and may be a moment old. Each
  *   command names the revision that it is based on, so an old topology leads to a refusal and never to a wrong
  *   decision.
- * - `propose` resolves when the command is decided, and throws its refusal if it is not allowed. It needs a majority of
- *   the voters. After `replicas_unavailable` the command may still be decided, so it must be safe to repeat.
+ * - `propose` resolves when the command is decided, and throws if the cluster refuses the command. It needs a majority
+ *   of the voters. After `replicas_unavailable` the command may still be decided, so it must be safe to repeat.
  * - `decide` also reconciles the nodes that can be reached with the new topology (reconcile.pg.ts). The other nodes do
  *   that themselves when they are back.
  * - All calls throw if this program does not know the version of the cluster (topology/cluster-version.ts).
  *
- * A proposal is a row in the database of a node. The Raft member of that node takes it from there (member.pg.ts).
+ * A proposal is a row in the database of a node. The Raft member of that node reads the row, and proposes it to the
+ * group (member.pg.ts).
  */
 import type pg from 'pg';
 import { backoffMs } from '../../platform/backoff.ts';
@@ -100,7 +101,7 @@ export class TopologyStore implements AsyncDisposable {
   readonly #kept: KeptConnections | undefined;
   readonly #given: readonly string[];
   readonly #standIns: StandIns;
-  /** A node that fails is deleted from this map, so that nothing waits for it twice. */
+  /** A node that fails is deleted from this map, so that later calls do not wait for that node again. */
   readonly #nodes: Map<string, NodeAddress>;
   readonly #failures = new Map<string, unknown>();
   /** The nodes that answer, but cannot write. */
@@ -124,8 +125,8 @@ export class TopologyStore implements AsyncDisposable {
   }
 
   /**
-   * Like `read`, for a caller that has just read the status of writable nodes on its own connections. If these are a
-   * majority with a leader, the store connects only to the node at which it proposes.
+   * Like `read`, for a caller that has just read the status of writable nodes on its own connections. If these nodes
+   * are a majority of the voters and know a leader, the store connects only to the node at which it proposes.
    */
   async readWith(answers: readonly ReachedMember[]): Promise<Topology> {
     const reached = answers.filter(
@@ -149,7 +150,7 @@ export class TopologyStore implements AsyncDisposable {
     const id = command.kind === 'cancel-join' ? cancelledJoinId(command.attempt) : rowId;
     const proposal: TopologyProposal = { id, by, at: wallClockText(), command };
     if (versionNeeded(command) > clusterVersion(this.#known)) requireProposable(await this.read(), command);
-    // A join may have been cancelled before, under the same id.
+    // Do not send a proposal that is already decided. This happens with `cancel-join`, which has the same id each time.
     if (!this.#known.history.has(id))
       await this.#send(rowId, proposal, async (one) => {
         if ((await this.#on(one, (client) => client.query(decidedSql, [proposal.id])))?.rowCount === 1)
@@ -241,8 +242,8 @@ export class TopologyStore implements AsyncDisposable {
   }
 
   /**
-   * Resolves when this member votes. Only a running member can get a vote, so this process runs it if no replicator
-   * does.
+   * Resolves when this member votes. Only a running member can get a vote, so this process runs the member as a
+   * stand-in if no replicator runs it.
    */
   async untilVoter(member: number): Promise<void> {
     const idle = (await this.#reachAll()).filter((one) => one.member === member && !one.isRunning);
@@ -272,12 +273,13 @@ export class TopologyStore implements AsyncDisposable {
   /**
    * Begins a new Raft group with the voters that can be reached, and decides one command in it. Use it if a majority is
    * permanently gone. Decisions that only the missing voters had stored are lost. The missing voters must never run as
-   * a group again. All nodes that the store was given must answer. The caller holds their locks for membership and
-   * collections.
+   * a group again. All nodes that the store was given must answer. The caller must hold the membership lock and the
+   * collections lock on each of these nodes.
    */
   async decideWithoutMajority(command: Command, by = itself): Promise<void> {
     await this.#standIns.stop();
-    // Opening the storage locks out the old members, so they cannot decide anything beside the new group.
+    // Opening the Raft storage stops the running members from writing, so the old group cannot decide anything while
+    // the new group exists.
     for (const { client, member } of await this.#reachWritable())
       await new PostgresRaftStorage({ client }, member).open();
     const reached = await this.#reachWritable();
@@ -352,7 +354,10 @@ export class TopologyStore implements AsyncDisposable {
     return this.#reachAll();
   }
 
-  /** Polls until `isDone`, which needs a Raft leader. `ask` is called periodically with the nodes whose members run. */
+  /**
+   * Polls until `isDone` returns true. Starts stand-ins if the cluster has no Raft leader. `ask` is called periodically
+   * with the nodes whose Raft members run.
+   */
   async #withLeader(
     isDone: () => Promise<boolean>,
     ask?: (running: readonly ReachedMember[]) => Promise<void>,
@@ -397,7 +402,8 @@ export class TopologyStore implements AsyncDisposable {
     const found = this.#relied ?? (await this.#voting());
     this.#prepared = undefined;
     const { reached, voting } = found;
-    // A member whose server was restarted needs the answers of most others. So all voters must run if none leads.
+    // A member whose server was restarted needs the answers of most other voters. So if there is no leader, start a
+    // stand-in for every voter that does not run, not just for a majority.
     if (hasLeader(found)) return reached.filter(({ isRunning }) => isRunning);
     await this.#standIns.standIn(voting.filter(({ isRunning }) => !isRunning).map(({ address }) => address));
     return voting.toSorted((a, b) => a.member - b.member);
@@ -437,7 +443,7 @@ export class TopologyStore implements AsyncDisposable {
       if (newest === undefined)
         throw new PgquorumError('replicas_unavailable', `no node can be reached${this.#whyNot()}`);
       if (newest.index > this.#known.index) await this.#readFrom(newest);
-      // The old database of a removed node may answer under the name of a new one.
+      // Compare the member ids: the old database of a removed node may answer under the name of a new node.
       if (newest.index <= this.#known.index)
         return ours.filter(({ name, member }) => nodeNamed(this.#known, name)?.member === member);
     }
@@ -487,8 +493,8 @@ export class TopologyStore implements AsyncDisposable {
   }
 
   /**
-   * Stops its stand-ins and closes its connections, so that another store can run these members. This store may be used
-   * again afterwards.
+   * Stops the stand-ins and closes the connections, so that another store can run the Raft members of these nodes. This
+   * store may be used again afterwards.
    */
   async release(): Promise<void> {
     await this.#standIns.stop();

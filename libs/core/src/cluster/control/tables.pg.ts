@@ -40,7 +40,7 @@ const givenSql = `given as (
     select * from jsonb_to_recordset($2::jsonb) g(kind text, name text, value jsonb)
   )`;
 
-/** $1 the new index, $2 the changed parts, $3 the index that the node must have. */
+/** $1 is the new log index, $2 the changed parts of the topology, $3 the log index that the node must have now. */
 const changeSql = `with ${givenSql}, moved as (
     update pgquorum.topology set index = $1 where index = $3 returning 1
   ), gone as (
@@ -48,7 +48,7 @@ const changeSql = `with ${givenSql}, moved as (
     where g.value is null and p.kind = g.kind and p.name = g.name and exists (select from moved)
   ), ${putPartsSql}`;
 
-/** Like changeSql, with all parts. */
+/** Like changeSql, but $2 has all parts of the topology. Any other stored part is deleted. */
 const replaceSql = `with ${givenSql}, moved as (
     update pgquorum.topology set index = $1 where index = $3 returning 1
   ), gone as (
@@ -72,13 +72,16 @@ export async function readTopology(client: Client): Promise<Topology> {
   return rows[0] === undefined ? noTopology : topologyOf(Number(rows[0].index), rows[0].parts ?? []);
 }
 
-/** The index of the node's topology. Null if it has none. */
+/** The log index of the node's topology. Null if the node has no topology. */
 export async function storedIndex(client: Client): Promise<number | null> {
   const { rows } = await client.query<{ index: number }>('select t.index::float8 from pgquorum.topology t');
   return rows[0]?.index ?? null;
 }
 
-/** Does nothing if the node has this topology or a newer one. If it has `before`, only the changes are written. */
+/**
+ * Does nothing if the node has this topology or a newer one. If the node has the topology `before`, only the changes
+ * are written.
+ */
 export async function storeTopology(client: Client, topology: Topology, before?: Topology): Promise<void> {
   const write = async (text: string, parts: readonly TopologyPart[], expected: number): Promise<boolean> => {
     const values = [topology.index, JSON.stringify(parts), expected];
@@ -134,8 +137,8 @@ export async function beginTopology(
     'insert into pgquorum.topology (cluster, name, member) values ($1, $2, $3) on conflict do nothing',
     [cluster, name, member],
   );
-  // This may be a new database for a member that has voted before. The old `server_started` makes the member ask the
-  // other voters first (raft/core/recovery.ts).
+  // This may be a new database for a member that has voted before. A `server_started` in the past looks like a server
+  // restart, so the member asks the other voters before it votes (raft/core/recovery.ts).
   await client.query(
     `insert into pgquorum.raft (epoch, member, server_started) values (0, $1, 'epoch') on conflict do nothing`,
     [member],
@@ -162,8 +165,8 @@ export async function beginLog(
   },
 ): Promise<void> {
   const leases = { ...noLeases, index: topology.index, generations };
-  // The old log may have aborted any transaction that is still running. Setting `forgotten` keeps all of them from
-  // committing.
+  // The old log may have aborted any transaction that is still running. With `forgotten` at the new log index, the
+  // cluster refuses to commit any transaction that began before that index.
   const transactions = { index: topology.index, forgotten: topology.index, decisions };
   const position = { index: topology.index, term };
   const storage = new PostgresRaftStorage({ client }, member);

@@ -9,8 +9,9 @@ import type { DecisionChanges, StoredDecisions, TransactionDecision } from '../t
 type Client = Pick<pg.ClientBase, 'query'>;
 
 /**
- * $1 the new index, $2 the decisions to write, $3 the finished ones. `isGone` may use $4. The commit is asynchronous: a
- * majority has the command on disk, and after a crash the member applies it again.
+ * $1 is the new log index, $2 the decisions to write, $3 the ids of finished transactions. `isGone` selects the ids to
+ * delete, and may use $4. The commit is asynchronous: a majority has the command on disk, and after a crash the member
+ * applies it again.
  */
 const storeSql = (isGone: string): string => `with moved as (
     update pgquorum.topology set transaction_index = $1 where transaction_index < $1
@@ -75,7 +76,7 @@ export async function storeDecisionChanges(
   index: number,
   { added, finished, forgotten }: DecisionChanges,
 ): Promise<void> {
-  // One statement must not change a row twice.
+  // One statement must not change a row twice. So a decision that is deleted is not also marked as finished.
   const gone = new Set(forgotten);
   const values = [index, JSON.stringify(added), finished.filter((id) => !gone.has(id)), forgotten];
   await runPrepared(client, { ...change, values });

@@ -3,7 +3,7 @@ import { newNode } from '../topology/node-commands.ts';
 import { type Liveness, noTopology, type Topology } from '../topology/topology.ts';
 import { nextVoterStep, wantedVoters } from '../topology/voters.ts';
 
-/** Each letter is the zone of a node. The nodes are numbered from 1. */
+/** A Raft group. Each letter of `zones` is the zone of a node. The nodes are numbered from 1. */
 class Group {
   readonly #liveness = new Map<string, Liveness>();
   readonly #topology: Topology;
@@ -23,7 +23,7 @@ class Group {
     this.#voters = wantedVoters(this.#topology);
   }
 
-  /** Returns the steps that the leader takes after this decision. */
+  /** Sets the liveness of a node, and returns the steps with which the leader then changes the voters. */
   after(node: number, state: Liveness['state']): string[] {
     this.#liveness.set(String(node), { state, since: '', failures: 1 });
     const answers = (member: number): boolean =>

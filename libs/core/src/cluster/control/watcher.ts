@@ -15,7 +15,10 @@ import { type Liveness, presentNodes, type Topology } from '../topology/topology
 
 export interface WatchOptions {
   readonly failureTimeoutMs: number;
-  /** Whether a node with data has the changes and collections that it had missed. `since` identifies its return. */
+  /**
+   * Whether a node that has returned now has the changes and collections that it had missed. `since` is the time of its
+   * return, and distinguishes this return from earlier ones. Not called for witnesses.
+   */
   readonly hasCaughtUp: (name: string, since: string) => boolean;
 }
 

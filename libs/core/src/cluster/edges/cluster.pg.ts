@@ -16,7 +16,7 @@ const openSourcesSql = `select m.name, s.read_kind as kind from pgquorum.source 
 
 /**
  * Checks that $1 more slots and WAL senders are free. An edge works without a free replication origin, so only
- * `pgquorum doctor` checks those.
+ * `pgquorum doctor` checks for free replication origins.
  */
 const freeSlotsSql = `select format('its %s is %s, and %s are in use', l.setting, current_setting(l.setting), l.used)
     as problem

@@ -25,15 +25,19 @@ export interface Cutover<T, Fenced> extends Partial<Unapplied> {
   readonly origins: readonly LogReplica[] | (() => Promise<readonly LogReplica[]>);
   readonly targets: readonly LogReplica[];
   /**
-   * The time limit for catching up before the fence, which keeps the fenced time short. If unset, this step is skipped.
+   * The time limit for catching up before the fence stops the writers. Catching up first shortens the time for which
+   * they wait. If unset, this step is skipped.
    */
   readonly catchUpMs?: number;
-  /** The limit for the drain, during which writers wait. */
+  /** The time limit for the drain, in which the targets apply the remaining changes while the writers wait. */
   readonly drainMs: number;
   /** How many times to drain inside the fence. Default: 1. See `drainsOfMerges`. */
   readonly drains?: number;
   readonly signal?: AbortSignal | undefined;
-  /** Stops the writers, runs `inside`, and releases the temporary parts of the fence. It may run `inside` again. */
+  /**
+   * Stops the writers, runs `inside`, and releases the temporary parts of the fence. It may run `inside` more than
+   * once.
+   */
   readonly fence: (inside: (fenced: Fenced) => Promise<T>) => Promise<T>;
   /** Throws if the nodes differ although the logs are applied. */
   readonly compare?: () => Promise<void>;

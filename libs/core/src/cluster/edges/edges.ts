@@ -1,6 +1,6 @@
 /**
- * Opens edges ahead of a command that needs them, and closes those that nothing needs any more. The safety of the data
- * depends on neither: the command itself adds missing edges, and an edge that opens late copies what it has missed.
+ * Opens edges before a command that needs them, and closes edges that are no longer needed. No data is lost if either
+ * step is skipped: the command itself adds missing edges, and an edge that opens late copies what it has missed.
  */
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { until } from '../../platform/loops.ts';

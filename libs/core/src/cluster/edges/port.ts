@@ -23,6 +23,8 @@ export interface Reach<R> extends AsyncDisposable {
 export interface EdgeReplica extends LogReplica {
   /** The peers whose logs this node reads, each with the kind of its edge. */
   openSources(): Promise<ReadonlyMap<string, EdgeKind>>;
-  /** Returns which setting of its server is too low for so many more peers. Null if none is. */
+  /**
+   * Returns which setting of the node's server is too low for `peers` more peers. Null if all settings are high enough.
+   */
   lacksSlotsFor(peers: number): Promise<string | null>;
 }

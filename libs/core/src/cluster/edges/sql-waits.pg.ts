@@ -2,12 +2,14 @@
  * The loop `sql-waits` of a replicator. It answers the calls of pgquorum.await_replicas on its node
  * (migrations/000019_sql_waits.sql).
  *
- * Each calling session draws a ticket from a sequence. A round reads the last ticket, and then the WAL position.
- * Invariant: this position covers the commits of all sessions up to that ticket. A peer counts if it has applied the
- * log up to that position, has left no change of this node unapplied, and has flushed its WAL afterwards.
+ * Each calling session draws a ticket from a sequence. The loop works in rounds. A round reads the last ticket that was
+ * drawn, and then the WAL position. Invariant: this position covers the commits of all sessions up to that ticket. A
+ * peer counts towards the consistency level if it has applied the log up to that position, has left no change of this
+ * node unapplied, and has flushed its WAL afterwards.
  *
- * The query to a peer is sent together with the commit, and waits on the peer. So a call takes one round trip. A
- * waiting session asks again four times a second, so nothing here is retried, and nothing has to survive a restart.
+ * The query to a peer travels at the same time as the replicated commit, and waits on the peer until that commit is
+ * applied. So a call takes one round trip. A waiting session asks again four times a second, so nothing here is
+ * retried, and nothing has to survive a restart.
  */
 import type pg from 'pg';
 import { confirmedSql, mayHaveSkippedSql, publicationsIdSql } from '../../changelog/door.pg.ts';
@@ -36,11 +38,17 @@ export interface SqlWaitsOptions {
 const channel = 'pgquorum_wait';
 /** The next round begins when a majority has answered, or after this time. So rounds overlap if the peers are far. */
 const overlapMs = 20;
-/** A peer runs its queries in order, and each waits up to `waitMs`. `max` such waits stay below the timeout. */
+/**
+ * A peer runs its queries in order, and each waits up to `waitMs`. At most `max` queries are open for each peer, so
+ * that their waits together stay below the timeout of the connection.
+ */
 const questions = { max: 16, waitMs: 200 };
 /** After a peer has reported a problem, it gets no queries for this time. */
 const retryPauseMs = 200;
-/** How often a peer is asked to expedite its edge from this node. The effect of one request lasts a second. */
+/**
+ * How often a peer is asked to expedite its edge from this node, so that the edge advances its position without delay.
+ * The effect of one request lasts a second.
+ */
 const expediteEveryMs = 400;
 /** After this time without a call, the connections are closed. */
 const idleMs = 300_000;
@@ -48,7 +56,7 @@ const idleMs = 300_000;
 /**
  * SQL: the reason why this node cannot confirm a wait now, or null.
  * - After a restore, the positions that the peers have for this node's number belong to other commits.
- * - A collection is committed a moment before the topology that names its replicas.
+ * - A new collection exists on the node a moment before the node has the topology that names its replicas.
  */
 const ownProblemSql = `case
   when not ${confirmedSql} or n.former is not null or n.number <> $2
@@ -57,7 +65,10 @@ const ownProblemSql = `case
   when exists (select from pgquorum.reconciled r left join pgquorum.topology_collection c on c.name = r.collection
     where r.revision > coalesce(c.revision, 0)) then 'does not know the replicas of a new collection yet' end`;
 
-/** The heartbeat moves the positions of the peers beyond the barrier. Its commit flushes the WAL of this node. */
+/**
+ * Begins a round: reads the last ticket and the WAL position. It also writes a heartbeat, so that the peers get a
+ * commit after that position. That commit flushes the WAL of this node.
+ */
 const roundSql = `with taken as materialized (
     select setval('pgquorum.wait_taken', w.ticket) as ticket
     from (select pg_sequence_last_value('pgquorum.wait_ticket') as ticket offset 0) w where w.ticket > $1
@@ -156,7 +167,8 @@ class SqlWaits implements AsyncDisposable {
     const { name, number } = this.#options.node;
     const [begun] = await this.#onOwn<Begun>('round', roundSql, [this.#lastTicket, number]);
     if (begun === undefined) return;
-    // Sessions that draw a ticket during this statement may send no notification.
+    // Sessions that draw a ticket during this statement may send no notification. So check for new tickets again in the
+    // next step.
     [this.#lastTicket, this.#mayHaveTickets] = [begun.ticket, true];
     if (begun.problem !== null) {
       await this.#onOwn('problem', problemSql, [name, begun.ticket, begun.problem]);
@@ -235,7 +247,8 @@ class SqlWaits implements AsyncDisposable {
       ]);
       const { applied, problem } = found!;
       if (problem !== null) return { problem };
-      // A peer that knows of no edge from this node answers with the greatest number.
+      // A peer that knows of no edge from this node answers with the greatest possible position. So limit the answer to
+      // the position of this round.
       return { position: BigInt(applied) < position ? BigInt(applied) : position, index: flushed!.index };
     } catch (cause) {
       if (!isDatabaseError(cause)) throw cause;

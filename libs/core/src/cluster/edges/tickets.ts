@@ -1,6 +1,6 @@
 /**
  * Decides which tickets of SQL sessions are answered (sql-waits.pg.ts). A round assigns one WAL position to all tickets
- * up to its own. The round reaches a consistency level when enough replicas have that position on disk. Pure.
+ * up to `Round.ticket`. The round reaches a consistency level when enough replicas have that position on disk. Pure.
  */
 import { everyReplica, isMet, type ReplicaLists } from '../../model/consistency.ts';
 
@@ -14,8 +14,8 @@ export interface Round {
 }
 
 /**
- * Limits the waiting rounds: while a replica is down, none reaches the level `all`. The oldest can be dropped, because
- * a later round covers it.
+ * Limits the waiting rounds: while a replica is down, no round reaches the level `all`. The oldest round can be
+ * dropped, because a later round also answers its tickets.
  */
 const roundsMax = 4096;
 
@@ -46,7 +46,7 @@ export class Tickets {
     if (index > this.index) this.#known = { index, sets };
   }
 
-  /** The position must be on the disk of this node. */
+  /** Adds a round. Its position must be on the disk of this node. */
   begin(round: Round): void {
     this.#positions.set(this.#own, round.position);
     if (this.#rounds.push(round) > roundsMax) this.#rounds.shift();

@@ -1,4 +1,4 @@
-/** What cluster/leases/ offers to the other rooms and to the applications. These parts talk to servers. */
+/** What cluster/leases/ offers to the other modules and to the applications. These parts talk to servers. */
 export { PostgresLeaseNetwork, processHolder } from './network.pg.ts';
 export { ownLeases, runLeaseReaper } from './own.pg.ts';
 export { runSqlHolders } from './sql-holders.pg.ts';

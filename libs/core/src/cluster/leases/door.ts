@@ -1,4 +1,4 @@
-/** What cluster/leases/ offers to the other rooms and to the applications. Nothing here talks to a server. */
+/** What cluster/leases/ offers to the other modules and to the applications. Nothing here talks to a server. */
 export type { LeaseTimers } from './port.ts';
 export type { LeaseReader, LeasesRead } from './reader.ts';
 export { RenewedLeases } from './renewals.ts';

@@ -1,16 +1,17 @@
 /**
- * Finds sessions whose process has died, is frozen or is cut off. Pure.
+ * Finds lease sessions whose process has died, is frozen or is cut off. Pure.
  *
- * A session is gone when its lock is free on a majority of the nodes at one moment. The answers of the nodes come at
- * different moments, and a living session takes its lock again on a node that has restarted. So the caller takes each
- * free lock, and releases it only when it has all answers. A node counts if its link was still open then.
+ * A session is gone when its advisory lock is free on a majority of the nodes at one moment. The answers of the nodes
+ * come at different moments, and a living session takes its lock again on a node that has restarted. So the caller
+ * takes each free lock, and releases it only when it has all answers. A node counts only if the connection to it (the
+ * link) was still open at that release.
  */
 import type { Links } from './links.ts';
 import type { SessionState } from '../topology/lease-state.ts';
 
 const answeredWithinMs = 1000;
 
-/** Node -> the sessions whose locks are free there. */
+/** Maps each node to the sessions whose advisory locks are free on that node. */
 type Free = ReadonlyMap<string, readonly SessionState[]>;
 
 const isFreeOn = (free: Free, name: string, id: string): boolean =>
@@ -19,13 +20,13 @@ const sessionsIn = (free: Free): SessionState[] => [
   ...new Map([...free.values()].flat().map((one) => [`${one.id} ${one.opened}`, one])).values(),
 ];
 
-/** `own` is the session to which the links belong. */
+/** Returns the sessions that are gone. `own` is the id of the caller's session, to which the links belong. */
 export async function goneSessions(links: Links, own: string): Promise<SessionState[]> {
   const isGone = (free: Free, id: string): boolean => links.isMajority((name) => isFreeOn(free, name, id));
   const mayBeGone = (free: Free, id: string): boolean =>
     links.isMajority((name) => !free.has(name) || isFreeOn(free, name, id));
   const allSeized = Promise.withResolvers<void>();
-  /** Node -> the sessions whose locks the caller has held without a break until it released them. */
+  /** Maps each node to the sessions whose locks the caller has held without a break until it released them. */
   const kept = new Map<string, Promise<readonly SessionState[]>>();
   const seized = await links.ask(
     async (link, name) => {

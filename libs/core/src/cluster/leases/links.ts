@@ -1,6 +1,6 @@
 /**
  * Keeps one link (a database session) to each node and witness, and counts majorities among the voters. It learns the
- * list of nodes from their reports. Pure.
+ * list of nodes from the answers (reports) of the nodes. Pure.
  *
  * Majorities of two processes overlap even if one process has missed a change of the nodes: the voters change by one
  * node at a time, and only when a majority of them knows the previous change (control/member.pg.ts).
@@ -49,7 +49,10 @@ export class Links {
   readonly #failures = new Map<string, { readonly cause: unknown; readonly atMs: number }>();
   readonly #closing = new Set<Promise<void>>();
   #topology: NonNullable<Report['topology']> = { index: 0, nodes: [], changed: 0 };
-  /** None of the known nodes has answered the last read. They may all have been replaced meanwhile. */
+  /**
+   * True if no known node has answered the last read. All of them may have been replaced, so the next read also asks
+   * the seed nodes.
+   */
   #isAstray = false;
   #isClosed = false;
 
@@ -67,7 +70,7 @@ export class Links {
     return this.nodes.filter(({ votes }) => votes);
   }
 
-  /** Whether one of these nodes has applied the log up to the last change of the nodes. */
+  /** Whether one of the reporting nodes has applied the Raft log up to the last command that changed a node. */
   reachLastChange(reports: ReadonlyMap<string, Report>): boolean {
     return [...reports.values()].some(({ index }) => index >= this.#topology.changed);
   }
@@ -106,7 +109,7 @@ export class Links {
     const asked = new Set<string>();
     const over = Promise.withResolvers<void>();
     let open = 0;
-    // An answer may name further nodes.
+    // Runs again after each answer, because an answer may name further nodes to ask.
     const askOthers = (): void => {
       const names = new Set([...this.#names(), ...(this.#isAstray ? this.#network.seeds : [])]);
       for (const name of [...names].filter((one) => !asked.has(one) && only?.includes(one) !== false)) {
@@ -175,7 +178,7 @@ export class Links {
     return this.nodes.length === 0 ? this.#network.seeds : this.nodes.map(({ name }) => name);
   }
 
-  /** The old database of a removed node may answer under the name of a new one. */
+  /** Checks the member id, because the old database of a removed node may answer under the name of a new node. */
   #isNode(name: string, { member }: Report): boolean {
     return this.nodes.some((node) => node.name === name && node.member === member);
   }
@@ -202,7 +205,7 @@ export class Links {
     this.#options.onLost?.(name);
     const closing: Promise<void> = place.link
       .then((link) => link.close())
-      .catch(() => undefined) // it never opened
+      .catch(() => undefined) // ignore a link that failed to open
       .finally(() => this.#closing.delete(closing));
     this.#closing.add(closing);
   }

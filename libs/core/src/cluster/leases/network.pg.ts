@@ -1,4 +1,4 @@
-/** The links of leases (port.ts) as connections to Postgres, with the timers of the process. */
+/** Implements `LeaseNetwork` (port.ts) with connections to Postgres and with the timers of the process. */
 import { hostname } from 'node:os';
 import type pg from 'pg';
 import type { NodeAddress } from '../../platform/config/settings.ts';
@@ -41,7 +41,7 @@ const timers: LeaseTimers = {
   date: wallClockText,
 };
 
-/** The name of a holder that has not given itself one. */
+/** The default name of a lease holder. */
 export const processHolder = (): string => `${hostname()}:${process.pid}`;
 
 type Address = ClusterNode['address'];
@@ -61,7 +61,7 @@ export class PostgresLeaseNetwork implements LeaseNetwork {
   readonly #opened = new Map<string, Server>();
 
   /**
-   * Any one node of the cluster is enough in `nodes`. A process that tracks the nodes passes a function, because all
+   * `nodes` needs to list only one node of the cluster. A process that tracks the nodes passes a function, because all
    * nodes may be replaced over time.
    */
   constructor(cluster: string, nodes: readonly Address[] | (() => readonly Address[])) {
@@ -90,11 +90,11 @@ export class PostgresLeaseNetwork implements LeaseNetwork {
     const listed = this.#nodes().find((node) => node.name === name);
     const sealed = this.#urls.byName.get(name);
     if (listed === undefined && sealed === undefined) throw new PgquorumError('node_removed', `node ${name}`);
-    // These connections do not count towards the limit of a gateway: a lease must not wait for other work.
+    // These connections do not count towards the connection limit of a gateway: a lease must not wait for other work.
     const server = { name, url: listed?.url ?? openAddress(sealed!, [...this.#first, ...this.#nodes()]) };
     this.#opened.set(name, server);
     const client = await connect(server, connection).catch(async (cause: Error) => {
-      // A pooler refuses the settings with which the connection begins.
+      // A connection pooler refuses the startup parameters of this connection with a protocol violation.
       if (hasCondition(cause.cause, 'protocol_violation')) await refusePooler(server);
       throw cause;
     });
@@ -108,8 +108,8 @@ export class PostgresLeaseNetwork implements LeaseNetwork {
       throw cause;
     }
     client.once('end', onLost);
-    // Otherwise the server would plan a statement with array parameters at each execution.
-    client.query('set plan_cache_mode = force_generic_plan').catch(() => undefined); // the next call rejects too
+    // Use generic plans. Otherwise the server would plan a statement with array parameters again at each execution.
+    client.query('set plan_cache_mode = force_generic_plan').catch(() => undefined); // the next query fails too
     return new PostgresLink(client, ({ index, nodes }) => {
       if (index > this.#urls.index)
         this.#urls = { index, byName: new Map(nodes.map((node) => [node.name, node.url])) };
@@ -141,7 +141,10 @@ async function refusePooler(server: Pick<NodeAddress, 'name' | 'url'>): Promise<
     );
 }
 
-/** `tcp_user_timeout` ends a session that is stuck sending an answer to a frozen client, and so never becomes idle. */
+/**
+ * Takes the advisory lock $1, and sets the TTL $2 as timeouts. `tcp_user_timeout` is needed because a session that is
+ * stuck sending an answer to a frozen client never becomes idle.
+ */
 const holdSql = `select pg_try_advisory_lock($1) as held,
   set_config('idle_session_timeout', $2, false), set_config('tcp_user_timeout', $2, false)`;
 
@@ -165,9 +168,9 @@ const readPage = {
 };
 
 /**
- * Takes the locks of other sessions that are free, and returns those sessions. A lock also counts as free if its holder
- * is a role that may not hold leases: any role can take an advisory lock, and must not keep a dead session alive that
- * way.
+ * Takes the advisory lock of each other lease session whose lock is free, and returns those sessions. A lock also
+ * counts as free if its holder is a role that may not hold leases: any role can take an advisory lock, and must not
+ * keep a dead session alive that way.
  */
 const seizeSql = `select ${sessionJsonSql} as session from pgquorum.lease_session s
   where case when s.id = $1 then false when pg_try_advisory_lock_shared(s.id) then true

@@ -1,4 +1,7 @@
-/** How a replicator uses leases: it takes them for work that must run once in the cluster, and ends orphaned ones. */
+/**
+ * How a replicator uses leases: it takes them for work that must run once in the cluster, and ends the leases of
+ * processes that are gone.
+ */
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { PostgresLeaseNetwork } from './network.pg.ts';
 import { LeaseStore } from './store.ts';
@@ -25,7 +28,8 @@ const hasWorkSql = `(exists (select from pgquorum.topology t where t.leader = t.
 
 /**
  * The loop `leases` of a replicator. While its node leads, it ends the leases of processes that are gone. A process
- * that waits for a lease does that too, and sooner. This loop is for the leases that nobody waits for.
+ * that waits for a lease also ends that lease if its holder is gone, and does so sooner. This loop is for the leases
+ * that nobody waits for.
  */
 export async function runLeaseReaper(
   node: ClusterNode,

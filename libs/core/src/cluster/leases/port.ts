@@ -13,7 +13,7 @@ import type { Lease, LeaseCommand, SessionState } from '../topology/lease-state.
 export interface LeaseNode {
   readonly name: string;
   readonly member: number;
-  /** Only those that vote count for a majority. */
+  /** Whether the node is a voter. Only voters count towards a majority. */
   readonly votes: boolean;
 }
 
@@ -29,14 +29,17 @@ export interface Report {
   readonly member: number;
   /** The log index up to which the node has the leases. */
   readonly index: number;
-  /** False after its server has started, until it has caught up. It may have been restored, and have lost leases. */
+  /**
+   * False from a start of the node's server until the node has caught up with the Raft log. The node may have been
+   * restored, and may lack leases.
+   */
   readonly isCurrent: boolean;
   /** The leader, as far as this node knows. */
   readonly leader: number | null;
   /** Only the leases that the caller asked for. */
   readonly leases: readonly Lease[];
   readonly session: SessionState | null;
-  /** Null if its topology is not newer than the caller's. */
+  /** Null if the node's topology is not newer than the caller's. */
   readonly topology: {
     readonly index: number;
     /** All nodes and witnesses that are neither removed nor lost. */
@@ -50,14 +53,17 @@ export interface Report {
 }
 
 export interface LeaseLink {
-  /** Takes the lock of a session. From now on the database ends the link if it is not used for `ttlMs`. */
+  /**
+   * Takes the advisory lock of a lease session. From now on the database ends the link if the link is not used for
+   * `ttlMs`.
+   */
   hold(session: string, ttlMs: number): Promise<void>;
   read(question: Question, topologyIndex: number): Promise<Report>;
   /** Gives a command to the Raft member of the node. The command may get lost, or be decided much later. */
   propose(command: LeaseCommand): Promise<void>;
   /**
-   * Takes the free locks of other sessions, and returns those sessions. They cannot take their locks again until
-   * `letGo`.
+   * Takes the free locks of other sessions, and returns those sessions. Those sessions cannot take their locks again
+   * until `letGo`.
    */
   seize(own: string): Promise<SessionState[]>;
   letGo(sessions: readonly string[]): Promise<void>;

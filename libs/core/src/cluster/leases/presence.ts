@@ -1,10 +1,10 @@
 /**
- * Shows the nodes that a process is alive: it holds one advisory lock on each of them. Pure.
+ * Proves to the nodes that a process is alive: the process holds one advisory lock on each node. Pure.
  *
- * A database frees the lock when the link ends, and ends a link that was not used for the TTL. So the lock is safe
- * until one TTL after the last query that the node has answered. The process measures that time on its own clock, and
- * gives up a little earlier. When most of its locks may be free, others may declare it gone (gone.ts). The session has
- * then ended permanently.
+ * A database frees the lock when the link (the connection) ends, and ends a link that was not used for the TTL. So the
+ * lock is safe until one TTL after the last query that the node has answered. The process measures that time on its own
+ * clock, and gives up a little earlier. When most of its locks may be free, other processes may declare it gone
+ * (gone.ts). Its lease session has then ended permanently.
  */
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { Links } from './links.ts';
@@ -22,7 +22,7 @@ const trustedShare = 0.9;
  */
 const roundTripsPerTtl = 8;
 const measurements = 3;
-/** A longer round trip means that the node is slow, not that it is far. */
+/** The upper limit for `distanceMs`. A longer round trip means that the node is slow, not that it is far. */
 const distanceMsMax = 1000;
 
 /** The last report of a node. */
@@ -68,7 +68,7 @@ export class Presence {
     });
   }
 
-  /** Resolves when a majority of the nodes has the lock. */
+  /** Resolves when the process holds its lock on a majority of the nodes. */
   static async begin(network: LeaseNetwork, ttlMs: number): Promise<Presence> {
     const presence = new Presence(network, ttlMs);
     try {
@@ -92,7 +92,9 @@ export class Presence {
     return Math.max(0, ...[...this.heard.values()].map(({ distanceMs }) => distanceMs));
   }
 
-  /** Reads the clock instead of waiting for a timer, so it is correct right after a freeze. */
+  /**
+   * Reads the clock instead of waiting for a timer, so the result is correct even right after the process was frozen.
+   */
   isAlive(): boolean {
     if (this.#hasBegun && !this.over.aborted && this.#safeUntilMs() <= this.#timers.now())
       this.end(`the connections to most nodes were lost, or were not used for ${this.ttlMs} ms`);
@@ -105,8 +107,9 @@ export class Presence {
   }
 
   /**
-   * The owner must call this at least four times in each TTL. If the answers take longer than that, this asks again to
-   * keep the locks. It still waits for the earlier answers: they may say that a lease is over.
+   * The owner must call this at least four times in each TTL. If the answers take longer than a quarter of the TTL,
+   * this method asks again to keep the locks. It still waits for the earlier answers, because they may say that a lease
+   * has ended.
    */
   async read(question: Question): Promise<Map<string, Report>> {
     const isEnough = (some: ReadonlyMap<string, Report>): boolean =>

@@ -1,9 +1,10 @@
 /**
  * Reads leases from a majority of the nodes that vote. Pure.
  *
- * A holder learns of its lease only when a majority of the nodes has it (session.ts). So a later read reaches at least
- * one of these nodes, and never returns an earlier holder. Fencing depends on this. A node counts only if it is
- * current: a restored node may have forgotten a lease for which it was counted.
+ * A holder learns that it was granted a lease only when a majority of the nodes has stored the lease (session.ts). So a
+ * later read reaches at least one of these nodes, and never returns an earlier holder. Fencing depends on this. A node
+ * counts only if it has caught up since its server started (`isCurrent`), because a restored node may have lost a lease
+ * that it had stored.
  *
  * After nodes were removed, a majority may contain none of the nodes that had the lease when it was granted. So one
  * answer must also come from a node that has applied the last change of the nodes, and therefore has all earlier
@@ -13,10 +14,10 @@ import { newestReport, type Links } from './links.ts';
 import { pauseOn, type LeaseTimers, type Question, type Report } from './port.ts';
 import { ownPrefix, type Lease } from '../topology/lease-state.ts';
 
-/** Enough for a node whose server has restarted to catch up. */
+/** How long a read waits for a majority. This is enough for a node to catch up after a restart of its server. */
 const answeredWithinMs = 3000;
 const againMs = 50;
-/** For this long, only the fastest nodes are asked. Then all are asked again. */
+/** After a read of all nodes, reads go only to the fastest majority for this long. */
 const fastestForMs = 1000;
 /** If the fastest nodes take this much longer than before, all nodes are asked. */
 const lateMs = 50;
@@ -60,7 +61,7 @@ export class LeaseReader {
     this.#timers = timers;
   }
 
-  /** The result may have further resources. A resource that was asked for and is missing is free. */
+  /** The result may also have the leases that other callers asked for. A resource that is missing from it is free. */
   read(resources: Iterable<string>): Promise<LeasesRead> {
     const next = (this.#next ??= { resources: new Set(), ...Promise.withResolvers<LeasesRead>() });
     for (const resource of resources) next.resources.add(resource);
@@ -93,7 +94,7 @@ export class LeaseReader {
     return (await this.#ask({ resources: [], page })).leases;
   }
 
-  /** Like `list`, for users. It has pgquorum's own leases only if the prefix asks for them. */
+  /** Like `list`, for users. Leaves out pgquorum's own leases, unless the prefix begins with `ownPrefix`. */
   async listShown(page: NonNullable<Question['page']>): Promise<readonly Lease[]> {
     const leases = await this.list(page);
     if (page.prefix.startsWith(ownPrefix)) return leases;

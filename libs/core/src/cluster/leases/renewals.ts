@@ -1,10 +1,11 @@
 /**
- * Holds leases for clients that have no session of their own, as long as they renew them. Gateways use it. Pure.
+ * Holds leases for clients that have no lease session of their own, as long as the clients renew the leases. Gateways
+ * use this file. Pure.
  *
- * A client may renew at any gateway. A gateway that does not hold the lease yet adopts it, and the earlier one forgets
- * it. The TTL of a gateway's session is never longer than the TTL of a lease in it, so a lease also ends in time if the
- * gateway is frozen. There is one session for each of a few TTLs, so that a client with a short TTL does not make the
- * leases of all others fragile.
+ * A client may renew at any gateway. A gateway that does not hold the lease yet adopts it, and the previous gateway
+ * forgets it. The TTL of a gateway's session is never longer than the TTL of a lease in it, so a lease also ends in
+ * time if the gateway is frozen. There is one session for each of a few TTLs, so that a client with a short TTL does
+ * not make all other leases end when the gateway pauses briefly.
  */
 import { hasCode, PgquorumError } from '../../platform/errors/error.ts';
 import { Shares, type Claimant } from '../../platform/requests/shares.ts';
@@ -43,7 +44,7 @@ export class RenewedLeases {
   readonly #shares = new Shares();
   readonly #heldMax: number;
 
-  /** The default of `heldMax` is below a session's limit of claims, so that waiting callers fit in too. */
+  /** The default of `heldMax` is below `claimsMax` (session.ts), so that callers can still wait for a lease. */
   constructor(network: LeaseNetwork, heldMax = 18_000) {
     this.#network = network;
     this.#heldMax = heldMax;
@@ -75,12 +76,13 @@ export class RenewedLeases {
       return { kind: 'granted', lease: { resource, holder, epoch, since, ttlMs, waiting: [] } };
     };
     if (request === undefined) return acquire(options.waitMs);
-    // If the lease is free, no earlier try of this request holds it. That saves the read of a majority.
+    // If the lease is free, no earlier try of this request holds it. So try to acquire it at once, without first
+    // reading a majority to find such a try.
     const first = await this.#storeFor(ttlMs)
       .seemsFree(resource)
       .then((isFree) => (isFree ? acquire(0) : null))
       .catch((cause: unknown) => {
-        // A caller that waits for the lease also waits for the nodes.
+        // Unavailable nodes are no error yet if the caller is willing to wait: the steps below try again.
         if (options.waitMs === 0 || !hasCode(cause, 'replicas_unavailable')) throw cause;
         return null;
       });
@@ -125,7 +127,7 @@ export class RenewedLeases {
     await Promise.all([this.reader.close(), ...[...this.#stores.values()].map((store) => store.close())]);
   }
 
-  /** Releases the lease if this is not called again within the TTL. */
+  /** Starts the TTL of the lease anew. The lease is released unless `#keep` is called again within the TTL. */
   #keep(lease: WriterLease, ttlMs: number, caller: Claimant | undefined): void {
     const { resource, signal } = lease;
     if (signal.aborted) return;

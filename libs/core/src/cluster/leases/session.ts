@@ -1,12 +1,14 @@
 /**
- * The lease session of one process: its claims (requests for leases), and the commands that it sends to the log. Pure.
+ * The lease session of one process: its claims (requests for leases), and the commands that it sends to the Raft log.
+ * Pure.
  *
- * One loop does everything. Each round asks all nodes, which also keeps the locks (presence.ts). Steps that come while
- * a command is on its way go together in the next one. While nothing happens, a round reads one row, however many
- * leases the session holds or waits for: that row shows whether another session has changed one of them.
+ * One loop does everything. Each round asks all nodes, which also keeps the session's advisory locks alive
+ * (presence.ts). Steps that are queued while a command is undecided go together in the next command. While nothing
+ * happens, a round reads one row, however many leases the session holds or waits for: that row shows whether another
+ * session has changed one of them.
  *
- * A round waits for a majority. If the nodes are far away, that would show a decision up to a round trip late. So while
- * a command is on its way, each node is also asked between the rounds.
+ * A round waits for a majority. If the nodes are far away, rounds alone would notice a decision up to a round trip
+ * late. So while a command is undecided, each node is also asked between the rounds.
  *
  * Invariant: a claim is granted only when a majority of the nodes has the lease (reader.ts says why).
  */
@@ -50,7 +52,7 @@ interface Queued {
 interface Storing {
   readonly index: number;
   readonly done: () => void;
-  /** A new holder waits until this time for all nodes. Afterwards a majority is enough. */
+  /** Until this time, a grant waits for all nodes to store the lease. Afterwards a majority is enough. */
   readonly allUntilMs: number;
 }
 
@@ -67,15 +69,18 @@ const farMs = 30;
 const pollBackoff = { firstMs: 3, maxMs: 100, growth: 1.3 };
 /** How often a session that waits for a lease checks whether its holder is gone. */
 const judgeEveryMs = 200;
-/** A node checks fences against its own copy of the leases. So a new holder waits this long for the other nodes. */
+/**
+ * How long a new holder waits for all nodes to store its lease. A node checks the fencing token of a write against its
+ * own copy of the leases, so a lagging node does not know the new holder.
+ */
 const allWithinMs = 300;
-/** The decision travels to the farthest node, and its answer comes back. */
+/** Round trips that are added to `allWithinMs`: the decision must reach the farthest node, which must then answer. */
 const roundTripsToAll = 2;
 const goodbyeWithinMs = 1000;
 
 export class LeaseSession {
   readonly presence: Presence;
-  /** Resolves when the links are closed. */
+  /** Resolves when the session has ended and its connections are closed. */
   readonly closed: Promise<void>;
   readonly #timers: LeaseTimers;
   readonly #claims = new Map<number, OwnClaim>();
@@ -97,7 +102,7 @@ export class LeaseSession {
    */
   readonly #late = new Map<string, number>();
   #state: SessionState | null = null;
-  /** Another session has changed a claim, and it is not known yet which one. */
+  /** True if another session has changed a claim of this one. The next round reads all claims to find out which. */
   #isTouched = false;
   #index = 0;
   #tickets = 0;
@@ -132,7 +137,10 @@ export class LeaseSession {
     return claim;
   }
 
-  /** Ends a claim at once. Resolves when the nodes know that, or the session is over. */
+  /**
+   * Ends a claim at once. Resolves when a majority of the nodes has stored the end of the claim, or the session is
+   * over.
+   */
   async drop(claim: OwnClaim, why: string): Promise<void> {
     if (claim.ended.signal.aborted) return;
     this.#end(claim, new PgquorumError('lease_lost', why));
@@ -147,7 +155,7 @@ export class LeaseSession {
     await orAfter(this.#timers, Infinity, stored, this.presence.over);
   }
 
-  /** Proposes the end of all sessions that are gone, and returns their ids. Callers share one check. */
+  /** Proposes the end of all sessions that are gone, and returns their ids. Concurrent callers share one check. */
   endGone(): Promise<readonly string[]> {
     this.#judging ??= this.#judge().finally(() => (this.#judging = null));
     return this.#judging;
@@ -271,7 +279,7 @@ export class LeaseSession {
     const ask = async (name: string): Promise<void> => {
       const count = (more: number): unknown =>
         this.#unanswered.set(name, (this.#unanswered.get(name) ?? 0) + more);
-      // Limit the unanswered reads of a node that hangs, so that its link can still take the reads of the rounds.
+      // Limit the unanswered reads of a node that hangs, so that they do not crowd out the reads of the regular rounds.
       if ((this.#unanswered.get(name) ?? 0) > between.perRoundTrip) return;
       count(1);
       const patience = { withinMs: Infinity, isEnough: () => false, only: [name] };
@@ -288,7 +296,7 @@ export class LeaseSession {
     }
   }
 
-  /** The report has the leases of `resources`. With `hasAll`, these are the resources of all claims. */
+  /** Processes a report that has the leases of `resources`. `hasAll`: `resources` covers all claims of this session. */
   #take(report: Report, resources: ReadonlySet<string>, hasAll: boolean): void {
     if (report.index < this.#index) return;
     this.#index = report.index;
@@ -322,7 +330,7 @@ export class LeaseSession {
     }
   }
 
-  /** Compares the claims for these resources with their leases. */
+  /** Grants or ends this session's claims for these resources, according to the leases in the report. */
   #follow(report: Report, resources: ReadonlySet<string>): void {
     if (resources.size === 0) return;
     const leases = new Map(report.leases.map((lease) => [lease.resource, lease]));

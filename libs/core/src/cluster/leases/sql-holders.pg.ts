@@ -1,5 +1,5 @@
 /**
- * The loop `sql-leases` of a replicator. It holds leases for the SQL sessions of its node, as long as each of them
+ * The loop `sql-leases` of a replicator. It holds leases for the SQL sessions of its node, as long as each SQL session
  * holds the advisory lock of its request (migrations/000013_sql_leases.sql).
  */
 import type pg from 'pg';
@@ -86,8 +86,8 @@ class SqlHolders {
     for (const request of rows) {
       const { id, state, isWanted } = request;
       const served = this.#served.get(id);
-      // A request in state `taken` belonged to an earlier process, and starts again. Any lease for it ended with that
-      // process.
+      // A request in state `taken` that is not in `#served` was taken by an earlier replicator process. Serve it again,
+      // because any lease for it ended with that process.
       if (isWanted && served === undefined && (state === 'new' || state === 'taken')) {
         const giveUp = new AbortController();
         this.#served.set(id, { giveUp, lease: this.#watched(this.#serve(request, giveUp.signal)) });

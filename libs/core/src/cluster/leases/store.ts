@@ -3,7 +3,7 @@
  *
  * Calls return their outcome as a value: granted, held, lost, fenced. Only refusals and an unavailable cluster are
  * errors. The store opens its session when it needs one, and a new one after the last one was lost.
- * docs/guides/leases.md describes it for users.
+ * docs/guides/leases.md describes leases for users.
  */
 import { hasCode, PgquorumError } from '../../platform/errors/error.ts';
 import { invalid } from '../../platform/requests/fields.ts';
@@ -54,7 +54,9 @@ export const lost = (lease: Lease | null): Lost => ({ kind: 'lost', by: lease &&
 const held = (lease: Lease): Held => ({ kind: 'held', by: leaseInfo(lease) });
 
 const decidedWithinMs = 10_000;
-/** Enough for a cluster that starts at the same time as its workers. */
+/**
+ * How long `acquire` waits for nodes that have never answered. The cluster may be starting together with the caller.
+ */
 const firstAnswerWithinMs = 30_000;
 const pollEveryMs = 100;
 const idleMs = 10_000;
@@ -94,8 +96,8 @@ export class LeaseStore implements AsyncDisposable {
   }
 
   /**
-   * Waits in the queue for the lease. Returns `held` when `waitMs` is over. Throws the reason of the signal if that
-   * aborts.
+   * Waits in the queue for the lease. Returns `held` if another holder still has it after `waitMs`. If `signal` aborts,
+   * throws its reason.
    */
   async acquire(resource: string, options: AcquireOptions = {}): Promise<Granted | Held> {
     const { holder = this.#options.holder, waitMs = Infinity, signal } = options;
@@ -113,8 +115,8 @@ export class LeaseStore implements AsyncDisposable {
         if (outcome !== null) return outcome;
         if (timers.now() > untilMs + decidedWithinMs) throw undecided();
       } catch (cause) {
-        // A caller that waits for a lease also waits for the nodes. But if they have never answered, it gives up
-        // sooner, because a setting may be wrong.
+        // While the nodes are unavailable, retry until `waitMs` is over. Give up sooner if no claim has reached the
+        // Raft log yet, because a setting may be wrong.
         const patientUntilMs = acquiring.wasInLine
           ? untilMs
           : Math.min(untilMs, beganMs + firstAnswerWithinMs);
@@ -193,7 +195,7 @@ export class LeaseStore implements AsyncDisposable {
     });
   }
 
-  /** Keeps a lease alive that another process has acquired. Its holder and epoch stay. */
+  /** Takes over a lease that another process has acquired, and keeps it alive. Its holder and epoch do not change. */
   adopt(resource: string, epoch: string): Promise<Granted | Lost> {
     return this.#changing(resource, epoch, async ({ session, reader }, lease) => {
       const claim = session.claim({ kind: 'adopt', resource, epoch: lease.epoch });
@@ -201,7 +203,7 @@ export class LeaseStore implements AsyncDisposable {
       if (granted != null) return this.#granted(session, claim, granted);
       void session.drop(claim, 'the cluster did not decide in time');
       const now = granted === null && session.presence.isAlive() ? await reader.get(resource) : lease;
-      // Another process may have adopted it at the same time.
+      // The lease is not lost if its epoch is unchanged: another process may have adopted it at the same time.
       if (now?.epoch === lease.epoch) throw undecided();
       return lost(now);
     });
@@ -216,7 +218,7 @@ export class LeaseStore implements AsyncDisposable {
   async close(): Promise<void> {
     this.#isClosed = true;
     this.#cancelIdle?.();
-    await this.#opening?.catch(() => undefined); // its callers get the error
+    await this.#opening?.catch(() => undefined); // the calls that wait for the session get the error
     await Promise.all([...this.#sessions].map((session) => session.close()));
   }
 
@@ -341,7 +343,7 @@ export class LeaseStore implements AsyncDisposable {
     return (this.#open = { session, reader: new LeaseReader(presence.links, timers) });
   }
 
-  /** A store without leases keeps no connections. */
+  /** Closes the session after `idleMs` without calls and claims, so that an unused store keeps no connections. */
   #closeWhenIdle(): void {
     this.#cancelIdle?.();
     const session = this.#open?.session;
@@ -394,8 +396,8 @@ export class WriterLease implements AsyncDisposable {
   }
 
   /**
-   * Whether this process believes that it holds the lease. The cluster is not asked, so only a fence makes a write
-   * safe.
+   * Whether this process believes that it holds the lease. The cluster is not asked, so the answer may be wrong. A
+   * write is safe only if it sends `epoch` as its fencing token.
    */
   get isHeld(): boolean {
     return this.#holding.isHeld();
@@ -406,7 +408,7 @@ export class WriterLease implements AsyncDisposable {
     return this.#holding.remainingMs();
   }
 
-  /** False if another claim has adopted the lease, or has it under another epoch. */
+  /** Whether the given lease is still held through this object's claim. False after an adoption or a new grant. */
   keeps({ session, ticket }: Lease): boolean {
     return session === this.#lease.session && ticket === this.#lease.ticket;
   }
@@ -422,7 +424,7 @@ export class WriterLease implements AsyncDisposable {
     return outcome;
   }
 
-  /** Never rejects. If the cluster cannot decide now, the lease ends as soon as it can. */
+  /** Never rejects. If the cluster cannot decide now, the lease ends as soon as the cluster can decide again. */
   release(): Promise<void> {
     return this.#holding.release();
   }

@@ -1,9 +1,9 @@
 /**
  * A replicator has a connection to each peer for Raft, which only carries heartbeats while nothing is decided. The
- * status queries to an idle node borrow it, so that the node needs no second connection (node.pg.ts).
+ * status queries to an idle node borrow this connection, so that the node needs no second connection (node.pg.ts).
  *
- * Invariant: a borrowed statement delays Raft by at most `limitMs`. The server cancels it then, and its commit waits
- * for neither the disk nor a standby. After a failure the connection is not borrowed for a while.
+ * Invariant: a borrowed statement delays Raft by at most `limitMs`. The server cancels the statement after that time,
+ * and its commit waits for neither the disk nor a standby. After a failure the connection is not borrowed for a while.
  */
 import type pg from 'pg';
 import { PgquorumError } from '../../platform/errors/error.ts';
@@ -49,8 +49,8 @@ export class BorrowedSession {
       return await Promise.race([this.#check(lent).then(work), over.promise]);
     } catch (cause) {
       this.#avoidedUntilMs = monotonicMs() + avoidedMs;
-      // Do not retry on a status connection after these errors. A second timeout would delay the detection of a dead
-      // node.
+      // Do not retry on the node's own status connection after a timeout or a connection error. A second timeout would
+      // delay the detection of a dead node.
       if (cause === silence || isConnectionError(cause)) throw cause;
     } finally {
       clearTimer(timer);
@@ -84,7 +84,7 @@ function limited({ client, limitMs }: LentConnection): Querying {
   const query = (statement: string | pg.QueryConfig, values?: unknown[]) =>
     inOneAnswer(client, () => {
       runPrepared(client, limits).catch(() => undefined); // the statement after it fails too
-      // Without parameters, the driver would send a text as a transaction of its own.
+      // Without parameters, the driver would send the statement as a transaction of its own, without `limits`.
       const config = typeof statement === 'string' ? { text: statement, queryMode: 'extended' } : statement;
       return client.query(config, values);
     });

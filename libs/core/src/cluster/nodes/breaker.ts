@@ -13,7 +13,7 @@
 export const breakerStates = ['closed', 'stalled', 'suspect', 'open', 'half-open'] as const;
 export type BreakerState = (typeof breakerStates)[number];
 
-/** Two answers in a row that take longer than this count as a failure. */
+/** If two probes in a row take longer than this, the node counts as failed. */
 export const slowAnswerMs = 1000;
 const slowMax = 2;
 /** If a node fails within this time after its return, it must answer twice as many probes the next time. */

@@ -5,7 +5,7 @@ const start = 1_000_000;
 
 /**
  * Three nodes whose clocks are hours apart. `nowMs` and `applied` count from the start, by the clock of the node that
- * they are about. Each writes one byte of WAL a ms.
+ * they describe. Each node writes one byte of WAL per ms.
  */
 class Scene {
   readonly catchingUp = new CatchingUp();
@@ -17,7 +17,7 @@ class Scene {
     return start + this.#zero[node]! + ms;
   }
 
-  /** By so much from now on. */
+  /** Shifts the clock of the node by `ms`. */
   setClock(node: number, ms: number): void {
     this.#zero[node]! += ms;
   }
@@ -81,7 +81,7 @@ test('one that comes back is behind until it has what was committed after its re
   scene.answered(2, 31_000, { 1: 5000, 3: 5000 }, { wasAway: true });
   scene.down.delete(2);
   expect(scene.behind).toEqual([2]);
-  // The others have not told their time since.
+  // Node 2 still counts as behind, because the other nodes have not reported their positions since its return.
   scene.answered(2, 31_500, { 1: 31_400, 3: 31_400 });
   expect(scene.behind).toEqual([2]);
   scene.answered(1, 31_600, { 2: 5000, 3: 31_000 });
@@ -161,7 +161,7 @@ test('without forwarding nobody is behind for having been away, and a silent nod
   scene.answered(1, 1100, { 2: 900, 3: 900 }, silent);
   scene.answered(3, 1100, { 1: 900, 2: 900 });
   expect(scene.behind).toEqual([2]);
-  // Of the first it has what the third has.
+  // Node 2 has applied as much of the log of node 1 as node 3 has. That is enough.
   scene.answered(2, 2000, { 1: 900, 3: 1900 }, silent);
   expect(scene.behind).toEqual([]);
   scene.answered(2, 3000, { 1: 900, 3: 1900 }, { ...silent, wasAway: true });

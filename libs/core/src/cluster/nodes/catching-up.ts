@@ -1,7 +1,8 @@
 /**
  * Finds the nodes that still lack writes which other nodes accepted while they were away. A node that comes back
- * answers at once, but it does not have those writes until it has applied the logs of the other nodes up to its return.
- * A read there returns old data, and a write there is merged into an old row. So such nodes are asked last. Pure.
+ * answers at once, but it does not have those writes until it has applied the change logs of the other nodes up to its
+ * return. A read there returns old data, and a write there is merged into an old row. So such nodes are asked last.
+ * Pure.
  *
  * A node has caught up when it has applied everything that was committed before its return, from every peer that
  * sends its changes. This is decided by positions in the WAL of the origins, not by times: a clock that was ahead and
@@ -13,19 +14,19 @@
 export interface Followed {
   readonly number: number;
   readonly nowMs: number;
-  /** The current position of its own WAL, and the position `graceMs` ago. */
+  /** The current LSN of the node's own WAL. `before` is its LSN `graceMs` ago. */
   readonly position: number;
   readonly before: number;
   /** The start time of its server. */
   readonly started: string;
   /**
-   * True if no resync is running or needed, no new collection is being copied, and the database was confirmed, since
-   * the last start of its server, as the one that its peers remember.
+   * True if no resync is running or needed, no new collection is being copied, and the peers have confirmed since the
+   * last start of its server that the node still has the same database.
    */
   readonly whole: boolean;
-  /** Its replicator writes heartbeats, which are sent through its change log. */
+  /** True if the node's replicator has written a heartbeat lately. Only then does the node count as sending changes. */
   readonly beats: boolean;
-  /** Number of an origin -> what its edge has applied. */
+  /** Node number of an origin -> how far this node has applied the changes of that origin. */
   readonly applied: Readonly<Record<string, Applied>>;
 }
 
@@ -44,13 +45,16 @@ export const graceMs = 5000;
 
 interface Known {
   readonly last: Followed;
-  /** Name of an origin -> the position that must be applied. Null until the origin has reported its position. */
+  /**
+   * Name of an origin -> the LSN of that origin up to which the node must apply to have caught up. Null until the
+   * origin has reported its position.
+   */
   readonly needs: Map<string, number | null>;
   /** When the node came back, by its own clock. */
   readonly backMs: number;
 }
 
-/** How long to wait for changes that no node can send any more. Verification copies them later. */
+/** How long a node counts as behind for lacking changes of an origin that is down. Anti-entropy copies them later. */
 const awayMaxMs = 600_000;
 
 const nothing: Applied = { position: -Infinity, ms: null };

@@ -1,6 +1,6 @@
 /**
  * Finds out how far the clocks of the nodes are apart, from the probes of `Nodes`. Writes the result to each node that
- * this process serves. Gateways read it there.
+ * this process serves. Gateways read the result from those nodes.
  */
 import { every, type Schedule } from '../../platform/loops.ts';
 import { monotonicMs } from '../../platform/runtime.ts';
@@ -36,7 +36,7 @@ export async function watchClocks(options: ClockWatchOptions, schedule: Schedule
   });
 }
 
-/** Number of a node -> [offset, round trip]. */
+/** Node number -> [offset of its clock, round trip], both in ms. */
 type Findings = ReadonlyMap<string, readonly [number, number]>;
 
 const hasChanged = (found: Findings, before: Findings): boolean =>

@@ -3,8 +3,8 @@ import { clearTimer, setTimer, type Timer } from '../../platform/runtime.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
 
 /**
- * One attempt of a read. When the signal of the deadline aborts, it must end soon, and also end its statements on the
- * servers.
+ * One attempt of a read. When the signal of the deadline aborts, the attempt must end soon, and also end its statements
+ * on the servers.
  */
 export type Attempt<T> = (deadline: Deadline) => Promise<T>;
 
@@ -13,8 +13,8 @@ export interface TwoAttempts<T> {
   readonly first: Attempt<T>;
   readonly lateAfterMs: number;
   /**
-   * Called when the first attempt is late. Returns null if there is no other node at the moment. Then it is called
-   * again after the same time.
+   * Called when the first attempt is late. Returns null if there is no other node at the moment. The function is then
+   * called again after another `lateAfterMs`.
    */
   readonly second: () => Attempt<T> | null;
 }
@@ -34,7 +34,7 @@ export interface SecondRead {
 export type OnSecondRead = (read: SecondRead) => void;
 
 /**
- * How long the slower attempt may take to end normally. Cutting it off costs its connection, and new connections are
+ * How long the slower attempt may take to end normally. Cutting it off closes its connection, and new connections are
  * expensive under load.
  */
 const graceMs = 500;

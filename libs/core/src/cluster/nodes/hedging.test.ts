@@ -5,7 +5,7 @@ test('late is what takes longer than nearly all others did, and never a moment',
   const hedging = new Hedging();
   expect(hedging.begin('a')).toBe(100);
   for (let ms = 1; ms <= 100; ms += 1) hedging.answered('a', ms);
-  // The last 64 count: 37 to 100.
+  // Only the last 64 answers count, which took 37 to 100 ms.
   expect(hedging.begin('a')).toBe(97);
   expect(hedging.begin('b')).toBe(100);
   for (let times = 0; times < 64; times += 1) hedging.answered('a', 2);

@@ -13,8 +13,8 @@ const unknownMs = 100;
 /** The shortest delay before a second read. Below this, a second read would cost more than waiting. */
 const delayMinMs = 25;
 /**
- * The budget for second reads. Each first read adds `share` to it, up to `savedMax`. The savings are for the moment
- * when a node stops.
+ * The budget for second reads. Each first read adds `share` to it, up to `savedMax`. Each second read takes 1. The
+ * saved budget allows a burst of second reads when a node stops answering.
  */
 const share = 0.1;
 const savedMax = 20;
@@ -45,7 +45,7 @@ export class Hedging {
     if (known.push(ms) > samplesMax) known.shift();
   }
 
-  /** Returns false if too many second reads were sent lately. */
+  /** Takes one second read from the budget. Returns false if too many were sent lately. */
   take(): boolean {
     if (this.#saved < 1) return false;
     this.#saved -= 1;

@@ -3,11 +3,12 @@
  * connection or a probe fails, and again after probes succeed (breaker.ts). While it is down, only probes ask it.
  * Probes use their own connections, so that a busy pool does not look like a dead node.
  *
- * Bytes to a far node cost money, and a new connection to it takes six round trips. So while nothing happens in the
- * process and the cluster (nodes.pg.ts), a far node counts as idle and is probed less often. And while no request uses
- * its pool, the probes go through that pool. This keeps one connection ready for the next request, and needs no second
- * one. A replicator has no requests, so its near nodes are idle too. It probes an idle far node on the connection of
- * Raft (borrowed-session.pg.ts), and does not probe an idle node that is not a peer.
+ * Traffic to a far node (one with a long round trip) costs money, and a new connection to it takes six round trips. So
+ * while nothing happens in the process and the cluster (nodes.pg.ts), a far node counts as idle and is probed less
+ * often. And while no request uses its pool, the probes go through that pool. This keeps one connection ready for the
+ * next request, and the probes need no connection of their own. A replicator has no requests, so its near nodes are
+ * idle too. It probes an idle far node on its Raft connection (borrowed-session.pg.ts), and does not probe an idle node
+ * that is not a peer.
  */
 import type pg from 'pg';
 import type { ChangedTable } from '../../collections/changed-table.ts';
@@ -61,8 +62,8 @@ const probeIdleMs = 4000;
 /** A node is idle after this time without a request, a failed probe, or a change that a probe shows. */
 export const idleAfterMs = { far: 5000, near: 15_000 };
 /**
- * A node is far if at least `probes` probes were answered, and even the quickest took `ms`. A busy near node has some
- * quick answers.
+ * A node is far if at least `probes` probes were answered, and even the quickest took at least `ms`. Only the quickest
+ * counts, so that a busy near node does not look far.
  */
 const far = { ms: 20, probes: 5 };
 /** A pool counts as unused after this time without a request. */
@@ -87,7 +88,7 @@ const lateMs = 1000;
 /** How long a disk counts as full after a statement has failed because of it. Smaller writes may still succeed. */
 const diskFullForMs = 30_000;
 
-/** `joining` is null while it is unknown. The node may still be empty, or it may hold data that others rely on. */
+/** `joining` is null until the node has answered a probe. Until then it may be empty, or hold data that others need. */
 export type KnownNode = Omit<ClusterNode, 'joining'> & { readonly joining: boolean | null };
 
 export interface TimedSample extends ClockSample {
@@ -99,7 +100,7 @@ export interface NodeOptions {
   readonly poolMax: number;
   /**
    * How many of the `poolMax` connections may be used at once for work other than requests (connection-budget.pg.ts).
-   * With 0, that work is not counted.
+   * With 0, the connections of that work do not count towards `poolMax`.
    */
   readonly othersMax?: number;
   /** The name of the application that the servers see. */
@@ -117,7 +118,7 @@ export interface NodeOptions {
   readonly isUnwatched?: () => boolean;
   /** Called for each request, and if a probe fails or finds a change. */
   readonly onActivity?: () => void;
-  /** `wasAway`: before this, the node did not answer or could not write. */
+  /** Called for each answer to a probe. `wasAway`: before this probe, the node did not answer or could not write. */
   readonly onAnswer: (
     node: Node,
     answer: ProbeAnswer,
@@ -138,7 +139,7 @@ export class Node implements RoutedNode, StatusSession {
   readonly address: NodeAddress & Server;
   readonly pool: pg.Pool;
   readonly connections: ConnectionBudget;
-  /** A few connections for probes and status only, so that these never wait for other work. */
+  /** A few connections for probes and status only, so that their queries never wait for other work. */
   readonly statusPool: pg.Pool;
   readonly commits: StalledCommits;
   readonly locks: TableLocks;
@@ -165,14 +166,14 @@ export class Node implements RoutedNode, StatusSession {
   readonly #options: NodeOptions;
   readonly #borrowed: BorrowedSession;
   readonly #probes: Probe;
-  /** The probes that were answered since the last one that failed, and the time of the quickest. */
+  /** How many probes were answered since the last failed one, and the duration of the quickest. */
   #answered = { count: 0, leastMs: Infinity };
   #requestedAtMs = -Infinity;
   #changedAtMs = Infinity;
   /** True while a probe uses a connection of the request pool. */
   #isLent = false;
   #hasLoan = false;
-  /** Resolves when the last statement for status has ended. */
+  /** Resolves when the most recent status query has ended. The next one waits for it (`useStatus`). */
   #turn: Promise<unknown> = Promise.resolve();
 
   constructor(node: KnownNode, options: NodeOptions) {
@@ -198,7 +199,8 @@ export class Node implements RoutedNode, StatusSession {
       max: statusConnections,
       patience: 'brief',
       answerWithinMs: probeTimeoutMs,
-      // A gateway is asked for its status at intervals. Other processes need a second connection only by chance.
+      // A gateway is asked for its status at intervals, so it keeps these connections longer. Other processes rarely
+      // need a second status connection, and close it soon.
       ...(options.staysReady === true ? {} : { idleMs: probeIdleMs + 2 * probeUpMs }),
     });
     // Probe an idle node at once when a pool loses its last connection. The server may have stopped, or the pool has
@@ -242,7 +244,7 @@ export class Node implements RoutedNode, StatusSession {
     return this.#problem;
   }
 
-  /** When this process lost the node, in ms since 1970. Undefined while the node is up. */
+  /** When this process found the node to be down, in ms since 1970. Undefined while the node is up. */
   get lostAtMs(): number | undefined {
     return this.isUp || this.#lostAtMs < 0 ? undefined : toWallClockMs(this.#lostAtMs);
   }
@@ -316,8 +318,8 @@ export class Node implements RoutedNode, StatusSession {
   }
 
   /**
-   * True if the node was marked as down only a moment ago, or may be up again. One lost or silent connection, even that
-   * of a probe, says little about the node.
+   * True if the node was marked as down only a moment ago, or may be up again. One lost or silent connection does not
+   * prove that the node is down, even if it is the connection of a probe.
    */
   get isInDoubt(): boolean {
     const { state } = this.#breaker;
@@ -337,7 +339,7 @@ export class Node implements RoutedNode, StatusSession {
     return monotonicMs() < this.#lateUntilMs;
   }
 
-  /** For a moment, reads that any node can answer go to other nodes first. */
+  /** Marks the node as late for `lateMs`. Meanwhile, reads that any node can answer go to other nodes first. */
   noticeLate(): void {
     this.#lateUntilMs = monotonicMs() + lateMs;
   }
@@ -352,8 +354,8 @@ export class Node implements RoutedNode, StatusSession {
   }
 
   /**
-   * True while the node joins or leaves. A joining node would answer without an error, but its data is incomplete. A
-   * leaving node must hand over its data, and writes that go to other nodes need no handover.
+   * True while the node joins or leaves, so that requests avoid it. A joining node would answer without an error, but
+   * its data is incomplete. A leaving node must hand over its data, and writes that go to other nodes need no handover.
    */
   get isAside(): boolean {
     return this.#joining !== false || this.#leaving;
@@ -368,7 +370,8 @@ export class Node implements RoutedNode, StatusSession {
   }
 
   /**
-   * Runs `work` on a connection to this node. If it throws an error for which isNodeFailure is true, ask another node.
+   * Runs `work` on a connection to this node. After an error for which `isNodeFailure` is true, the caller should ask
+   * another node.
    */
   async run<T>(
     deadline: Deadline,
@@ -412,7 +415,10 @@ export class Node implements RoutedNode, StatusSession {
     }
   }
 
-  /** Waits until the caller may ask the pool for a connection. The pool itself serves in the order of arrival. */
+  /**
+   * Waits in the admission queue until the caller may ask the pool for a connection. The queue limits each caller's
+   * share, whereas the pool serves in the order of arrival.
+   */
   async #enter(deadline: Deadline, onLost: (cut: () => void) => () => void): Promise<Leave> {
     const leave = this.#callers.enterNow(deadline.caller);
     if (leave !== null) return leave;
@@ -432,11 +438,12 @@ export class Node implements RoutedNode, StatusSession {
 
   /**
    * Lends an open connection to a far node, for work that would otherwise open its own. Returns null if none is free.
-   * The connection is cut when the node is found to be down. There is one loan at a time, because such work may wait
-   * for locks.
+   * The connection is cut when the node is found to be down. There is one loan at a time, because the borrower may keep
+   * the connection for long while it waits for locks.
    */
   async lend(): Promise<Loan | null> {
-    // With an empty pool, this call must not count as a request. That would keep the probe from opening a connection.
+    // With an empty pool, this call must not count as a request. Probes open a connection in the pool only while no
+    // request uses the pool.
     if (!this.isFar || this.pool.totalCount === 0) return null;
     this.#requestedAtMs = monotonicMs();
     if (this.#isLent) await this.isProbed(2 * this.#roundTripMs);
@@ -537,8 +544,8 @@ export class Node implements RoutedNode, StatusSession {
   async probeWith(update: Prepared): Promise<boolean> {
     const probed = await this.useStatus((client) => this.#probes.ask(client, this.isIdle, update));
     this.#accept(probed);
-    // Wait a full probe interval. A probe at the usual aligned time could come just before the next update, and be
-    // wasted.
+    // Wait a full probe interval. A probe at the usual aligned time could come just before the next update, which
+    // brings a probe of its own.
     this.#askIn(this.#pauseMs);
     return probed.hasUpdated;
   }
@@ -600,7 +607,7 @@ export class Node implements RoutedNode, StatusSession {
     return this.#options.staysReady === true && this.isUp && this.isFar && isUnused;
   }
 
-  /** Runs a probe on a connection for requests. These have no time limit of their own, so this sets one. */
+  /** Runs a probe on a connection of the request pool. Those connections have no timeout, so a timer enforces one. */
   async #lend<T>(work: (client: Querying) => Promise<T>): Promise<T> {
     let timer: Timer | undefined;
     this.#isLent = true;
@@ -621,7 +628,7 @@ export class Node implements RoutedNode, StatusSession {
       this.#accept(await use((client) => this.#probes.ask(client, this.isIdle)));
     } catch (cause) {
       this.#problem = connectionProblem(cause);
-      // The address may lead to another region after a failover.
+      // Forget the measured round trip, because the address may lead to another region after a failover.
       this.#answered = { count: 0, leastMs: Infinity };
       this.#options.onActivity?.();
       // The error "too many connections" shows that the server is running.
@@ -648,7 +655,8 @@ export class Node implements RoutedNode, StatusSession {
     this.#unwritable = answer.unwritable;
     if (was === null && this.unwritable !== null) this.#lostAtMs = monotonicMs();
     if (was === 'disk_full' && answer.unwritable === null) this.#diskFull.untilMs = 0;
-    // Report the answer before the node counts as up. By then it must be known what the node has missed.
+    // Report the answer before the node counts as up, so that routing knows what the node has missed before it sends
+    // requests there.
     if (!this.#closed)
       this.#options.onAnswer(this, answer, {
         wasAway: this.#breaker.rejectsRequests || was !== null,
@@ -669,7 +677,7 @@ export class Node implements RoutedNode, StatusSession {
     for (const cut of this.#inflight) cut();
   }
 
-  /** Waits for work that is still running. */
+  /** Stops the probes and closes the pools. Waits for work that is still running. */
   async close(): Promise<void> {
     if (this.#closed) return;
     this.#closed = true;
@@ -698,8 +706,9 @@ const callersOf = (node: { readonly pool: pg.Pool; readonly connectionWaitMs: nu
 type Use = StatusSession['useStatus'];
 
 /**
- * After an error the connection is closed, except after a timeout if the server still answers on it. The first
- * statement on a new connection is far slower, so reconnecting after each timeout would keep a busy server busy.
+ * Runs `work` on a connection of the pool. An error closes the connection, unless it is a timeout and the server still
+ * answers on that connection. The first statement on a new connection is far slower, so reconnecting after each timeout
+ * would keep a busy server busy.
  */
 async function borrow<T>(pool: pg.Pool, work: (client: pg.PoolClient) => Promise<T>): Promise<T> {
   const client = await pool.connect();

@@ -1,6 +1,6 @@
 /**
  * The nodes as a process uses them. Each probe also reads the nodes of the topology. So new nodes are used and removed
- * nodes are closed without a restart. Work that a removed node had begun continues on another node.
+ * nodes are closed without a restart. Work that was running on a removed node continues on another node.
  */
 import { tableChanged } from '../../collections/changed-table.ts';
 import type { FoundNode } from '../../model/node-numbers.ts';
@@ -33,7 +33,7 @@ export interface NodesOptions {
   readonly poolMax: number;
   /**
    * How many of the `poolMax` connections may be used at once for work other than requests (connection-budget.pg.ts).
-   * With 0, that work is not counted.
+   * With 0, the connections of that work do not count towards `poolMax`.
    */
   readonly othersMax?: number;
   readonly zone?: string | undefined;
@@ -48,7 +48,7 @@ export interface NodesOptions {
   readonly onlyWatches?: boolean;
   /** Whether the process must keep probing this node while the node is idle. Default: true. */
   readonly watches?: (name: string, topology: NodeTopology) => boolean;
-  /** Listed nodes that could not join yet. */
+  /** Nodes that are listed in the settings, but could not join yet. */
   readonly waiting?: readonly WaitingNode[];
   /** The topology from which the caller has taken the nodes. */
   readonly topology?: NodeTopology;
@@ -64,16 +64,16 @@ export class Nodes implements RoutedNodes<Node> {
   readonly #options: NodesOptions;
   /** Node -> the answer to its last probe. */
   readonly #answers = new Map<string, ProbeAnswer>();
-  /** The topology of the last change of `all` or `witnesses`. Older ones must not undo that change. */
+  /** The topology that last changed `all` or `witnesses`. An older topology from a probe must not undo that change. */
   #followed: NodeTopology;
   #topology: NodeTopology;
   readonly #catchingUp = new CatchingUp((a, b) => edgeBetween(this.#topology, a, b) !== undefined);
   readonly #revisions = new Revisions();
-  /** Node -> its last return, and the highest reconciled index of any node at that time. */
+  /** Node -> when it last came back, and the highest topology index that any node was reconciled with at that time. */
   readonly #returns = new Map<string, { readonly since: string; readonly reconciled: number }>();
   readonly #listeners = new Set<() => void>();
   readonly #closing = new Set<Promise<void>>();
-  /** Listed nodes that could not join yet, and why. They are used as soon as the topology has them. */
+  /** Nodes in the settings that could not join yet, and why. They are used as soon as the topology has them. */
   waiting: readonly WaitingNode[];
   #rotation = 0;
   #clusterVersion = 0;
@@ -109,7 +109,8 @@ export class Nodes implements RoutedNodes<Node> {
           );
         this.#noteVersion(answer.clusterVersion);
         if (hasPositions || wasAway) this.#catchingUp.answered(from.name, answer, wasAway);
-        // Idle nodes send no positions. But the positions of all nodes are needed to see that a node has caught up.
+        // Idle nodes send no LSNs. So end the idle state while a node is behind: the LSNs of all nodes are needed to
+        // see that it has caught up.
         else if (this.#all.some((one) => one.isUp && this.isBehind(one))) this.#noteActivity();
         this.#revisions.answered(from.name, answer.revisions, {
           askedAtMs,
@@ -130,7 +131,7 @@ export class Nodes implements RoutedNodes<Node> {
     throw cause;
   }
 
-  /** The highest version that a probe has read. 0 before the first answer. */
+  /** The highest cluster version that a probe has read. 0 before the first answer. */
   get clusterVersion(): number {
     return this.#clusterVersion;
   }
@@ -163,7 +164,8 @@ export class Nodes implements RoutedNodes<Node> {
 
   /**
    * Throws `table_changed` if the table of the collection was replaced or dropped on a live node. Then writes are
-   * refused for all keys, on whichever node they would begin, because it is not decided yet whose rows count.
+   * refused for all keys, on whichever node they would begin, because the operator has not decided yet which node's
+   * rows to keep.
    */
   checkTables(collection: string): void {
     for (const node of this.live) {
@@ -198,8 +200,8 @@ export class Nodes implements RoutedNodes<Node> {
     const before = witnesses();
     const topology = newestOf([this.#followed, ...answers.map((answer) => answer.topology)]);
     this.#topology = topology;
-    // A new node is not used until some node accepts its number. Before that, its database may not be set up, and all
-    // nodes would refuse a write that counts on it.
+    // A new node is not used until some node accepts its node number. Before that, its database may not be set up, and
+    // all nodes would refuse a write that counts on the new node.
     const highest = Math.max(...answers.map(({ highestNumber }) => highestNumber));
     const listed = [...this.#all, ...this.waiting.filter(({ name }) => !this.#byName.has(name))];
     const fresh = nodeAddresses(
@@ -257,7 +259,7 @@ export class Nodes implements RoutedNodes<Node> {
     this.#revisions.changeEnded(collection);
   }
 
-  /** Returns the name for a number. A node keeps its name when it changes its number. */
+  /** Returns the name of the node with this node number. A node keeps its name when it changes its number. */
   nameOf(number: number): string {
     const node = this.#all.find((one) => one.number === number || one.spare === number);
     return (node ?? nodeNumbered(this.#topology, number))?.name ?? String(number);
@@ -268,12 +270,12 @@ export class Nodes implements RoutedNodes<Node> {
     return this.#revisions.knows(name);
   }
 
-  /** The node lacks the last change of the collection, so it must get no requests for it. */
+  /** Whether the node lacks the last revision of the collection. It must then get no requests for that collection. */
   lacks(node: Node, collection: string): boolean {
     return this.#revisions.lacks(node.name, collection);
   }
 
-  /** Whether another node had a newer topology when they were last asked. */
+  /** Whether the last probes showed an older topology on this node than on another node. */
   missesDecisions(name: string): boolean {
     return (this.#answers.get(name)?.topology.index ?? Infinity) < this.#topology.index;
   }
@@ -289,8 +291,8 @@ export class Nodes implements RoutedNodes<Node> {
   }
 
   /**
-   * Whether a node that has returned has caught up with the changes and the topology that the others had at the first
-   * call for this return. `since` identifies the return.
+   * Whether a node that has returned has caught up with the changes and the topology of the other nodes. `since`
+   * identifies the return. The first call with a new `since` records how far the others are, and returns false.
    */
   hasCaughtUp(name: string, since: string): boolean {
     const own = this.#answers.get(name)?.reconciled;
@@ -331,7 +333,7 @@ export class Nodes implements RoutedNodes<Node> {
     );
   }
 
-  /** Returns the first of these nodes that can write, even if it is behind. So all processes choose the same node. */
+  /** Returns the first of these nodes that can write, even if it is behind, so that all processes choose the same. */
   firstUp(names: readonly string[]): Node | undefined {
     const up = names.flatMap((name) => this.byName(name) ?? []).filter((node) => node.isUp && !node.isAside);
     return up.find((node) => node.takesWrites) ?? up[0];

@@ -43,22 +43,22 @@ export const nodeStateSql = `'number', n.number, 'started', pg_postmaster_start_
 export interface ProbeAnswer extends NodeState, Followed {
   /** Collections whose table was dropped, renamed or replaced on this node. Missing if the probe does not ask. */
   readonly changedTables?: readonly ChangedTable[];
-  /** The node was declared lost, and was told so when it came back. Its own topology does not show that. */
+  /** The node was declared lost, and was marked as retired when it came back. Its own topology does not show that. */
   readonly isClosed: boolean;
   /** The highest node number that the node accepts in statements. It may lag a moment behind the topology. */
   readonly highestNumber: number;
-  /** The index up to which the node is reconciled with the topology. */
+  /** The log index of the last topology with which the node was reconciled. */
   readonly reconciled: number;
   /** Collection -> the revision that the node has. */
   readonly revisions: Readonly<Record<string, number>>;
-  /** The node has a decision about a transaction, or something that looks like a prepared part. */
+  /** The node has a decision about a transaction, or a prepared transaction named `pgquorum:...`. */
   readonly hasTransactions: boolean;
   readonly clusterVersion: number;
 }
 
 /**
- * The rarely changing part of a probe (repeated-question.pg.ts). `published` is included only to change the hash of
- * this part: idle readers of the WAL then check the publication.
+ * The rarely changing part of a probe (repeated-question.pg.ts). `published` is included only so that a change of the
+ * publication changes the hash of this part. Idle readers of the WAL then check the publication.
  */
 const steady = `${nodeStateSql},
   'published', ${publishedFingerprintSql}, 'clusterVersion', ${clusterVersionSql},
@@ -74,8 +74,8 @@ const steady = `${nodeStateSql},
     where b.at between statement_timestamp() - interval '2 minutes' and statement_timestamp() + interval '2 minutes')`;
 
 /**
- * The part of a probe that changes all the time. If $2 is true, the positions are sent only if the steady part has
- * changed.
+ * The part of a probe that changes all the time. If $2 is true (the node is idle), the LSNs are sent only if `steady`
+ * has changed.
  */
 const moving = `${msSql('clock_timestamp()')}, case when not ($2 and ${isKnownSql}) then json_build_array(
   (case when pg_is_in_recovery() then pg_last_wal_replay_lsn() else pg_current_wal_insert_lsn() end

@@ -25,8 +25,9 @@ const partsSql = `(select coalesce(json_agg(p), '[]') from pgquorum.topology_par
   where p.kind in ('nodes', 'liveness', 'edges', 'sets', 'aliases'))`;
 
 /**
- * `steady` has the arguments of json_build_object, and `moving` those of json_build_array. No text in `moving` may have
- * a space. Both can use `n`, the row of pgquorum.node, and the tables of `head`, a `with` clause.
+ * `steady` has the arguments of json_build_object, and `moving` those of json_build_array. No value in `moving` may
+ * contain a space, because all spaces are removed. Both can use `n`, the row of pgquorum.node, and the tables of
+ * `head`, a `with` clause.
  */
 export const questionSql = (parts: { head?: string; steady: string; moving: string }): string =>
   `${parts.head ?? ''} select replace(json_build_array(${parts.moving})::text, ' ', '') as moving,
@@ -39,8 +40,8 @@ export class RepeatedQuestion<Steady extends { readonly topology: NodeTopology }
   #known: { readonly hash: Buffer; readonly steady: Steady } | undefined;
 
   /**
-   * Each query must have the same steady part. `more` has the parameters from $2 on. Throws if a new, empty database
-   * has replaced the node's database.
+   * All queries of one instance must have the same steady part. `more` has the parameters from $2 on. Throws if a new,
+   * empty database has replaced the node's database.
    */
   async ask(
     client: Querying,

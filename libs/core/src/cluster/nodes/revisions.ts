@@ -1,10 +1,10 @@
 /**
- * Finds the nodes that lack the last change of a collection, because they were down or the table was locked. Such a
- * node may lack the table, or still have a dropped table of the same name, so it gets no requests for that collection.
- * Pure: the caller reports what its probes found, and when.
+ * Finds the nodes that lack the last revision of a collection (its creation, change or drop), because they were down or
+ * the table was locked. Such a node may lack the table, or still have a dropped table of the same name, so it gets no
+ * requests for that collection. Pure: the caller reports what its probes found, and when.
  */
 
-/** The nodes commit a change one after the other, within this time. Until then, a node without it has not missed it. */
+/** All nodes commit a new revision within this time. Only afterwards does a node without it count as lacking it. */
 const commitsWithinMs = 250;
 
 interface Report {
@@ -41,7 +41,7 @@ export class Revisions {
   ): void {
     const before = this.#reports.get(node);
     const revisions = new Map(Object.entries(answer));
-    // The revisions in the first answer of a node may be old, so they are due at once.
+    // The revisions in the first answer of a node may be long committed, so other nodes get no time to catch up.
     const dueMs = before === undefined ? -Infinity : atMs + commitsWithinMs;
     for (const [collection, revision] of revisions)
       if (revision > (this.#newest.get(collection)?.revision ?? 0))

@@ -60,9 +60,9 @@ export interface RoutedNodes<N extends RoutedNode = RoutedNode> {
 }
 
 /**
- * Returns the nodes in the order in which to ask them, without joining and leaving nodes. Nodes that are up come first,
- * among them those that can write, and then those that have caught up. With `nearest`, nodes in the zone of this
- * process come before equally good ones.
+ * Returns the nodes in the order in which to ask them, without joining and leaving nodes. Nodes that can write come
+ * first, then other nodes that are up, then the rest. In each group, nodes that have caught up come first. With
+ * `nearest`, nodes in the zone of this process come before equally good ones.
  */
 export function inOrderOf<N extends RoutedNode>(
   nodes: RoutedNodes<N>,
@@ -91,8 +91,8 @@ export async function pauseForLock(deadline: Deadline): Promise<boolean> {
 }
 
 /**
- * Runs `work` for the first of these nodes that can do it. Callers put nodes that count as down last. These are tried
- * too, because their known state may be out of date.
+ * Runs `work` for the first of these nodes that can do it. Callers put nodes that count as down last. Those nodes are
+ * tried too, because their known state may be out of date.
  */
 export async function withFirst<N extends RoutedNode, T>(
   nodes: readonly N[],

@@ -1,8 +1,9 @@
 /**
  * Detects a node that answers while its commits hang, because its disk is stuck or a synchronous standby is gone.
- * Probes only read, so the node would count as up, and each write to its shards would wait there until its time is
- * over. After one commit has taken long, this class sends a test commit. If that takes long too, it is repeated until
- * it is fast again. The first commit alone proves nothing: it may have been sent together with slow statements.
+ * Probes only read, so the node would count as up, and each write to its shards would wait there until it times out.
+ * After one commit has taken long, this class sends a test commit. If the test commit takes long too, the node counts
+ * as stalled, and the test is repeated until it is fast. The first commit alone proves nothing: it may have been sent
+ * together with slow statements.
  */
 import type pg from 'pg';
 import { withConnection, type Server } from '../../postgres/connect.pg.ts';
@@ -59,7 +60,10 @@ export class StalledCommits {
     this.#isTesting = false;
   }
 
-  /** Times only the commits. A commit that hung until the problem was over proves nothing, so the next one decides. */
+  /**
+   * Repeats the test commit until one is quick. The time to connect does not count. The end of a slow commit does not
+   * prove that the problem is over.
+   */
   async #untilQuick(client: pg.Client): Promise<void> {
     const commitsQuickly = async (): Promise<boolean> => {
       let isQuick = true;

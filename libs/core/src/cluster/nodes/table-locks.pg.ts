@@ -2,8 +2,8 @@
  * The locks on one node that keep requests out of a whole collection, such as those of `create index` and `alter
  * table`. A request that meets one gets `table_busy` from this node, and its caller asks another replica or waits.
  *
- * Reading pg_locks briefly stops the lock manager of the whole server. So this polls only after a request has waited,
- * or while a lock is known, and all requests share each poll.
+ * Reading pg_locks briefly stops the lock manager of the whole server. So this class polls only after a request has
+ * waited, or while a lock is known, and all requests share each poll.
  */
 import type pg from 'pg';
 import type { NodeAddress } from '../../platform/config/settings.ts';
@@ -55,9 +55,9 @@ const locksSql = `select c.name as collection, l.relation::regclass::text as rel
     and l.database = (select d.oid from pg_database d where d.datname = current_database())
   order by l.granted desc, "isOnVersions", "isIndex", a.xact_start`;
 
-/** A request that takes this long may be waiting for a lock. Polls are at least half as far apart. */
+/** A request that takes this long may be waiting for a lock. Polls of pg_locks are at least `pollMs / 2` apart. */
 const pollMs = 200;
-/** For this long after a lock, the node may lack writes that other nodes accepted in its place. */
+/** For this long after a table lock was last seen, the node may lack writes that other nodes accepted in its place. */
 const behindMs = 30_000;
 
 export class TableLocks {
@@ -93,12 +93,12 @@ export class TableLocks {
 
   /** For a request that has waited: throws `table_busy` if a lock on the table is the reason. */
   async check(use: TableUse, deadline: Deadline): Promise<void> {
-    await within(deadline, this.#poll()).catch(() => undefined); // then the last poll counts
+    await within(deadline, this.#poll()).catch(() => undefined); // on a timeout, use the previous poll
     const error = this.errorFor(use);
     if (error !== undefined) throw error;
   }
 
-  /** Polls while a request runs, and calls `onLock` if a lock is in its way. Returns the function that ends this. */
+  /** Polls while a request runs, and calls `onLock` if a lock is in its way. Returns a function that stops polling. */
   watch(use: TableUse, onLock: (error: PgquorumError) => void): () => void {
     let isWatching = true;
     const poll = async (): Promise<void> => {

@@ -1,5 +1,5 @@
 /**
- * Aliases: other names for collections. One command changes any number of them, all or none. Pure.
+ * Aliases: other names for collections. One command changes any number of aliases atomically. Pure.
  *
  * Invariant: an alias points to a collection that exists, and never to another alias. It may have the name of a
  * collection. That collection is then hidden, and data calls reach it only through another alias.

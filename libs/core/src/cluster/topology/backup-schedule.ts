@@ -1,4 +1,4 @@
-/** The schedule of backups, as a setting in the topology. The archive of changes runs while there is one. Pure. */
+/** The schedule of backups, as a setting in the topology. Changes are archived only while a schedule is set. Pure. */
 import { backoffMs } from '../../platform/backoff.ts';
 import type { Topology } from './topology.ts';
 
@@ -18,11 +18,12 @@ export interface BackupSchedule {
   readonly everyMs: number;
   readonly keep: BackupRetention;
   /**
-   * Where backups are stored. A default is resolved before it is stored here, so that all processes use the same place.
+   * Where backups are stored. A default target is resolved before the schedule is stored, so that all processes use the
+   * same place.
    */
   readonly target: string;
   readonly verify: (typeof backupVerifications)[number];
-  /** When it was set. */
+  /** When the schedule was set. */
   readonly since: string;
 }
 
@@ -40,7 +41,10 @@ export const backupRunsSetting = 'backup-runs';
 
 export const backupSteps = ['backup', 'verify'] as const;
 
-/** A run is decided before its job is stored, so no job is started twice, and none is forgotten. */
+/**
+ * A run is recorded in the topology before its job is stored on a node, so no job is started twice, and none is
+ * forgotten.
+ */
 export interface BackupRun {
   readonly step: (typeof backupSteps)[number];
   readonly job: string;
@@ -52,7 +56,7 @@ export interface BackupRun {
    * False if the backup was not due, and is made only because the archive of changes cannot go on without a new one.
    */
   readonly isRegular: boolean;
-  /** Set in the step `verify`. */
+  /** The backup that is being verified. Set only in the step `verify`. */
   readonly backup?: string | undefined;
 }
 
@@ -60,10 +64,10 @@ export interface BackupFailure {
   readonly step: BackupRun['step'];
   readonly code: string;
   readonly detail: string;
-  /** The first failure since the last success. */
+  /** The time of the first failure since the last success. */
   readonly since: string;
   readonly at: string;
-  /** The runs in a row that have ended with a failure. It is 0 while the first job still tries again. */
+  /** How many runs in a row have failed. It is 0 while the job of the first run is still retrying. */
   readonly runs: number;
 }
 
@@ -109,7 +113,7 @@ export function nextRunAtMs(schedule: BackupSchedule, runs: BackupRuns, isNeeded
   // Another backup does not help if an operator has cancelled this one, or if the server cannot verify any.
   const isBad = ['backup_damaged', 'backup_file_missing'].includes(failure.code);
   const helps = isNeeded || (failure.step === 'backup' ? failure.code !== 'job_cancelled' : isBad);
-  // A backup that fails its verification stays in the target, so these attempts must become rare.
+  // A backup that fails its verification stays in the target, so retries after a failed verification back off further.
   const maxMs = failure.step === 'backup' || isNeeded ? Math.min(everyMs, hourMs) : everyMs;
   const pauseMs = helps ? backoffMs({ firstMs: 10_000, maxMs, growth: 4 }, failure.runs - 1) : everyMs;
   return Date.parse(failure.at) + pauseMs;
@@ -135,7 +139,7 @@ export function beginsAt(
   return isNeeded && running.step === 'verify' && !isAwaited;
 }
 
-/** When a backup counts as overdue. It may take twice as long as the last one, plus a part of the interval. */
+/** When a backup counts as overdue. A backup may take twice as long as the last one, plus a part of the interval. */
 export function overdueAtMs(schedule: BackupSchedule, runs: BackupRuns): number {
   const tookMs = runs.last === null ? 0 : Date.parse(runs.last.finishedAt) - Date.parse(runs.last.startedAt);
   return regularAtMs(schedule, runs) + 2 * tookMs + Math.min(hourMs, Math.max(60_000, schedule.everyMs / 4));

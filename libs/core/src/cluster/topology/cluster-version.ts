@@ -1,8 +1,8 @@
 /**
  * The cluster version in the topology, and the commands that it allows. Pure.
  *
- * Invariant: no member applies an entry that it does not know. A command enters the log only after the entry that has
- * raised the cluster version for it, and a member that is too old stops at that entry.
+ * Invariant: no Raft member applies a log entry that it does not know. A command enters the log only after the entry
+ * that has raised the cluster version for it, and a member that is too old stops at that entry.
  */
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { requireKnownVersion, tooOld } from '../../platform/config/versions.ts';

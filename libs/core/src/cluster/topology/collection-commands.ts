@@ -1,7 +1,7 @@
 /**
- * The commands that create, change and drop collections, and move their shards. Each names what it is based on, a
- * revision or an epoch, and is refused if that has changed. So a proposer knows the result in advance, and can try it
- * on the nodes before it proposes (schema/create/change.pg.ts). Pure.
+ * The commands that create, change and drop collections, and move their shards. Each command names the revision or
+ * epoch that it is based on, and is refused if that value has changed. So a proposer knows the result in advance, and
+ * can try the change on the nodes before it proposes (schema/create/change.pg.ts). Pure.
  */
 import type { CollectionTable, CollectionDefinition } from '../../collections/definition.ts';
 import {
@@ -37,7 +37,7 @@ export type CollectionChange =
        * collection.
        */
       readonly epoch?: number;
-      /** The restore that has loaded its tables. */
+      /** Set if the collection comes from a backup: the restore that has loaded its tables. */
       readonly restore?: string;
     }
   | {
@@ -56,7 +56,7 @@ export interface ShardCommand extends Pick<
   'collection' | 'shard' | 'replicas' | 'next' | 'copied'
 > {
   readonly kind: 'change-shard';
-  /** The epoch of the entry on which the change is based. */
+  /** The epoch of the shard's entry in the shard map on which the change is based. */
   readonly epoch: number;
 }
 
@@ -171,7 +171,7 @@ function created(
   return { ...next, epoch, live };
 }
 
-/** The new entry has the index of its command as its epoch. */
+/** The shard's new entry in the shard map gets the log index of the command as its epoch. */
 export function changedShard(topology: Topology, command: ShardCommand, index: number): DecidedCollection {
   const { kind: _, ...wanted } = command;
   const collection = collectionNamed(topology, command.collection);

@@ -1,6 +1,6 @@
 /**
- * Applies one proposal to the topology. Every node does this for every entry of the log, and must get the same result.
- * Pure.
+ * Applies one proposal to the topology. Every node does this for every entry of the Raft log, and must get the same
+ * result. Pure.
  *
  * A proposal may be in the log several times, because its proposer asks another node when one is slow. Only the first
  * one counts. A command that is not allowed changes nothing but the history, where its proposer finds the reason.
@@ -52,7 +52,7 @@ export type Command =
   | EdgeCommand
   | AliasCommand
   | FollowCommand
-  /** The purge horizons that every holder has stored. Nodes that join later take them from here. */
+  /** The purge horizons that every replica has stored. Nodes that join later take them from the topology. */
   | {
       readonly kind: 'raise-horizons';
       readonly name: string;
@@ -66,9 +66,12 @@ export type Command =
       readonly state: Liveness['state'];
       readonly was?: Liveness['state'];
     }
-  /** Changes only the history. The member that takes the proposal then asks the leader to hand over. */
+  /** Changes only the history. The Raft member that receives the proposal then asks the leader to hand over. */
   | { readonly kind: 'transfer-leadership'; readonly name: string }
-  /** Changes only the history. TopologyStore.resume has marked the waiting members in their own tables. */
+  /**
+   * Only records the resume in the history. `TopologyStore.resume` has already marked the waiting Raft members in their
+   * own databases.
+   */
   | { readonly kind: 'resume'; readonly names: readonly string[] }
   | { readonly kind: 'set'; readonly name: string; readonly revision: number; readonly value: unknown };
 
@@ -80,8 +83,9 @@ export interface TopologyProposal {
 }
 
 /**
- * The history detects repeated proposals, so it must reach back further than any repeat. Repeats come within seconds,
- * and far fewer proposals than this are decided in that time.
+ * The number of decisions in the history. Repeated proposals are detected by their id in the history, so it must reach
+ * back further than any repeat. Repeats come within seconds, and far fewer proposals than this are decided in that
+ * time.
  */
 export const historyMax = 1000;
 

@@ -1,13 +1,13 @@
 /**
  * Which nodes exchange changes. Two such nodes are peers, and have an edge in each direction. Pure.
  *
- * - A `full` edge brings all changes. It joins the holders of a shard.
- * - A `thin` edge leaves out the sharded collections. It joins the other pairs, if every node holds some collection, or
- *   if schema changes are replicated.
+ * - A `full` edge carries all changes. It connects the nodes that hold the same shard.
+ * - A `thin` edge leaves out the sharded collections. It connects all other pairs of nodes, if some collection is held
+ *   by every node, or if schema changes are replicated.
  *
- * Invariant: the topology has every edge that it needs, because each command adds what is missing. It may have more.
- * A proposer opens edges ahead of the command that needs them, so that nothing has to be copied over them. The leader
- * closes those that are no longer needed, after their logs are applied (cluster/edges/edges.ts).
+ * Invariant: the topology has every edge that it needs, because each command adds what is missing. It may have more. A
+ * proposer opens edges ahead of the command that needs them, so that the new peers miss no change and need no resync.
+ * The leader closes edges that are no longer needed, after their changes are applied (cluster/edges/edges.ts).
  */
 import type { EdgeKind } from '../../model/names.ts';
 import { sameJson } from '../../model/same-json.ts';
@@ -31,11 +31,13 @@ export type EdgeCommand =
   /** Closes each edge, or makes it thin, unless it is needed again by then. */
   | { readonly kind: 'close-edges'; readonly edges: readonly PairEdge[] };
 
-/** An edge that was opened ahead of its need stays for this time. Proposers wait up to 30 s for it. */
+/**
+ * An edge that was opened before it is needed is not closed for this long. Proposers wait up to 30 s for it to open.
+ */
 const reservedMs = 45_000;
 /**
- * A cluster up to this size has all edges even without collections, so that its first collection need not wait for
- * slots. With replication factor 3, such a cluster is one replica set anyway.
+ * A cluster with up to this many nodes has all edges even without collections, so that its first collection need not
+ * wait for replication slots. With replication factor 3, such a cluster is one replica set anyway.
  */
 const smallCluster = 5;
 
@@ -81,8 +83,8 @@ function neededEdges(topology: Topology): Map<string, PairEdge> {
 }
 
 /**
- * The replicas of all shards that may have been written on this node, and the future replicas of those that move. Nodes
- * that are still joining do not count, as for a write of a gateway.
+ * The replicas of all shards that may have been written on this node, and the future replicas of the shards that are
+ * moving. Nodes that are still joining are left out, as a gateway leaves them out of a write.
  */
 export function replicaSetsOf(topology: Topology, name: string): string[][] {
   const collections = [...topology.collections.values()].flatMap(({ live }) => live ?? []);
@@ -173,7 +175,10 @@ export function describeEdgeCommand({ kind, edges }: EdgeCommand): string {
 /** This many other nodes must remember a node, so that it can learn after a restart whether it was restored. */
 const guardiansMin = 2;
 
-/** The nodes that get the identity tokens of this one: its peers, and the next nodes by age if these are too few. */
+/**
+ * The nodes that store the identity tokens of the node `name`. These are its peers. If it has fewer than `guardiansMin`
+ * peers, the next nodes in the order of joining are added.
+ */
 export function guardiansOf(topology: NodeTopology, name: string): string[] {
   const names = presentNodes(topology).flatMap((node) => (node.role === 'witness' ? [] : node.name));
   const at = names.indexOf(name);

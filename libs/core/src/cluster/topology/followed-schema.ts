@@ -1,6 +1,7 @@
 /**
- * Schema changes create, rename and drop collections in the transaction of their client, and on the other nodes in the
- * order of the change log. The topology follows afterwards, with the command in this file. Pure.
+ * Replicated DDL creates, renames and drops collections without a Raft decision: first in the client's transaction,
+ * then on the other nodes in the order of the change log. The command in this file records these schema changes in the
+ * topology afterwards. Pure.
  */
 import type { CollectionDefinition, CollectionTable } from '../../collections/definition.ts';
 import {
@@ -12,7 +13,7 @@ import {
 } from './schema-changes.ts';
 import { collectionNamed, withEntry, type DecidedCollection, type Topology } from './topology.ts';
 
-/** This setting has the number of the last schema change that the topology has followed. */
+/** This setting has the number of the last schema change that is recorded in the topology. */
 export const followedSetting = 'followed-schema-change';
 
 export interface FollowCommand {
@@ -32,7 +33,7 @@ export interface FollowCommand {
 export const followedNumber = ({ settings }: Topology): number =>
   (settings.get(followedSetting)?.value as number | undefined) ?? 0;
 
-/** Several nodes may propose the same changes. Each counts once. */
+/** Records schema changes in the topology. Several nodes may propose the same change, but it is applied only once. */
 export function followed(
   topology: Topology,
   { changes }: FollowCommand,

@@ -3,7 +3,7 @@ import { PgquorumError } from '../../platform/errors/error.ts';
 import { invalid } from '../../platform/requests/fields.ts';
 import { ownPrefix, type Lease } from './lease-state.ts';
 
-/** No `;`, because the header `Lease` has one between the resource and the epoch. */
+/** A resource must not contain `;`, because that separates the resource from the epoch in the HTTP header `Lease`. */
 export const resourcePattern = /^[A-Za-z0-9][A-Za-z0-9_.:/@=-]{0,199}$/;
 export const holderPattern = /^[^\p{Cc}\p{Cs}]{1,200}$/u;
 export const ttlMsRange = { min: 1000, max: 86_400_000, usual: 10_000 } as const;
@@ -44,7 +44,7 @@ export interface LeaseInfo {
   readonly epoch: string;
   readonly since: string;
   readonly ttlMs: number;
-  /** The holders that wait for it. The first one gets it next. */
+  /** The holders that wait for the lease. The first one gets it next. */
   readonly waiting: readonly string[];
 }
 
@@ -57,7 +57,7 @@ export const leaseInfo = ({ resource, holder, epoch, since, ttlMs, waiting }: Le
   waiting: waiting.map((claim) => claim.holder),
 });
 
-/** A write names this to prove that its sender holds a lease. */
+/** A fencing token. A write carries it to prove that its sender holds a lease. */
 export interface Fence {
   readonly resource: string;
   readonly epoch: number;
@@ -75,7 +75,10 @@ export function parseFence(text: string): Fence {
 export const fenceText = ({ resource, epoch }: Pick<LeaseInfo, 'resource' | 'epoch'>): string =>
   `${resource};${epoch}`;
 
-/** Says who holds a lease in place of the caller. `by` is null or undefined if the resource is free. */
+/**
+ * The error text for a caller that does not hold the lease. It names the real holder. `by` is null or undefined if the
+ * resource is free.
+ */
 export function notHeldText(
   lease: NamedLease,
   by: { readonly holder: string; readonly epoch: string | number } | null | undefined,

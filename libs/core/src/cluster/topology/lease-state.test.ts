@@ -101,7 +101,7 @@ describe('any log', () => {
     resource: fc.constantFrom(...resources),
     holder,
     waits: fc.constantFrom(true, true, false),
-    /** 0: the step names the lease as it is now. */
+    /** 0: the step has the current epoch or ticket. 1: it has an outdated one. */
     stale: fc.constantFrom(0, 0, 0, 1),
   });
   const wishes = fc.array(
@@ -121,7 +121,7 @@ describe('any log', () => {
     readonly state: LeaseState;
   }
 
-  /** Most commands fit the state that they meet. */
+  /** Random logs of commands. Most commands are valid in the state to which they are applied. */
   const logs = wishes.map((all) => {
     const log: Entry[] = [];
     let tickets = 0;
@@ -151,7 +151,10 @@ describe('any log', () => {
   const always = (check: (entry: Entry) => void): void =>
     fc.assert(fc.property(logs, (log) => log.forEach(check)));
 
-  /** One list of all claims. The first one for a resource holds it, and gets an epoch when it comes first. */
+  /**
+   * The reference model: one list of all claims. The first claim for a resource holds the lease, and gets an epoch when
+   * it becomes the first.
+   */
   class Model {
     claims: { resource: string; holder: string; session: string; ticket: number; epoch?: number }[] = [];
     readonly #sessions = new Map<string, { opened: number; last: number }>();

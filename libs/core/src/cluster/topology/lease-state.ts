@@ -1,9 +1,9 @@
 /**
  * Who holds which lease. This is a state machine of the Raft log, beside the topology. Pure.
  *
- * A session (session.ts) has one command on its way at a time, and numbers its commands. So a command counts once,
- * however often it is in the log. The state does not know whether a session is alive: advisory locks show that
- * (gone.ts), and then a command ends the session.
+ * A session (session.ts) has at most one undecided command, and numbers its commands. So a command is applied only
+ * once, even if it is in the log several times. The state does not know whether a session is alive: advisory locks show
+ * that (gone.ts), and then a command ends the session.
  */
 import { shardLeasePrefix } from '../../collections/writers.ts';
 import { unreachable } from '../../platform/errors/error.ts';
@@ -17,7 +17,7 @@ export interface Claim {
   /** Identifies the claim within its session. */
   readonly ticket: number;
   readonly ttlMs: number;
-  /** Names the request of a client, so that a repeat of it finds its own lease. */
+  /** Identifies the request of a client, so that a retry finds the lease that an earlier try was granted. */
   readonly request?: string | undefined;
 }
 
@@ -31,7 +31,7 @@ export interface WriterGeneration {
 
 export interface Lease extends Claim {
   readonly resource: string;
-  /** The index of the command that granted it. */
+  /** The log index of the command that granted the lease. */
   readonly epoch: number;
   /** When the lease was granted, by the clock of the proposer. It is only displayed. */
   readonly since: string;
@@ -41,13 +41,13 @@ export interface Lease extends Claim {
 }
 
 export interface SessionState {
-  /** The key of its advisory lock. */
+  /** The key of the advisory lock that the session holds on each node. */
   readonly id: string;
-  /** The index of its first command. */
+  /** The log index of the session's first command. */
   readonly opened: number;
   /** The number of its last command. */
   readonly last: number;
-  /** The index at which a command of another session has last given it a lease, or taken one. */
+  /** The log index at which another session's command last granted this session a lease, or took one from it. */
   readonly touched: number;
 }
 
@@ -64,9 +64,9 @@ export interface LeaseState {
 export const noLeases: LeaseState = { index: 0, generations: 0, leases: new Map(), sessions: new Map() };
 
 /**
- * After commands may have been lost, the count of writer generations jumps by this number, which is more than a Raft
- * group can have lost. The count must not go back: a row stores its writer generation, and refuses writers with a lower
- * one.
+ * If the Raft log may have lost commands, the count of writer generations jumps by this number. It is more than the
+ * lost commands can have added to the count. The count must not go back: a row stores its writer generation, and
+ * refuses writers with a lower one.
  */
 export const generationsLeap = 10_000;
 
@@ -74,7 +74,7 @@ export type LeaseStep = { readonly resource: string } & (
   | ({ readonly kind: 'claim'; readonly waits: boolean } & Omit<Claim, 'session'>)
   /** Withdraws a claim of this session, whether it holds the lease or waits. */
   | { readonly kind: 'drop'; readonly ticket: number }
-  /** This session keeps the lease alive from now on. Holder and epoch stay. */
+  /** Moves the lease to this session, which keeps it alive from now on. Its holder and epoch do not change. */
   | { readonly kind: 'adopt'; readonly epoch: number; readonly ticket: number }
   | { readonly kind: 'release'; readonly epoch: number }
   /** Does nothing unless `to` waits for the lease. */
@@ -96,7 +96,7 @@ export const isLeaseCommand = (entry: object): entry is LeaseCommand => 'kind' i
 /** The resources of pgquorum itself begin with this. */
 export const ownPrefix = 'pgquorum:';
 
-/** The number of waiting claims is limited, because every change of a lease writes all of them. */
+/** The number of waiting claims is limited, because every change of a lease rewrites its whole list of waiters. */
 export const waitingMax = 256;
 
 export function decideLeases(state: LeaseState, command: LeaseCommand, index: number): LeaseState {

@@ -8,7 +8,7 @@ import { type Liveness, noTopology, type Topology } from './topology.ts';
 const settings = { failureTimeoutMs: 5000, heartbeatIntervalMs: 500 };
 const members = [1, 2, 3];
 
-/** Node 1 leads, and each of its verdicts is decided at once. */
+/** Node 1 is the leader. Each of its verdicts on the liveness of a node is committed at once. */
 class Scene {
   nowMs = 0;
   isCaughtUp = true;
@@ -168,7 +168,7 @@ test('whatever happens: no node is blamed early, states come in order, and in th
   fc.assert(
     fc.property(fc.array(phase, { maxLength: 20 }), (phases) => {
       const scene = new Scene();
-      /** Counted while the leader runs and has a majority. */
+      /** How long node 3 has been silent, counted only while the leader runs and has a majority. */
       let silentMs = 0;
       for (const { before, ms, answering } of phases) {
         if (before === 'freeze') scene.nowMs += 60_000;

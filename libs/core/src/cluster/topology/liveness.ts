@@ -1,11 +1,13 @@
 /**
- * How the leader decides that a node is suspect, down, returning or up again. It goes by the answers to its heartbeats.
- * Each leader begins with a new `LivenessWatch`. State that must survive a change of leader is in the topology. Pure.
+ * How the leader decides that a node is suspect, down, returning or up again. It uses the answers to its Raft
+ * heartbeats. Each leader begins with a new `LivenessWatch`. State that must survive a change of leader is in the
+ * topology. Pure.
  *
  *     up -> suspect -> down -> returning -> up        suspect -> returning        returning -> down
  *
- * Invariant: time counts against a node only while the leader hears a majority, and only in short steps. So a leader
- * that is new, was frozen or was cut off does not blame the others for its own silence.
+ * Invariant: the silence of a node is counted only while a majority answers the leader, and each check adds at most two
+ * heartbeat intervals. So a leader that is new, was frozen or was cut off does not blame the others for its own
+ * silence.
  */
 import { backoffMs } from '../../platform/backoff.ts';
 import type { Liveness } from './topology.ts';
@@ -29,7 +31,7 @@ const steadyTimesMax = 16;
 /** After a node was up for this long, its failures are forgotten. */
 const forgottenAfterMs = 600_000;
 
-/** The failure timeout, unless heartbeats are so rare that a few late ones would exceed it. */
+/** The lowest silence limit: the failure timeout, or five heartbeat intervals if that is longer. */
 const shortestLimitMs = ({ failureTimeoutMs, heartbeatIntervalMs }: LivenessSettings): number =>
   Math.max(failureTimeoutMs, 5 * heartbeatIntervalMs);
 
@@ -68,7 +70,7 @@ interface Heard {
   /** Whether the node has answered since the last check. */
   hasAnswered: boolean;
   silentMs: number;
-  /** For how long it has answered without exceeding its limit. Null if it does not answer. */
+  /** For how long the node has answered without exceeding its silence limit. Null if it does not answer. */
   steadyMs: number | null;
 }
 
@@ -106,7 +108,7 @@ export class LivenessWatch {
 
   answered(member: number, nowMs: number): void {
     const heard = this.#of(member);
-    // An outage says nothing about the usual delay. Neither does the time in which the leader heard nobody.
+    // Record the gap to learn the node's usual delay. Leave out outages, and time in which the leader heard nobody.
     if (heard.atMs !== null && heard.silentMs <= downTimes * silenceLimitMs(heard.gaps, this.#settings))
       heard.gaps.push(Math.min(nowMs - heard.atMs, heard.silentMs + this.#stepMsMax));
     if (heard.gaps.length > gapsMax) heard.gaps.shift();

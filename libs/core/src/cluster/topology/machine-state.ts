@@ -1,4 +1,4 @@
-/** Applies a proposal of either kind to the topology and the leases. machine.pg.ts stores the result. Pure. */
+/** Applies a topology proposal or a lease command to the state. control/machine.pg.ts stores the result. Pure. */
 import {
   decideLeases,
   isLeaseCommand,
@@ -24,15 +24,15 @@ export function nextMachineState(
 ): MachineState {
   if (isLeaseCommand(proposal)) return { topology, leases: decideLeases(leases, proposal, index) };
   const next = decide(topology, proposal, index);
-  // A change of the nodes also raises the lease index. Only that index proves that a node has applied the change,
-  // because other processes may store a topology on the node ahead of its log.
+  // A change of the nodes also raises the log index of the leases. Only that index proves that a node has applied the
+  // change, because other processes may store a topology on the node before its Raft log has reached that topology.
   return { topology: next, leases: lastNodeChange(next) === index ? { ...leases, index } : leases };
 }
 
 /**
- * The state with which a new generation begins (raft/core/recovery.ts). The topology and the leases both get its index,
- * so that they replace the state of any node from the old generation. All leases end, because lost commands may have
- * given them to others.
+ * The state with which a new Raft generation begins (raft/core/recovery.ts). The topology and the leases both get the
+ * first log index of that generation, so that they replace the state of any node from the old generation. All leases
+ * end, because lost commands may have given them to others.
  */
 export function inNewGeneration(
   { topology, leases }: MachineState,

@@ -6,9 +6,9 @@ export interface MemberStatus {
   readonly cluster: string;
   readonly name: string;
   readonly member: number;
-  /** The index of the topology in its tables. */
+  /** The log index of the topology that is stored in the node's tables. */
   readonly index: number;
-  /** The index up to which its replicator has reconciled the node with the topology. */
+  /** The log index of the last topology with which the replicator has reconciled the node. */
   readonly reconciled: number;
   readonly nowMs: number;
   /** Whether a process runs its Raft member. If not, `leader` is out of date. */
@@ -25,7 +25,7 @@ export interface MemberStatus {
   readonly learners: readonly number[];
   /** When its server started. Null once the member has taken part in the Raft group since that start. */
   readonly restartedMs: number | null;
-  /** Only meaningful with `restartedMs`. */
+  /** What the member waits for after its restart. Only meaningful if `restartedMs` is not null. */
   readonly waitsFor?: WaitsFor | null;
   readonly generation?: Generation | null;
 }
@@ -36,10 +36,10 @@ export const latestStatus = <S extends Pick<MemberStatus, 'applied' | 'term'>>(
 ): S | undefined => all.toSorted((a, b) => b.applied - a.applied || b.term - a.term)[0];
 
 /**
- * After a start of its server, a member waits for one of these while too few voters answer it.
- * - `majority`: too few have answered for a majority, so resuming would not help.
- * - `time`: it resumes by itself.
- * - `setting`: an operator, because the settings say so.
+ * What a Raft member waits for after its server has started, while too few voters answer it.
+ * - `majority`: more voters. Those that answer are no majority, so resuming would not help.
+ * - `time`: a timeout. The member then resumes by itself.
+ * - `setting`: an operator, because the settings do not let it resume by itself.
  * - `loss`: an operator, because its database has lost writes, or has another timeline.
  */
 export type WaitsFor = 'majority' | 'time' | 'setting' | 'loss';

@@ -1,5 +1,5 @@
 /**
- * The commands that change the nodes of the cluster. Each may be repeated. Pure.
+ * The commands that change the nodes of the cluster. Each command may be repeated safely. Pure.
  *
  * Invariant: the nodes that count for the majority of a write change by one node at a time, and a lost node is removed
  * first (model/consistency.ts). A majority of the old set and a majority of the new one then always overlap.
@@ -27,7 +27,7 @@ export type NodeCommand =
     >)
   /** Changes only the history. If this attempt has already added the node, the node stays. */
   | { readonly kind: 'cancel-join'; readonly name: string; readonly attempt: string }
-  /** Sets whether the node votes for leases. Refused unless `after` is the index of the last change of a node. */
+  /** Sets whether the node votes for leases. Refused unless `after` is the log index of the last change of a node. */
   | { readonly kind: 'note-vote'; readonly name: string; readonly votes: boolean; readonly after: number }
   /** The node has finished joining. */
   | { readonly kind: 'activate-node'; readonly name: string }
@@ -37,9 +37,9 @@ export type NodeCommand =
       readonly zone?: string;
       readonly role?: 'voter' | 'learner';
     }
-  /** Reserves a number for a node that cannot use its spare number. Numbers that it skips are never given out. */
+  /** Reserves a node number for a node that cannot use its spare one. Unused lower numbers are never given out. */
   | { readonly kind: 'draw-number'; readonly name: string; readonly number: number }
-  /** The node writes under this number now, and gets a new spare number if it needs one. */
+  /** The node writes under this node number now, and gets a new spare number if it needs one. */
   | {
       readonly kind: 'renumber-node';
       readonly name: string;
@@ -49,7 +49,7 @@ export type NodeCommand =
   | { readonly kind: 'begin-removal'; readonly name: string; readonly lost: boolean; readonly job: string }
   | { readonly kind: 'cancel-removal'; readonly name: string; readonly job: string }
   | { readonly kind: 'remove-node'; readonly name: string; readonly job: string }
-  /** A removed node does not have to be reached any more. */
+  /** Deletes the address of a removed node, once no process needs to connect to it. */
   | { readonly kind: 'forget-address'; readonly name: string };
 
 /**
@@ -70,7 +70,7 @@ export const placedNodes = (topology: Topology, { names, from, to }: PlaceComman
       : [],
   );
 
-/** The id of the proposal `cancel-join`. The history has it under this id. */
+/** The id of the proposal `cancel-join`. `add-node` looks it up in the history to detect a cancelled attempt. */
 export const cancelledJoinId = (attempt: string): string => `cancelled ${attempt}`;
 
 /** Returns the nodes that change. */
@@ -107,7 +107,8 @@ export function changedNodes(topology: Topology, command: NodeCommand): Topology
       checkRemovable(topology, node, command.lost);
       return [{ ...node, change: command.lost ? 'lost' : 'leaving', job: command.job }];
     case 'cancel-removal':
-      // Keep the id of the job. If its runner was only frozen, `begin-removal` then refuses it when it wakes up.
+      // Keep the id of the job. If the job's process was only frozen, its `begin-removal` is then refused when it wakes
+      // up.
       return node.change === null || node.job === command.job
         ? [{ ...node, change: null, job: command.job }]
         : [];
@@ -122,7 +123,7 @@ export function changedNodes(topology: Topology, command: NodeCommand): Topology
 
 type Of<K extends NodeCommand['kind']> = Extract<NodeCommand, { kind: K }>;
 
-/** A node with its first number. Both the initial nodes of a cluster and later nodes begin like this. */
+/** The first topology entry of a node, with its first node number. Used for initial nodes and for later ones. */
 export const newNode = (
   { name, zone, weight, url, role, withoutShards }: Omit<Of<'add-node'>, 'kind'>,
   { number, spare }: { readonly number: number; readonly spare: number | null },
@@ -155,7 +156,7 @@ function added(topology: Topology, command: Of<'add-node'>): TopologyNode {
   const number = nextNumber(topology);
   if (role === 'witness') return newNode(command, { number, spare: null });
   const copies = [...topology.collections.values()].some(({ live }) => live !== null);
-  // Without collections there are no majorities of writes, so any number of nodes may join at once.
+  // Without collections there are no write quorums that must overlap, so any number of nodes may join at once.
   refuseBusy(presentNodes(topology).filter(({ change }) => copies || change !== null));
   return { ...newNode(command, { number, spare: number + 1 }), joining: copies ? 'copying' : 'preparing' };
 }
@@ -220,7 +221,7 @@ function checkRemovable(topology: Topology, node: TopologyNode, lost: boolean): 
       );
 }
 
-/** Throws unless this job removes the node. So a runner that was frozen and continues too late changes nothing. */
+/** Throws unless this job removes the node. So a job that was frozen and continues too late changes nothing. */
 export function checkRemovedBy(node: TopologyNode, job: string): void {
   if (node.change === null || node.job !== job)
     throw new PgquorumError(

@@ -4,7 +4,7 @@ import { nodeAddress } from '../../platform/config/settings.ts';
 import { defineJob } from '../../jobs/job.ts';
 import type { WithoutShards } from './topology.ts';
 
-/** The history records who adds a node. The default role is `voter`. */
+/** `by` says who adds the node, for the history. Without `role`, the node becomes a voter. */
 export interface AddedBy {
   readonly by?: string;
   readonly role?: 'learner';
@@ -15,7 +15,8 @@ export interface AddArguments extends AddedBy {
   readonly zone: string;
   readonly weight: number;
   /**
-   * `sequences` allows keys from sequences that may give the same number on several nodes. By default they are refused.
+   * `sequences` allows tables whose keys come from a sequence that may give the same number on several nodes. By
+   * default they are refused.
    */
   readonly allow: { readonly sequences: boolean };
   readonly withoutShards?: WithoutShards | undefined;
@@ -33,12 +34,12 @@ export interface RemoveArguments {
   readonly node: string;
   readonly lost: boolean;
   /**
-   * A node can be declared lost only if it does not answer. If something answers at its address, `despite` names the
-   * answer to ignore.
+   * A node can be declared lost only if it does not answer. If a server does answer at its address, the request is
+   * refused with a code for that answer. Passing this code in `despite` overrides the refusal.
    */
   readonly despite: string | null;
   readonly topics: 'keep' | 'delete';
-  /** Who asked for it, for the history. */
+  /** Who asked for the removal, for the history. */
   readonly by?: string | undefined;
 }
 
@@ -71,7 +72,10 @@ export interface RemoveReplicaJob {
   readonly unit: 'steps';
   readonly checkpoint: {
     readonly next: RemovalStep;
-    /** Number of shards that were moved so far. It shows progress, and a job that makes progress is not given up. */
+    /**
+     * Number of shards that were moved so far. It is stored to show progress, because a job that makes progress is not
+     * given up.
+     */
     readonly moved?: number;
   };
   readonly result: {

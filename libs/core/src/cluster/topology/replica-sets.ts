@@ -1,6 +1,6 @@
 /**
- * The replica sets of the topology (model/placement/sets.ts), and which nodes they give a shard. There is one list of
- * sets for each replication factor that a collection has. Pure.
+ * The replica sets of the topology (model/placement/sets.ts), and the choice of a shard's nodes from them. There is one
+ * list of sets for each replication factor that a collection has. Pure.
  */
 import type { CollectionDefinition } from '../../collections/definition.ts';
 import type { Placement } from '../../model/placement/placement.ts';
@@ -35,7 +35,7 @@ const factorsOf = ({ collections }: Topology): Set<number> =>
 export function withSets(topology: Topology): Topology {
   const sets = [...factorsOf(topology)].map((factor) => {
     const [before, after] = [topology.sets.get(String(factor)), setsOf(topology, factor)];
-    // Parts that stay the same object are not stored again.
+    // Keep the old object if nothing has changed. `changedParts` compares by identity, so it is not stored again.
     return [String(factor), sameJson(before, after) ? before! : after] as const;
   });
   return { ...topology, sets: new Map(sets) };
@@ -53,7 +53,7 @@ export interface SetPlacementOptions extends PlacementSettings {
   readonly usable?: readonly string[] | undefined;
 }
 
-/** Consistent hashing gives a shard its set, and then the order of the nodes within it. */
+/** Places shards by consistent hashing: first it chooses the replica set, then the order of the nodes in that set. */
 export class SetPlacement {
   readonly sets: readonly ReplicaSet[];
   /** The number of replicas that a shard can have. */
@@ -77,8 +77,8 @@ export class SetPlacement {
 
   /** Undefined if no node takes shards. */
   setOf({ collection, shard }: Shard): ReplicaSet | undefined {
-    // Hash another key than for the order of the nodes. With the same key, all shards of a set would prefer the same
-    // few nodes.
+    // Hash a different key than `replicasOf` does for the order of the nodes. With the same key, all shards of a set
+    // would prefer the same few nodes.
     const name = this.#ofSets.owner(`set of ${collection}/${shard}`);
     return this.sets.find((set) => set.name === name);
   }
@@ -93,7 +93,7 @@ export class SetPlacement {
     });
   }
 
-  /** The replicas of a shard in a set, spread over zones. `kept` come first, as far as the set allows. */
+  /** The replicas of a shard in a set, spread over zones. Within the set, the nodes in `kept` are preferred. */
   replicasOf(
     { collection, shard }: Shard,
     set: ReplicaSet | undefined,
@@ -111,7 +111,7 @@ export class SetPlacement {
 }
 
 /**
- * The replicas of each shard of a new collection. Empty if every node holds all of it. Shards with the same replicas
+ * The replicas of each shard of a new collection. Empty if every node holds every shard. Shards with the same replicas
  * have the same primary, unless they are leased (shard-placement.ts).
  */
 export function newReplicas(

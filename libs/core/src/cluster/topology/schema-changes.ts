@@ -7,7 +7,7 @@ export interface SchemaChanges {
   readonly schemas: readonly string[];
   /** The schema node, on which DDL must run. Null while this role moves to another node. */
   readonly node: string | null;
-  /** While the role moves: the node that had it. */
+  /** The previous schema node. Set while the role moves to another node. */
   readonly from?: string;
 }
 

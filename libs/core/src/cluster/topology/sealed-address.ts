@@ -2,8 +2,9 @@
  * The address of each node is stored in the topology, so that a process finds all nodes from any one of them. Its
  * password is sealed (encrypted), so that nobody can learn it from the tables or from a dump of them.
  *
- * Each password in the settings of the processes opens the seal, so no other secret is needed. If the listed addresses
- * have no passwords, there is nothing to seal with, and the address is stored as it is (seal-address.ts). Pure.
+ * Any node password from the settings of the processes can decrypt it, so no other secret is needed. If the listed
+ * addresses have no passwords, there is nothing to seal with, and the address is stored as it is (seal-address.ts).
+ * Pure.
  */
 import { createDecipheriv, scryptSync } from 'node:crypto';
 
@@ -14,9 +15,7 @@ export const sealedPrefix = 'sealed-';
 export const nonceBytes = 12;
 const tagBytes = 16;
 
-/**
- * Keys are cached, because deriving a key is slow. It is slow by design, because passwords of databases can be weak.
- */
+/** A cache of derived encryption keys. scrypt is slow by design, because passwords of databases can be weak. */
 const keys = new Map<string, Buffer>();
 const keysMax = 200;
 

@@ -3,8 +3,8 @@
  * computes the same order from the same nodes. Pure.
  *
  * Shards of a collection that have the same replicas have the same primary, so that concurrent requests share one
- * transaction. Spreading them would balance nothing: every replica writes every row. Only the writers of a leased
- * collection are spread, so that the failure of a node pauses only some shards.
+ * transaction. Spreading the primaries would balance nothing: every replica writes every row. Only the writers of a
+ * leased collection are spread, so that the failure of a node pauses only some shards.
  */
 import type { Writers } from '../../collections/writers.ts';
 import type { ShardMap } from '../../model/shards/entry.ts';
@@ -58,8 +58,8 @@ export class ShardPlacement {
   }
 
   /**
-   * Returns the names of the nodes that hold a shard, the preferred one first. In a leased collection that is its
-   * writer.
+   * Returns the names of the nodes that hold a shard, the preferred one first. In a leased collection, the preferred
+   * node is the shard's writer.
    */
   replicasOf({ name, definition, map, writers }: PlacedCollection, shard: ShardNumber): readonly string[] {
     const names =
@@ -72,7 +72,7 @@ export class ShardPlacement {
       : names.toSorted((a, b) => Number(b === writer) - Number(a === writer));
   }
 
-  /** Returns the names of all nodes, the preferred one first. The first n names are always spread over the zones. */
+  /** Returns the names of all nodes, the preferred one first. Any prefix of the list is spread over the zones. */
   nodesOf(collection: string, shard: ShardNumber): readonly string[] {
     const key = `${collection}/${shard}`;
     let names = this.#known.get(key);

@@ -25,7 +25,7 @@ export function topologyIn(zones: readonly string[]): Topology {
   );
 }
 
-/** The zones take turns. */
+/** Assigns zones to the nodes round-robin. */
 export const zonesOf = (nodes: number, zones: number): string[] =>
   Array.from({ length: nodes }, (_, at) => `z${at % zones}`);
 

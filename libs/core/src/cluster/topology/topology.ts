@@ -14,7 +14,9 @@ import { openAddress } from './sealed-address.ts';
 export type WithoutShards = 'asked' | 'joining' | 'leaving';
 
 export interface TopologyNode {
-  /** Its number in the Raft group. This is the first number that the node got, and it never changes. */
+  /**
+   * The node's member number in the Raft group. This is the first node number that the node got, and it never changes.
+   */
   readonly member: number;
   readonly name: string;
   readonly zone: string;
@@ -24,22 +26,22 @@ export interface TopologyNode {
   /** A `learner` holds data and never votes. A `witness` votes and holds no data. */
   readonly role: 'voter' | 'learner' | 'witness';
   /**
-   * Whether it counts for the majorities of leases. The leader keeps this in line with the voters of the Raft group,
-   * and changes one node at a time (voters.ts).
+   * Whether the node counts towards the majority that must store or confirm a lease. The leader keeps this in line with
+   * the voters of the Raft group, and changes one node at a time (voters.ts).
    */
   readonly votes: boolean;
   /** The number that identifies the node as the origin of its writes. */
   readonly number: number;
   readonly spare: number | null;
-  /** The numbers under which it has written before. */
+  /** The node numbers under which the node has written before. */
   readonly former: readonly number[];
-  /** The highest number that was ever given to it. */
+  /** The highest node number that was ever given to the node. */
   readonly highest: number;
-  /** `preparing`: it has joined a cluster without collections, and its slots may not exist yet. */
+  /** `preparing`: it has joined a cluster without collections, and its replication slots may not exist yet. */
   readonly joining: 'preparing' | 'copying' | null;
   /**
-   * Set while the node is in no replica set. `asked`: by an operator. `joining`: until the nodes that join with it have
-   * joined. `leaving`: its shards move away before its removal.
+   * Why the node is in no replica set. `asked`: an operator wants that. `joining`: it waits for the other nodes that
+   * join together with it. `leaving`: its shards move away before its removal.
    */
   readonly withoutShards?: WithoutShards;
   /** How the node is being removed, or was removed. */
@@ -47,7 +49,7 @@ export interface TopologyNode {
   /** The last job that was started to remove the node. Earlier jobs can neither continue nor undo the removal. */
   readonly job: string | null;
   readonly removed: boolean;
-  /** The index of the last command that changed this node. */
+  /** The log index of the last command that changed this node. */
   readonly index: number;
 }
 
@@ -73,7 +75,7 @@ export interface LiveCollection {
   readonly statements: readonly DecidedStatement[];
   /** Empty if every node holds every shard. */
   readonly map: ShardMap;
-  /** The restore that has loaded its tables (schema/create/loaded.pg.ts). */
+  /** Set if the collection comes from a backup: the restore that has loaded its tables (schema/create/loaded.pg.ts). */
   readonly restore?: string;
 }
 
@@ -93,8 +95,9 @@ export interface DecidedCollection {
   /** Where each node keeps the losing rows of open conflicts when it detaches the last table of this name. */
   readonly losers?: { readonly schema: string; readonly name: string } | null;
   /**
-   * Set if this revision follows a schema change, which each node runs in the order of its change log. `after` is the
-   * last revision that came from another command.
+   * Set if this revision records a replicated schema change (followed-schema.ts), which each node runs in the order of
+   * its change log. `number` identifies that schema change. `after` is the last revision that came from another
+   * command.
    */
   readonly followed?: { readonly number: number; readonly after: number };
   /** Null after a drop. */
@@ -103,11 +106,11 @@ export interface DecidedCollection {
 
 export interface DecidedAlias {
   readonly collection: string;
-  /** By the clock of the process that proposed it. */
+  /** When the alias got this target, by the clock of the proposer. */
   readonly since: string;
 }
 
-/** Shard -> its purge horizon. The hlc is a text, because it has 64 bits. */
+/** Shard -> its purge horizon. `hlc` (hybrid logical clock) is a string, because it has 64 bits. */
 export type DecidedHorizons = Readonly<Record<string, { readonly clock: Clock; readonly hlc: string }>>;
 
 export interface DecidedSetting {
@@ -123,15 +126,18 @@ export interface DecidedSetting {
 export const generationSetting = 'generation';
 
 export interface Generation {
-  /** The index with which it began. */
+  /** The log index at which the generation began. */
   readonly index: number;
-  /** Whether all voters have reached it. The leader decides this. */
+  /** Whether all voters have entered this generation. The leader decides this. */
   readonly isEverywhere: boolean;
 }
 
 export interface DecidedEdge {
   readonly kind: EdgeKind;
-  /** The index of the command that has opened it. An edge that was closed and opened again counts as a new edge. */
+  /**
+   * The log index of the command that has opened the edge. An edge that was closed and opened again counts as a new
+   * edge.
+   */
   readonly since: number;
   /**
    * Set if the edge was opened before it is needed. It is not closed before this time, by the clock of its proposer.
@@ -140,7 +146,7 @@ export interface DecidedEdge {
 }
 
 export interface NodeEdges {
-  /** The index of the last command that has changed the edges of this node. */
+  /** The log index of the last command that has changed the edges of this node. */
   readonly index: number;
   /** By the name of the peer. */
   readonly peers: Readonly<Record<string, DecidedEdge>>;
@@ -149,7 +155,7 @@ export interface NodeEdges {
 /** An entry of the history. */
 export interface Decision {
   readonly index: number;
-  /** By the clock of the process that proposed it. */
+  /** When the command was proposed, by the clock of the proposer. */
   readonly at: string;
   readonly by: string;
   readonly what: string;
@@ -164,7 +170,7 @@ export interface Topology {
   readonly nodes: ReadonlyMap<string, TopologyNode>;
   /** By member number. */
   readonly liveness: ReadonlyMap<string, Liveness>;
-  /** By the name of a node. Both nodes of an edge have it. */
+  /** By node name. Each edge is stored under both of its nodes. */
   readonly edges: ReadonlyMap<string, NodeEdges>;
   /** By replication factor. */
   readonly sets: ReadonlyMap<string, readonly ReplicaSet[]>;
@@ -216,7 +222,7 @@ export const nodesEverNamed = ({ nodes }: NodeTopology, name: string): TopologyN
     .filter((node) => node.name === name && node.role !== 'witness')
     .toSorted((a, b) => a.member - b.member);
 
-/** All numbers that were given to the node. */
+/** All node numbers that were given to the node. */
 export const numbersOf = ({ number, spare, former, highest }: TopologyNode): number[] => [
   ...new Set([number, spare ?? number, highest, ...former]),
 ];
@@ -240,9 +246,9 @@ export const isLost = (topology: NodeTopology, name: string): boolean =>
   nodesEverNamed(topology, name).some(({ removed, change }) => removed && change === 'lost');
 
 /**
- * Returns the addresses of the nodes with data: the listed ones without those that were removed, and those that only
- * the topology has. The node `adding` is kept, even if a node with this name was removed before. A witness never
- * becomes a node, even if it is listed.
+ * Returns the addresses of the nodes with data: the `listed` addresses, except those of removed nodes, and the
+ * addresses that only the topology has. The node `adding` is kept, even if a node with this name was removed before. A
+ * witness never becomes a node, even if it is listed.
  */
 export function nodeAddresses(
   topology: NodeTopology,
@@ -274,14 +280,15 @@ export const downNodes = (topology: Topology, sinceMs = Infinity): string[] =>
     return liveness?.state === 'down' && Date.parse(liveness.since) <= sinceMs ? [name] : [];
   });
 
-/** The nodes and witnesses of which leases need a majority. */
+/** The nodes and witnesses that vote on leases. A majority of them must store or confirm a lease. */
 export const leaseVoters = (topology: NodeTopology): TopologyNode[] =>
   presentNodes(topology).filter(({ votes, change }) => votes && change !== 'lost');
 
 /**
- * Whether the voters of leases may change again, given the members that have stored the topology. These must be a
- * majority of the voters, so that they overlap every majority from before the last change. Otherwise such an earlier
- * majority could confirm a lease that the later voters have given to somebody else (leases/links.ts).
+ * Whether the voters of leases may change again, given the members that have stored the topology (`having`). These
+ * members must be a majority of the voters, so that they overlap every majority from before the last change of the
+ * voters. Otherwise such an earlier majority could confirm a lease that the later voters have given to somebody else
+ * (leases/links.ts).
  */
 export function isKnownWidely(topology: Topology, having: readonly number[]): boolean {
   const voters = leaseVoters(topology);
@@ -290,11 +297,11 @@ export function isKnownWidely(topology: Topology, having: readonly number[]): bo
   );
 }
 
-/** The index of the last command that has changed a node. */
+/** The log index of the last command that has changed a node. */
 export const lastNodeChange = ({ nodes }: Topology): number =>
   Math.max(0, ...[...nodes.values()].map(({ index }) => index));
 
-/** The lowest number that was never given out. */
+/** The next node number: one above the highest that was ever given out. */
 export const nextNumber = ({ nodes }: Topology): number =>
   Math.max(0, ...[...nodes.values()].map(({ highest }) => highest)) + 1;
 

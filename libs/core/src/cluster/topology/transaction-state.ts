@@ -1,6 +1,6 @@
 /**
- * The decisions about transactions with two phases. This is a state machine of the Raft log, beside the topology and
- * the leases. Pure, but it changes in place: there may be thousands of decisions.
+ * The decisions to commit or abort two-phase transactions. This is a state machine of the Raft log, beside the topology
+ * and the leases. Pure, but the state is updated in place, because there may be thousands of decisions.
  *
  * Invariant: the first decision about a transaction stands. The absence of a decision never means an abort. The
  * protocol is in docs/internals/transactions.md.
@@ -12,7 +12,7 @@ import { nodeNamed } from './topology.ts';
 /** The rows that one node has prepared in one collection. */
 export interface TransactionPart {
   readonly node: string;
-  /** The number under which the node wrote them. */
+  /** The node number under which the node wrote the rows. */
   readonly origin: number;
   readonly collection: string;
   readonly shards: readonly number[];
@@ -20,12 +20,15 @@ export interface TransactionPart {
   readonly states: readonly string[];
 }
 
-/** A lease that the caller holds, or that of a shard's writer. */
+/**
+ * A lease that must still be held, or the transaction aborts. It is the caller's lease (`epoch`), or the lease of a
+ * shard's writer.
+ */
 export type NeededLease = { readonly resource: string } & (
   { readonly epoch: number } | { readonly holder: string; readonly generation: number }
 );
 
-/** Made from an idempotency key. */
+/** Identifies a request that has an idempotency key, so that a retry is recognized. */
 export interface TransactionKey {
   readonly request: string;
   readonly bodyHash: string;
@@ -34,7 +37,10 @@ export interface TransactionKey {
 export interface CommitCommand {
   readonly kind: 'commit-transaction';
   readonly id: string;
-  /** The log index of the decisions, read before the first part was prepared. */
+  /**
+   * The log index up to which decisions were known before the first part was prepared. The transaction aborts if a
+   * later decision was forgotten, because that may have been an abort of this transaction.
+   */
   readonly basedOn: number;
   readonly key: TransactionKey | null;
   readonly parts: readonly TransactionPart[];
@@ -66,10 +72,10 @@ export interface TransactionDecision {
   readonly id: string;
   readonly index: number;
   readonly isCommitted: boolean;
-  /** Why it was aborted. */
+  /** Why the transaction was aborted. Null if it was committed. */
   readonly reason: string | null;
   readonly key: TransactionKey | null;
-  /** Empty if it was aborted. */
+  /** Empty if the transaction was aborted. */
   readonly parts: readonly TransactionPart[];
   readonly isFinished: boolean;
 }
@@ -83,7 +89,7 @@ export interface DecisionChanges extends Omit<SettleCommand, 'kind'> {
 export interface StoredDecisions {
   /** The log index of the last command. */
   readonly index: number;
-  /** The highest index of a forgotten decision. */
+  /** The highest log index of a decision that was forgotten, that is, deleted from this state. */
   readonly forgotten: number;
   readonly decisions: readonly TransactionDecision[];
 }
@@ -91,8 +97,9 @@ export interface StoredDecisions {
 export const noDecisions: StoredDecisions = { index: 0, forgotten: 0, decisions: [] };
 
 /**
- * Each member keeps the write sets in memory, and a snapshot has them all. Long before this limit, replicators begin to
- * forget write sets sooner. So it is only reached if they cannot, or if the transactions are very large.
+ * The limit on the total size of the write sets. Each Raft member keeps them in memory, and a snapshot has them all.
+ * Far below this limit, replicators begin to forget write sets sooner. So the limit is only reached if replicators
+ * cannot do that, or if the transactions are very large.
  */
 export const writeSetBytesMax = 128 << 20;
 

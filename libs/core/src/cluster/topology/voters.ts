@@ -7,7 +7,8 @@ import { lastNodeChange, livenessOf, type Topology, presentNodes, type TopologyN
 export const votersMax = 7;
 
 /**
- * Returns member numbers. If there are too many candidates, these rules choose, in order of priority:
+ * Returns the member numbers of the nodes that should vote. If there are too many candidates, these rules choose, in
+ * order of priority:
  * 1. A voter that is down gives way to a node that is up.
  * 2. The votes are spread evenly over the zones.
  * 3. Whoever votes now keeps its vote. So a node that returns changes nothing, unless its zone has too few votes.
@@ -39,8 +40,9 @@ export interface VoterStep {
 }
 
 /**
- * Returns null if nothing can be done now. Every node begins as a learner, and votes only when it has caught up. A
- * voter gives up its vote only if most of the remaining voters have caught up. So no step costs the majority.
+ * Returns the next change of the Raft membership, or null if none is possible now. Every node begins as a learner, and
+ * votes only when it has caught up. A voter gives up its vote only if most of the remaining voters have caught up. So
+ * the group keeps a working majority after each step.
  */
 export function nextVoterStep(
   topology: Topology,
@@ -75,8 +77,9 @@ export function nextVoterStep(
 }
 
 /**
- * The command that brings the voters of leases one node closer to the voters of the Raft group, or null if they are the
- * same. The leader proposes it when a majority of the voters has stored the topology (`isKnownWidely`).
+ * The command that changes `votes` of one node, so that the nodes that vote on leases approach the voters of the Raft
+ * group. Null if both sets are the same. The leader proposes it when a majority of the voters has stored the topology
+ * (`isKnownWidely`).
  */
 export function nextVoteNote(topology: Topology, voters: readonly number[]): NodeCommand | null {
   const node = presentNodes(topology)

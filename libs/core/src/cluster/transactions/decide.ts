@@ -1,6 +1,7 @@
 /**
  * Proposes the commit or abort of a transaction to the Raft log. The command goes to one node, and that node answers
- * when it has applied a decision. If it takes long, the next node is asked: only the first command in the log counts.
+ * when it has applied a decision. If the node takes long, the next node is asked. That is safe, because only the first
+ * command in the log counts.
  */
 import { hasRetryCode } from '../../platform/errors/error.ts';
 import { pause } from '../../platform/runtime.ts';
@@ -15,10 +16,10 @@ import type { DecisionReplicas, Verdict } from './port.ts';
 const askNextMs = 1000;
 const failedPauseMs = 50;
 
-/** The member that led at the last decision. A command that is given to the leader saves two messages. */
+/** The Raft leader at the last decision. It is asked first, because that saves two messages. */
 const leaders = new WeakMap<RoutedNodes, number | null>();
 
-/** Returns null if no decision was seen before the deadline. The command may still be decided then. */
+/** Returns null if no decision was seen before the deadline. The command may still be decided later. */
 export async function decideTransaction(
   replicas: DecisionReplicas,
   command: CommitCommand | AbortCommand,

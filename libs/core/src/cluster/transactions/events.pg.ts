@@ -1,8 +1,11 @@
-/** Events about transactions in doubt. Each node stores each of them once, whichever processes report it. */
+/** Events about transactions in doubt. A node stores each event only once, even if several processes report it. */
 import type pg from 'pg';
 import type { TransactionEvent } from './port.ts';
 
-/** After the loss of a node, thousands of transactions may be redone. The metrics count all of them. */
+/**
+ * The most events that a node stores per minute. After the loss of a node, thousands of transactions may be redone. The
+ * metrics still count all of them.
+ */
 const perMinuteMax = 100;
 
 const keySql = `(body ->> 'transaction'), (body ->> 'happened'), coalesce(body ->> 'replica', '')`;

@@ -1,6 +1,7 @@
 /**
- * Keeps transactions off some shards while another node takes them over (pgquorum.transaction_gate). Plain writes go
- * on meanwhile. The mover and the hand-over of a shard's lease use this.
+ * Keeps transactions off some shards while another node takes the shards over. Each shard has a gate, a row of
+ * pgquorum.transaction_gate, which a transaction locks to pass. Plain writes go on meanwhile. Shard moves and the
+ * hand-over of a shard's lease use this file.
  *
  * Invariant: while `whileClosed` runs its work, no transaction that has passed these gates is open or prepared. A gate
  * opens by itself after a time, so a process that dies leaves nothing closed. Only a sealed gate needs a newer entry of
@@ -26,17 +27,18 @@ export interface Gates {
 
 /**
  * Keeps the gates closed until their node has an entry of the shard map that is newer than `epoch`. Throws `not_ready`
- * if one has opened meanwhile.
+ * if a gate has opened meanwhile.
  */
 export type Seal = (epoch: number) => Promise<void>;
 
 /**
- * How long the gates are closed in each attempt, at most. A longer attempt is made only if the transactions that were
- * in the way have ended, and others have taken their place. So one long transaction delays the others only once.
+ * How long each attempt waits, with the gates closed, for open transactions to end. A longer attempt is made only if
+ * the transactions that were in the way have ended, and others have taken their place. So one long transaction delays
+ * the others only once.
  */
 const attemptsMs = [1000, 2000, 4000, 8000, 16_000, 32_000];
 const openWaitMs = 30_000;
-/** The time for the work, and again for the decision after a seal. */
+/** How long the gates stay closed for the work. After a seal, the new shard map gets the same time to arrive. */
 const workMs = 10_000;
 const everyMs = 20;
 
@@ -46,7 +48,7 @@ const closeSql = `update pgquorum.transaction_gate g
   set closed_until = statement_timestamp() + $3 * interval '1 ms' where ${ofGates}
   returning g.closed_until::text as until`;
 
-/** Opens only the gates that this process has closed. If another one closed them later, `closed_until` differs. */
+/** Opens only the gates that this process has closed. If another process closed them later, `closed_until` differs. */
 const openSql = `update pgquorum.transaction_gate g set closed_until = clock_timestamp()
   where ${ofGates} and g.closed_until = $3`;
 
@@ -81,7 +83,7 @@ export async function whileClosed<T>(gates: Gates, work: (seal: Seal) => Promise
       }
       await awaitAll(ofNodes.map((one) => one.notePassed()));
     } finally {
-      // A gate on a node that fails now opens when its time is over.
+      // Ignore errors: if a node fails now, its gates open by themselves at `closed_until`.
       if (!staysClosed) await Promise.allSettled(ofNodes.map((one) => one.open()));
     }
     const patience = { everyMs: 5 * everyMs, withinMs: openWaitMs, signal };
@@ -122,7 +124,8 @@ class NodeGates {
   }
 
   /**
-   * Records the transactions that hold a gate, and returns their number. `again` keeps only those of the previous call.
+   * Records the transactions that hold a gate, and returns their number. With `again`, only the transactions that the
+   * previous call recorded are kept.
    */
   async notePassed(again = false): Promise<number> {
     // This lists the holders of any gate on the node, because the table lock does not show which gates they hold.

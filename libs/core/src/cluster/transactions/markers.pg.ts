@@ -1,11 +1,11 @@
-/** The lifetime of the rows of pgquorum.transaction_marker. */
+/** Deletes old rows of pgquorum.transaction_marker. A marker records the outcome of a transaction's part on a node. */
 import type pg from 'pg';
 
 const rowsPerStep = 5000;
 
 /**
  * Deletes expired markers, except those whose decision still exists: without its marker, a committed part would look
- * lost. A node that has not caught up with the log since its server started may lack decisions, so it keeps all
+ * lost. A node that has not caught up with the Raft log since its server started may lack decisions, so it keeps all
  * markers.
  */
 const pruneSql = `delete from pgquorum.transaction_marker where ctid = any (array(

@@ -3,7 +3,8 @@
  * committed part must be redone. Pure.
  *
  * A part reaches the replicas of its shards in one of two ways. If its node has committed it, the change log brings it.
- * Otherwise each replica needs a redo of its own, because a node does not forward changes that it has applied.
+ * Otherwise each replica must redo the part from the write set in the Raft log, because a node does not forward changes
+ * that it has applied.
  */
 import { holdersOf } from '../../model/shards/entry.ts';
 import { collectionNamed, livenessOf, nodeNamed, presentNodes, type Topology } from '../topology/topology.ts';
@@ -19,9 +20,9 @@ export interface Evidence {
 /**
  * How the prepared parts of a transaction must end. Null if that is not decided.
  *
- * The log may have lost or forgotten a decision, and then decided again. A marker takes precedence, because it shows a
- * commit that cannot be undone. Otherwise the newest decision counts: a node that was away may have one that the log
- * has lost.
+ * The Raft log may have lost or forgotten a decision, and then decided again. A marker (`hasMarker`) takes precedence
+ * over all decisions, because it shows a commit that cannot be undone. Otherwise the newest decision counts: a node
+ * that was away may have one that the log has lost.
  */
 export function endingOf(all: readonly Evidence[]): 'commit' | 'rollback' | null {
   if (all.some(({ hasMarker }) => hasMarker)) return 'commit';
@@ -41,7 +42,10 @@ export interface DecidedPart {
 /** The state of a part on one node. `committed`: the node has committed the prepared transaction itself. */
 export type Trace = 'prepared' | 'committed' | 'redone' | 'none';
 
-/** The shards of a part that one node holds, in one collection. Without a shard map there are no epochs. */
+/**
+ * The shards of a part that one node holds, in one collection. `epochs` has the epoch of each shard's entry in the
+ * shard map, or is null if the collection has no shard map.
+ */
 export interface Share {
   readonly collection: string;
   readonly shards: readonly number[];
@@ -70,18 +74,18 @@ export function sharesOf(topology: Topology, { collections }: DecidedPart): Map<
 
 export interface PartProgress {
   /**
-   * - `committed`: its node has committed it.
-   * - `pending`: its node still has to commit it, or cannot be asked.
-   * - `lost`: its node will never commit it.
+   * - `committed`: the node that prepared the part has committed it.
+   * - `pending`: that node still has to commit it, or cannot be asked.
+   * - `lost`: that node will never commit it.
    */
   readonly kind: 'committed' | 'pending' | 'lost';
-  /** The nodes that do not have the part, and cannot count on the change log. Some may be down. */
+  /** The nodes that do not have the part, and may never get it from the change log. Some may be down. */
   readonly lacking: readonly string[];
-  /** Whether the part must be redone on those nodes now. */
+  /** Whether the part must be redone on the `lacking` nodes now. */
   readonly needsRedo: boolean;
 }
 
-/** `traceOn` returns undefined for a node that has not answered. `gone` is treated like a removed node. */
+/** `traceOn` returns undefined for a node that has not answered. The node `gone` counts as removed. */
 export function progressOf(
   topology: Topology,
   part: DecidedPart,

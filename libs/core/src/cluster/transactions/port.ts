@@ -29,9 +29,12 @@ export interface DecisionReplica {
     waitMs: number,
     deadline: Deadline,
   ): Promise<SeenVerdict | null>;
-  /** Does not wait for the log, so the command may get lost. */
+  /** Gives the command to the Raft log without waiting for a decision, so the command may get lost. */
   propose(command: SettleCommand, deadline: Deadline): Promise<unknown>;
-  /** The second phase. Returns false if the node has no such prepared transaction, or another session is ending it. */
+  /**
+   * Commits or rolls back a prepared part. Returns false if the node has no such prepared transaction, or another
+   * session is ending it.
+   */
   endPrepared(part: PreparedPart, how: Ending, deadline: Deadline): Promise<boolean>;
 
   readOverview(deadline: Deadline): Promise<Overview>;
@@ -63,7 +66,10 @@ export type SeenVerdict = Verdict & { readonly leader: number | null };
 /** The time that a node has to answer a query of recovery. */
 export const askMs = 5000;
 
-/** How long a commit can be repeated by its id alone. It must be longer than any transaction. */
+/**
+ * How long markers are kept, and so how long a client can repeat a commit with only the transaction's id. It must be
+ * longer than any transaction.
+ */
 export const markersKeptMs = 15 * 60_000;
 
 export interface PreparedPart {
@@ -85,15 +91,18 @@ export interface Decided {
   readonly id: string;
   readonly index: number;
   readonly ageMs: number;
-  /** Null until it is finished. */
+  /** The time since the second phase was finished. Null until then. */
   readonly finishedForMs: number | null;
-  /** None if it was aborted. */
+  /** Empty if the transaction was aborted. */
   readonly parts: readonly DecidedPart[];
 }
 
 export interface WantedDecisions {
   readonly afterIndex: number;
-  /** A finished decision is only read after this time, or if one of its nodes may have lost its part. */
+  /**
+   * A finished decision is returned only if it has been finished for this long, or if one of its nodes may have lost
+   * its part.
+   */
   readonly finishedForMs: number;
   /** The nodes that answer. A finished part of any other node needs no work until that node is removed. */
   readonly reached: readonly string[];
@@ -107,9 +116,9 @@ export const decisionsPerPage = 500;
 export interface Holdings {
   readonly number: number;
   readonly isConfirmed: boolean;
-  /** The end of its WAL, which is after the commits of these parts. */
+  /** The current LSN of the node. The parts that it has committed lie before this LSN. */
   readonly position: number;
-  /** Origin -> how far this node has applied its WAL. An origin is missing during a resync. */
+  /** Origin -> how far this node has applied the WAL of that origin. An origin is missing during a resync. */
   readonly applied: Readonly<Record<number, number>>;
   /** The collections that have changes which the node could not apply yet. */
   readonly parked: readonly string[];
@@ -126,7 +135,7 @@ export interface WriteSet {
 export interface TransactionEvent {
   readonly happened: 'in-doubt' | 'committed' | 'aborted' | 'redone' | 'failed';
   readonly transaction: string;
-  /** For `failed`: the number of the node on which it cannot be settled, and why. */
+  /** For `failed`: the number of the node on which the transaction cannot be settled. `problem` says why. */
   readonly replica?: number;
   readonly problem?: string;
 }

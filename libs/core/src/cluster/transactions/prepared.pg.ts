@@ -1,4 +1,4 @@
-/** Our prepared transactions on one node. The name of each says which transaction it belongs to. */
+/** pgquorum's prepared transactions on one node. The name (gid) of each has the id of its two-phase transaction. */
 import type pg from 'pg';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { quoteText } from '../../postgres/identifier.ts';
@@ -25,8 +25,8 @@ export async function prepare(client: Client, part: PreparedPart): Promise<void>
 }
 
 /**
- * The second phase. Returns false if the node has no such prepared transaction, or if another session is ending it.
- * Only the marker shows whether it was committed then.
+ * Commits or rolls back a prepared part. Returns false if the node has no such prepared transaction, or if another
+ * session is ending it. In that case, only the part's marker shows whether it was committed.
  */
 export async function endPrepared(
   client: Client,

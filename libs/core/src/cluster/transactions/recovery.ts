@@ -1,6 +1,6 @@
 /**
- * The loop `transactions` of a replicator. It runs rounds of recovery for all nodes (round.ts), and reports to the log
- * which decisions are finished and which can be forgotten. It sends no query while the probes show no transaction.
+ * The loop `transactions` of a replicator. It runs rounds of recovery for all nodes (round.ts), and reports to the Raft
+ * log which decisions are finished and which can be forgotten. It sends no query while the probes show no transaction.
  *
  * A decision is forgotten only after each of its parts was found on the nodes. While a node is down, the decisions with
  * a part of that node stay. They do not grow in number, because the node gets no new parts.
@@ -14,17 +14,17 @@ import { sharesOf, type DecidedPart } from './part-progress.ts';
 export interface RecoveryOptions extends Omit<RoundOptions, 'gone' | 'signal'> {
   /**
    * True in the one process that runs rounds all the time. The others run a round only now and then, in case that
-   * process cannot.
+   * process fails.
    */
   readonly isFirst: () => boolean;
 }
 
 /**
- * How long finished decisions are kept. If a promoted standby lagged by less than this, the parts that it has lost can
- * be redone.
+ * How long finished decisions are kept. If a promoted standby lagged by less than this, the parts that were lost in the
+ * failover can be redone.
  */
 const keptMs = 60_000;
-/** This takes the place of `keptMs` while the write sets are larger than `crowdedBytes`. */
+/** Replaces `keptMs` while all write sets together are larger than `crowdedBytes`. */
 const crowdedKeptMs = 5000;
 const crowdedBytes = 32 << 20;
 /**
@@ -68,7 +68,7 @@ class Closer {
       const forgotten: string[] = [];
       for (const { id, parts, ageMs, finishedForMs } of page.decisions) {
         // An aborted transaction does not wait for nodes that are down. If such a node returns with a prepared part,
-        // the log aborts the transaction again.
+        // recovery aborts the transaction again.
         if (prepared.has(id) || !parts.every((part) => isThere(page, part))) continue;
         if (finishedForMs !== null) {
           if (finishedForMs >= forgetAfterMs) forgotten.push(id);
@@ -112,8 +112,8 @@ class Closer {
 }
 
 /**
- * Whether at least half of the replicas of each shard have the part. Then every majority has it, so the next holder of
- * the shard's lease does not need the write set.
+ * Whether at least half of the replicas of each shard have the part. Then every majority includes a replica with the
+ * part, so the next holder of the shard's lease does not need the write set.
  */
 function isOnHalf({ topology }: Page, part: DecidedPart, lacking: readonly string[]): boolean {
   const lead = new Map<string, number>();

@@ -2,8 +2,8 @@
  * Redoes a part of a committed transaction on one node: merges the node's share of the write set and writes the marker,
  * in one transaction. It may be repeated, also by several processes at once.
  *
- * The states are merged like any others. So the states of a dropped collection are skipped, and a state whose key was
- * deleted and purged since becomes a conflict record.
+ * The states of the write set are merged like replicated changes. So the states of a dropped collection are skipped,
+ * and a state whose key was deleted and purged since becomes a conflict record.
  */
 import type pg from 'pg';
 import { wallClockMs } from '../../platform/runtime.ts';
@@ -32,13 +32,16 @@ export async function readWriteSet(client: pg.ClientBase, part: DecidedPart): Pr
 }
 
 /**
- * Writes the marker. It overwrites a marker that says "not committed", which a request for the outcome may have left.
+ * Writes the marker. It overwrites a marker that says "not committed", which may have been written when a client asked
+ * for the outcome of the transaction.
  */
 const markSql = `insert into pgquorum.transaction_marker as m (id, node, is_committed, expires_at)
   values ($1, $2, true, clock_timestamp() + interval '${markersKeptMs} ms')
   on conflict (id, node) do update set is_committed = true, expires_at = excluded.expires_at where not m.is_committed`;
 
-/** Records the idempotency key. The record has no answer, because the write set does not contain one. */
+/**
+ * Records the idempotency key. The record stores no response for a retry, because the write set does not contain one.
+ */
 const recordSql = `insert into pgquorum.request_record (request, kind, name, body_hash)
   values ($1, 'commit', $2::text || ' redo', $3) on conflict do nothing`;
 
@@ -66,7 +69,7 @@ export class Redoer implements AsyncDisposable {
     } catch (cause) {
       const { kind } = classifyFailure(cause);
       if (kind !== 'wait-for-other' && kind !== 'poison') throw cause;
-      // A constraint refuses the rows. Like changes of the log they are parked, and become dead letters at worst.
+      // A constraint refuses the rows. Park them like replicated changes. At worst they become dead letters.
       const commit = { origin: part.origin as NodeNumber, commitLsn: 0n, commitTimeMs: wallClockMs() };
       const items = changes.map((change) => ({ change, commit }));
       const also = () => awaitAll([park(session, part.origin, items), mark()]);
@@ -104,8 +107,8 @@ export class Redoer implements AsyncDisposable {
 }
 
 /**
- * Finds the committed parts that this node may lack. pgquorum.check_settled refuses transactions because of the same
- * parts.
+ * Finds the committed parts that this node may lack. pgquorum.check_settled refuses transactions while the node lacks
+ * one of these parts.
  */
 const lackingSql = `select p.id, p.node, min(p.origin) as origin, bool_and(p.is_finished) as "isFinished",
     json_agg(json_build_object('collection', p.collection, 'shards', p.shards)) as collections
@@ -125,7 +128,8 @@ export interface TakenShards {
 
 /**
  * For a node that takes over shards from a writer that may be gone: redoes the committed parts that it may lack, and
- * asks no other node. A finished part has reached the replicas that were up, so the caller can get it from them.
+ * asks no other node. A finished part has reached the replicas that were up, so it is not redone: the caller gets it
+ * from those replicas.
  */
 export async function redoLacking(client: pg.ClientBase, taken: TakenShards): Promise<void> {
   const { node, topology, collections, shards, signal } = taken;

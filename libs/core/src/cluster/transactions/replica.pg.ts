@@ -1,4 +1,4 @@
-/** The port (port.ts) with Postgres. */
+/** Implements `DecisionReplicas` (port.ts) with Postgres. */
 import type pg from 'pg';
 import { randomId } from '../../platform/runtime.ts';
 import { runPrepared } from '../../postgres/driver/statements.pg.ts';

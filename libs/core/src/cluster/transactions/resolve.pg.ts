@@ -1,4 +1,7 @@
-/** Settles one transaction on an operator's request, without the waits of recovery. It needs no replicator. */
+/**
+ * Settles one transaction on an operator's request, without waiting for the timeouts of recovery. It needs no
+ * replicator.
+ */
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { TopologyStore } from '../control/store.pg.ts';
 import type { Nodes } from '../nodes/nodes.pg.ts';
@@ -15,7 +18,10 @@ export interface Resolved {
 const idPattern = /^([0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12})(?:\.[0-9a-f]{16})?$/;
 const settledWithinMs = 10_000;
 
-/** Only proposes an abort, which the log ignores if it has decided. So no decision is ever overridden. */
+/**
+ * Only proposes an abort, which the Raft log ignores if the transaction is already decided. So no decision is ever
+ * overridden.
+ */
 export async function resolveTransaction(nodes: Nodes, given: string, by: string): Promise<Resolved> {
   const id = idPattern.exec(given)?.[1];
   if (id === undefined)

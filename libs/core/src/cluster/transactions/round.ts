@@ -1,9 +1,10 @@
 /**
- * One round of recovery: ends the prepared transactions that their coordinators have left, and redoes lost parts.
+ * One round of recovery: ends the prepared transactions that their coordinators have abandoned, and redoes lost parts.
  *
  * Every step may be repeated, and any number of processes may run rounds at once. A round needs only the databases, and
- * for an abort a majority of the Raft group. It ends prepared transactions also on a node that is not confirmed,
- * because such a node cannot take its new number before they have ended.
+ * for an abort a majority of the Raft group. A round also ends prepared transactions on a restarted node whose database
+ * the peers have not confirmed yet. A restored node cannot take its new node number before these transactions have
+ * ended.
  */
 import { failpoint } from '../../platform/faults/failpoint.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
@@ -37,7 +38,7 @@ export interface RoundOptions {
   readonly gone?: string | undefined;
   /** Settles only this transaction, and does not leave its second phase to the coordinator. */
   readonly only?: string | undefined;
-  /** For metrics: is called for each part. */
+  /** For metrics. Called whenever a part is ended or redone, or fails to settle. */
   readonly onEvent?: ((event: TransactionEvent) => void) | undefined;
   readonly signal?: AbortSignal | undefined;
   readonly logger?: Logger | undefined;
@@ -56,7 +57,7 @@ export interface Page {
  * A coordinator has this long, plus its round trips, from its prepare to the decision. Then recovery proposes an abort.
  */
 const undecidedMs = 5000;
-/** A coordinator has this long for the second phase. */
+/** After the decision, a coordinator has this long for the second phase. Then recovery ends the prepared parts. */
 const decidedMs = 1000;
 const reason = 'its coordinator has not asked for the commit in time';
 
@@ -68,7 +69,7 @@ export class Round {
   readonly #options: RoundOptions;
   /** The node with the newest decisions, if it has any. */
   readonly #source: RoutedNode | undefined;
-  /** Nodes on which an attempt has failed with a temporary error. A redo there would make the round long. */
+  /** Nodes on which an attempt has failed with a temporary error. This round skips their redos, to stay short. */
   readonly #busy = new Set<RoutedNode>();
   /** The events that the nodes do not have yet. */
   readonly #events: TransactionEvent[] = [];
@@ -192,8 +193,8 @@ export class Round {
   async #redo(redoer: PartRedoer, { topology, holdings, progress }: Page, part: DecidedPart): Promise<void> {
     const { replicas, signal, logger } = this.#options;
     const source = this.#source!;
-    // Skip nodes that are not confirmed since their restart. Such a node may have reused the dots (version ids) of this
-    // part for other writes, and those writes must get new dots first.
+    // Skip restarted nodes whose database the peers have not confirmed yet. Such a node may have reused the dots
+    // (version ids) of this part for other writes, and those writes must get new dots first.
     const targets = progress
       .get(part)!
       .lacking.flatMap(
@@ -216,7 +217,7 @@ export class Round {
       });
   }
 
-  /** Does not wait for the log. If the command gets lost, a later round proposes it again. */
+  /** Does not wait for the Raft log to decide. If the command gets lost, a later round proposes it again. */
   async propose(command: SettleCommand): Promise<void> {
     const running = [...this.overviews].filter(([node, one]) => one.takesProposals && node.takesWrites);
     const [node] = running[Math.floor(random() * running.length)] ?? [];
@@ -224,7 +225,7 @@ export class Round {
     await this.#attempt(node, () => this.#on(node).propose(command, this.#deadlineFor(node)));
   }
 
-  /** One attempt to settle a part. A failure becomes an event, from which health reads the reason. */
+  /** One attempt to settle a part. A failure becomes an event, from which the health report reads the reason. */
   #settle(node: RoutedNode, transaction: string, work: () => Promise<void>): Promise<void> {
     return this.#attempt(node, () =>
       work().catch((cause: unknown) => {
@@ -251,7 +252,7 @@ export class Round {
     await Promise.all([...this.overviews.keys()].filter(({ takesWrites }) => takesWrites).map(emitOn));
   }
 
-  /** A failure on one node must not keep the others from being settled. */
+  /** A failure on one node must not stop the work on other nodes, so it is only recorded in `failures`. */
   async #attempt(node: RoutedNode, work: () => Promise<unknown>): Promise<void> {
     try {
       await work();

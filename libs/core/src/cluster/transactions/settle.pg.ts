@@ -24,12 +24,13 @@ export interface SettleOptions extends Omit<RoundOptions, 'replicas'> {
 const everyMs = 100;
 
 /**
- * Resolves when no transaction that was prepared or decided before the call is in doubt on the nodes. Then none of them
- * is prepared there, and each committed part of their shards was either committed on its own node, or redone on them.
- * The parts of the node `gone` are redone, and that node is not asked. This does not wait for the change log.
+ * Resolves when no transaction that was prepared or decided before the call is in doubt on the nodes. Then no such
+ * transaction is still prepared on these nodes. Each committed part in their shards was either committed on the node
+ * that prepared it, or redone on these nodes. The parts of the node `gone` are redone, and that node is not asked. This
+ * does not wait for the change log.
  *
  * This function runs the recovery itself, so it needs no replicator. Only an abort needs a majority of the Raft group.
- * Throws `timeout`. Any node of the cluster is enough to find the others.
+ * Throws `timeout` after `withinMs`. One node in `given` is enough, because the others are found in the topology.
  */
 export async function settleTransactions(
   given: Nodes | readonly ClusterNode[],

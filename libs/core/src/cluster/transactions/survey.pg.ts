@@ -1,5 +1,5 @@
 /**
- * Reads what the nodes know about transactions with two phases.
+ * Reads what the nodes know about two-phase transactions.
  *
  * The order of the reads matters. A part is prepared before its decision, and leaves pg_prepared_xacts only after its
  * marker is visible. So a reader takes the decision first, then the prepared transactions, then the markers. If it
@@ -57,7 +57,7 @@ const evidenceSql = `select u.id,
 export const readEvidence = async (client: Client, ids: readonly string[]): Promise<Evidence[]> =>
   (await client.query<Evidence>(evidenceSql, [ids])).rows;
 
-/** Only the nodes, their edges and the collections. */
+/** Reads a part of the topology: only the nodes, their liveness, their edges and the collections. */
 export async function readPlacement(client: Client): Promise<Topology> {
   const { rows } = await client.query<TopologyPart>(
     `select p.kind, p.name, p.value from pgquorum.topology_part p

@@ -1,6 +1,7 @@
 /**
  * The write set of a transaction: the whole state of each written key, with the version that it got in the prepared
- * transaction. To redo a part is to merge these states. So a redo may be repeated, and never replaces a later write.
+ * transaction. A redo of a part merges these states like replicated changes. So a redo may be repeated, and never
+ * replaces a later write.
  */
 import { changeCodec, PROTOBUF } from '../../changelog/encoding/codec.ts';
 import type { WriteChange } from '../../model/changes/change.ts';

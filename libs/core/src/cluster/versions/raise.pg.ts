@@ -8,7 +8,9 @@ import { TopologyStore } from '../control/store.pg.ts';
 import { hasTopologyTables } from '../control/tables.pg.ts';
 import { clusterVersion, clusterVersionSql, versionSetting } from '../topology/cluster-version.ts';
 
-/** Raises the cluster version to that of this program. The caller knows that no older process runs. */
+/**
+ * Raises the cluster version to the newest that this program knows. The caller must ensure that no older process runs.
+ */
 export async function adoptOwnVersion(
   nodes: ConstructorParameters<typeof TopologyStore>[0],
   by: string,
@@ -23,8 +25,8 @@ export async function adoptOwnVersion(
 const connection = { application: 'pgquorum cli', patience: 'brief', answerWithinMs: 5000 } as const;
 
 /**
- * For commands that write to databases without opening the cluster. Throws if this program must not work with it. Skips
- * nodes that are down.
+ * For commands that write to databases without opening the cluster. Throws if this program does not support the cluster
+ * version. Skips nodes that are down.
  */
 export async function requireVersionOn(nodes: readonly NodeAddress[]): Promise<void> {
   const versions = await awaitAll(

@@ -6,7 +6,7 @@ export interface RunningProcess {
   readonly host: string;
   readonly pid: number;
   readonly release: string;
-  /** The highest cluster version that it knows. */
+  /** The highest cluster version that the process knows. */
   readonly version: number;
   readonly startedAt: string;
 }

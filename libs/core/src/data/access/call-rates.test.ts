@@ -44,7 +44,7 @@ test('in no time are there more than the rate and one burst, and whoever waits a
         }
       },
     ),
-    // Rounding once told a caller to come a millisecond too early.
+    // Regression case: rounding made the reported wait one millisecond too short.
     { examples: [[1, 3, [0, 86, 0, 0, 294]]] },
   );
 });

@@ -1,10 +1,10 @@
 /**
  * Lists and resolves clashes. A clash is two rows, written on different nodes, with the same unique value.
  *
- * A clash is resolved in one transaction, on the node that wrote the losing row last: that row is deleted, and the one
- * that stays is merged in its place. Two decisions must never delete both rows. So each decision is made under a lease,
- * and from the newest versions of both rows. The nodes that wrote these versions must answer, because any earlier
- * decision would be on one of them.
+ * A clash is resolved in one transaction, on the node that wrote the losing row last: that row is deleted, and the row
+ * that stays is applied in its place. Two decisions about one clash must never delete one row each. So each decision is
+ * made under a lease, and from the newest versions of both rows. The nodes that wrote these versions must answer,
+ * because any earlier decision would have been committed on one of these nodes.
  */
 import type pg from 'pg';
 import { requireConfirmedOn } from '../../changelog/door.pg.ts';
@@ -140,7 +140,8 @@ export class Clashes {
     if (staying === undefined) throw invalid(`keep: must be ${clash.keys.join(' or ')}`);
     const losing = sides.find((side) => side !== staying)!;
     const { collection } = clash;
-    // Wait until the node has caught up. Other nodes may have just written rows that refer to the losing row.
+    // Wait until the node that will delete the losing row has caught up. Other nodes may have just written rows that
+    // refer to the losing row.
     const patience = { collections: [collection], keys: [], withinMs: waitMs, signal: held };
     if ((await drain(logsOf(reached), logsOf([losing]), patience)).length > 0)
       throw new PgquorumError('timeout', `node ${losing.node.name} has not caught up with the other nodes`);

@@ -3,11 +3,11 @@
  * are made to refer to the row that stays. All of these are ordinary writes of this node.
  *
  * Each row that is deleted, or loses its reference, is kept as an open conflict of the kind `clash`. No other node
- * would create that record, because the new write has seen the row. So the record is replicated, and stays open like a
- * sibling.
+ * would create that record, because the delete or update has seen the row, and so is not concurrent with it. So the
+ * record is replicated. It stays open even if the key is written again.
  *
- * This file performs the actions of the foreign keys itself, for two reasons. The session disables foreign keys if its
- * role may do so, and their actions would not save the deleted rows as conflicts.
+ * This file performs the actions of the foreign keys itself, for two reasons. First, the session disables foreign keys
+ * if its role may do so. Second, Postgres's own actions would not save the deleted rows as conflicts.
  */
 import { listCollections, type CollectionRow } from '../../collections/catalog.pg.ts';
 import type { CollectionTable } from '../../collections/definition.ts';
@@ -43,7 +43,10 @@ export interface Loss {
 }
 
 export interface LossCounts {
-  /** Rows that are kept as conflicts: the losing one, and those that were deleted or lost their reference. */
+  /**
+   * The number of rows that are kept as conflicts: the losing row, and the referring rows that were deleted or lost
+   * their reference.
+   */
   readonly conflicts: number;
   /** Rows that now refer to the row that stays. */
   readonly moved: number;
@@ -276,8 +279,8 @@ export class LosingRow {
   }
 
   /**
-   * Resets the references, and deletes the rows. One statement deletes from all tables, because foreign keys are
-   * checked at the end of a statement.
+   * Sets the references to null or to their default, as the foreign keys say, and deletes the rows. One statement
+   * deletes from all tables, because foreign keys are checked at the end of a statement.
    */
   async #write(): Promise<void> {
     const { client } = this.#session;

@@ -52,7 +52,10 @@ const pageSql = `select ${clashColumns}, case when ${needsDecisionSql}
   from pgquorum.clash x join pgquorum.collection c on c.name = x.collection
   where (x.collection, x.key) > ($1, $2) order by x.collection, x.key limit ${clashesPerRound}`;
 
-/** The newest changes come first. When one of them is applied, the older ones are skipped as seen. */
+/**
+ * Selects the parked changes or dead letters of a key, newest first. Once a change is applied, older changes that it
+ * has seen are skipped.
+ */
 const waitingSql = (table: string, condition: string): string =>
   `select w.id::text, encode(w.payload, 'base64') as payload, w.at from pgquorum.${table} w
    where w.collection = $1 and w.key = $2 and ${condition} order by w.id desc limit ${changesPerKey}`;
@@ -158,8 +161,8 @@ class Round {
   }
 
   /**
-   * Applies parked changes at once. The loop `parked` would apply them too, but it may pause for a minute. If this call
-   * fails, that loop takes over.
+   * Applies parked changes at once. The loop `parked` would apply them too, but it may wait a minute before its next
+   * try. If this call fails, that loop takes over.
    */
   async #applyParked(parked: readonly ParkedChange[]): Promise<void> {
     const [session, { node, nodes, logger }] = [this.#session, this.#options];
@@ -184,8 +187,8 @@ class Round {
   }
 
   /**
-   * Replays the dead letters that violated a foreign key. If foreign keys are checked for replicated rows, the children
-   * of a blocked row have become dead letters too.
+   * Replays the dead letters that violated a foreign key. If foreign keys are checked for replicated rows, the rows
+   * that refer to a blocked row have become dead letters too.
    */
   async #replayChildren(): Promise<void> {
     while (this.#hasReplayed && !this.#signal.aborted) {

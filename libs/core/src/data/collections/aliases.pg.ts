@@ -49,7 +49,7 @@ export class Aliases {
     this.#nodes = nodes;
   }
 
-  /** Keeps and returns the newest topology seen so far. A node that answers with an older one is ignored. */
+  /** Keeps and returns the newest topology seen so far. An older topology is ignored. */
   #learn(topology: NodeTopology = this.#nodes.topology): NodeTopology {
     if (topology.index > this.#newest.index) this.#newest = topology;
     return this.#newest;
@@ -87,7 +87,7 @@ export class Aliases {
     return viewsOf(topology, rights);
   }
 
-  /** Makes all changes in one decision. Returns the changed aliases, except removed ones. */
+  /** Makes all changes atomically, in one decision of the cluster. Returns the changed aliases, except removed ones. */
   async change(wanted: readonly WantedAlias[], { principal, rights }: Asker): Promise<AliasView[]> {
     const names = wanted.map(({ alias }) => alias);
     if (new Set(names).size < names.length) throw invalid('changes: contains an alias twice');

@@ -41,7 +41,8 @@ import {
 
 const shardsMax = 4096;
 /**
- * Each shard has a lease. With more shards than this, a change of writers keeps the replicators busy for many seconds.
+ * In a leased collection, each shard has a lease. With more shards than this, moving the leases to other nodes keeps
+ * the replicators busy for many seconds.
  */
 const leasedShardsMax = 1024;
 const integer = (min: number, max: number) => z.number().int().min(min).max(max);
@@ -214,7 +215,10 @@ function rangeOf({ partitioning, shards }: z.infer<typeof definitionRequest>): R
   return { type: 'range', splitPoints: points };
 }
 
-/** A collection keeps the replication factor that it names, even while the cluster has no more nodes than that. */
+/**
+ * The replication factor of a new collection. The factor is stored even if the cluster is so small that every node
+ * holds every shard.
+ */
 function heldBy(
   value: z.infer<typeof definitionRequest>,
   defaults: DefinitionDefaults,
@@ -244,10 +248,10 @@ const crdtsNeedAll =
   'in this version, a collection with CRDT fields is on every node, and has no replication factor';
 
 /**
- * A collection that ranks its models must refuse writes on nodes that do not hold the shard. A node deletes the
- * versions of a shard that it has given up, and with them the rank of its own earlier writes. A later write on that
- * node would have seen the earlier write, but could have a lower rank. The order of versions requires that a write wins
- * against all writes that it has seen.
+ * The replication factor and `nonHostWrites` after a change. A collection that ranks its models must refuse writes on
+ * nodes that do not hold the shard. A node deletes the versions of a shard that it has given up, and with them the rank
+ * of its own earlier writes. A later write on that node would have seen the earlier write, but could have a lower rank.
+ * The order of versions requires that a write wins against all writes that it has seen.
  */
 function heldAfter(
   change: ChangeRequest,

@@ -1,7 +1,7 @@
 /**
  * The collections as a gateway knows them. Every request needs them, so they are read from a node and cached for a
- * moment. Whoever gets an error that a changed collection would explain calls `forget`, and the next request reads the
- * collection again.
+ * moment. If a caller gets an error that may come from an outdated cache entry, it calls `forget`. The next request
+ * then reads the collection again.
  */
 import {
   attachCollection,
@@ -40,7 +40,10 @@ import { onFirst, type Node, type Nodes } from '../../cluster/nodes/door.pg.ts';
 const cachedMs = 1000;
 const lateAfterMs = 100;
 const staleMapPauseMs = 25;
-/** Time limit for reading a newer row. Callers share the read, so it does not depend on their deadlines. */
+/**
+ * Time limit for reading a collection's catalog row again. Callers share the read, so the limit does not depend on
+ * their deadlines.
+ */
 const rereadWithinMs = 10_000;
 const allGoneMs = 2000;
 const allGonePauseMs = 50;
@@ -111,8 +114,8 @@ export class CollectionDirectory {
   }
 
   /**
-   * Reads the collection as the nodes know it now. Called after a node refused what this process expected of the shards
-   * or of the cluster's nodes. Requests that were refused with the same row share one read.
+   * Reads the collection as the nodes know it now. Called after a node has refused a request because this process had
+   * an outdated shard map or list of nodes. Requests that were refused with the same catalog row share one read.
    */
   newerThan(row: CollectionRow, deadline: Deadline): Promise<CollectionRow> {
     let reading = this.#newer.get(row);
@@ -126,7 +129,7 @@ export class CollectionDirectory {
 
   async #reread({ name, map, table }: CollectionRow): Promise<CollectionRow> {
     const deadline = deadlineIn(rereadWithinMs);
-    // The change of the topology spreads from node to node. After a short pause, more nodes know it.
+    // A change of the topology spreads from node to node. After a short pause, more nodes know it.
     await sleep(jittered(staleMapPauseMs));
     if (map === undefined) await this.#nodes.probeNow(deadline);
     const found = await this.refresh(name, deadline);
@@ -142,8 +145,8 @@ export class CollectionDirectory {
   /** Reads the collection from all nodes that can be reached, and updates the cache. */
   async refresh(name: string, deadline: Deadline): Promise<CollectionRow> {
     checkCollectionName(name);
-    // All nodes answered a moment ago. If all of them fail at once, they are probably overloaded, so try again for a
-    // while.
+    // The nodes answered a moment ago. If all of them now fail at once, they are probably overloaded, so try again for
+    // a while.
     const read = async () => {
       const asked = await Promise.allSettled(
         this.#nodes
@@ -162,8 +165,8 @@ export class CollectionDirectory {
   }
 
   /**
-   * Caches the collection with the newest entry of each shard, and the newest writers: a node may answer with older
-   * entries than those that are cached already.
+   * Caches the collection. Takes the newest shard map entries and the newest shard writers from the answers and from
+   * the cache, because a node may answer with older data than is cached already.
    */
   #keep(name: string, rows: readonly (CollectionRow | null)[]): CollectionRow {
     const found = rows.find((row) => row !== null);
@@ -205,7 +208,7 @@ export class CollectionDirectory {
     try {
       return { ...row, ...(await measuring) };
     } catch (cause) {
-      throw requestError(cause, name); // it may have been dropped since it was read
+      throw requestError(cause, name); // the collection may have been dropped since it was read
     }
   }
 

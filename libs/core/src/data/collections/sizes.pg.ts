@@ -26,7 +26,10 @@ export interface Size {
 /** A collection is counted exactly if its version table is at most this large, which is about 10,000 rows. */
 const countedBytesMax = 1024 * 1024;
 
-/** A table that is locked, for example by `alter table`, is left out. Asking for its size would wait for the lock. */
+/**
+ * Selects the sizes of the collections. A table that is locked, for example by `alter table`, is left out, because
+ * asking for its size would wait for the lock.
+ */
 const sizesSql = `with free as materialized (
     select c.name, c.relation::oid, v.oid as versions from pgquorum.collection c
     join pg_class v on v.oid = to_regclass(format('pgquorum.%I', 'version_' || c.name))

@@ -2,9 +2,9 @@
  * Restores or resolves many conflicts as a job. For each key with a conflict, in key order, it does the same as the
  * call for a single record.
  *
- * Each key has its own transaction on the primary of its shard, so a user waits for one key at most. The job can be
- * repeated from any checkpoint: a resolved conflict is not found again, and a second restore only writes the same row
- * once more.
+ * Each key has its own transaction on the primary of its shard, so a user's write waits only while the job works on one
+ * key. The job can be repeated from any checkpoint: a resolved conflict is not found again, and a second restore only
+ * writes the same row once more.
  */
 import type pg from 'pg';
 import { readCollection, type CollectionRow } from '../../collections/catalog.pg.ts';

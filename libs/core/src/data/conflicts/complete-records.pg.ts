@@ -1,5 +1,6 @@
 /**
- * After columns were added to a table, adds them to the existing conflict records of that table.
+ * After columns were added to a table, adds them to the losing rows in the existing conflict records of that table.
+ * This is called completing a record.
  *
  * Each node makes its own copy of a record: some nodes from their own row, others from the row that another node sent.
  * If a column is added to the table meanwhile, only some of the copies have it.
@@ -17,7 +18,7 @@ import { transaction } from '../../postgres/transaction.pg.ts';
 /**
  * SQL: the oid of the table of `c`, a row of pgquorum.collection. Null if there is no such table. This does not use
  * to_regclass, which fails if our role may not use the schema: a statement about all collections would then fail
- * because of one.
+ * because of a single collection.
  */
 const tableOidSql = `(select r.oid from pg_class r join pg_namespace s on s.oid = r.relnamespace
   where s.nspname = c.table_schema and r.relname = c.table_name)`;

@@ -23,8 +23,8 @@ import { readAttempts } from './resolver-attempts.pg.ts';
 import { conflictView, type ConflictView, type CurrentVersion, type StoredConflict } from './view.ts';
 
 /**
- * With the filter `noise`, at most this many records are read for a page. So a page may be short. Its cursor points to
- * where the reading stopped.
+ * With the filter `noise`, at most this many records are read for a page. So a page may have fewer items than the
+ * limit. Its cursor points to where the reading stopped.
  */
 const noiseScanMax = 5000;
 
@@ -260,8 +260,9 @@ async function countFrom(
 /*
  * Decides which node lists which conflict records, so that all nodes together list each record once.
  *
- * If every node holds every shard, any node has all records, and one is enough. Records of a collection with a shard
- * map are only on the replicas of their shards. The first replica of a shard that can be asked lists its records.
+ * If every node holds every shard, any node has all records, and it is enough to ask one node. Records of a collection
+ * with a shard map are only on the replicas of their shards. The records of a shard are listed by its first reachable
+ * replica.
  */
 
 export interface ListScope {
@@ -272,7 +273,10 @@ export interface ListScope {
   readonly first: boolean;
 }
 
-/** A condition on pgquorum.conflict c. If the scope is null, all records pass. */
+/**
+ * Condition: this node is the one that lists the record `c` of pgquorum.conflict. If the scope is null, all records
+ * pass.
+ */
 function scopeCondition(scope: ListScope | null, bind: (value: unknown) => string): string {
   if (scope === null) return 'true';
   return `coalesce((select (select r.name from unnest(m.replicas) with ordinality r(name, place)
@@ -339,8 +343,8 @@ const isBefore = (a: ListPosition, b: ListPosition): boolean =>
   a.foundAt === b.foundAt ? a.id < b.id : a.foundAt > b.foundAt;
 
 /**
- * A page that is not the last one says nothing about records after its end. So the merged page ends at the earliest end
- * among the nodes' pages.
+ * If a node has more records than fit on its page, these further records are not known yet. So the merged page ends at
+ * the earliest end among the nodes' pages.
  */
 function mergePages<Row>(
   pages: readonly Page<Row>[],
@@ -362,8 +366,8 @@ function mergePages<Row>(
 
 /*
  * Builds the SQL that tells whether a conflict is noise: the losing row equals the current one, or their vectors are
- * within the collection's tolerance of each other. If the other changes of the losing write were merged, only the
- * columns that have lost are compared.
+ * within the collection's tolerance of each other. If only some columns of the losing write have lost and the others
+ * were merged, only the lost columns are compared.
  */
 
 export interface NoiseOptions {
@@ -382,7 +386,7 @@ function currentJoinSql({ table }: NoiseOptions): string {
   );
 }
 
-/** An expression that is true or false, over the aliases of `currentJoinSql`. */
+/** SQL: whether the conflict is noise. Never null. Uses the aliases of `currentJoinSql`. */
 function noiseSql({ table, columns, cosineTolerance, counters }: NoiseOptions): string {
   const absent = `t.${quoteName(table.key[0]!.name)} is null`;
   const close = columns.flatMap(({ name, vector, sparse }) => {
@@ -393,8 +397,8 @@ function noiseSql({ table, columns, cosineTolerance, counters }: NoiseOptions): 
   });
   // If neither row has a vector, every comparison is null. Such rows do not count as near.
   const near = close.length === 0 ? 'false' : `coalesce(least(${close.join(', ')}), false)`;
-  // Two inserts are never noise if the loser has a counter that is not zero. Its value may be the first increment,
-  // which is lost even if the winner has inserted the same value.
+  // A conflict of two inserts is never noise if a counter column of the loser is not zero. That value may be the first
+  // increment, which is lost even if the winner has inserted the same value.
   const counted = counters.map((name) => `c.loser_row ->> ${quoteText(name)} ~ '[1-9]'`);
   return `case when c.loser_deleted or ${absent} then c.loser_deleted
     and ${absent}

@@ -52,7 +52,10 @@ export function pairsOf(loserRow: Row | null, winnerRow: Row | null): FieldPair[
     .map((name) => ({ name, loser: loser.get(name), winner: winner.get(name) }));
 }
 
-/** Splits a text into the words before, in and after the part in which it differs from the other text. */
+/**
+ * Splits `text` at word boundaries into three parts: the start that it shares with `other`, the part that differs, and
+ * the shared end.
+ */
 export function changedPart(text: string, other: string): [before: string, changed: string, after: string] {
   const wordsOf = (one: string): string[] => one.match(/[\p{L}\p{N}.]+|./gsu) ?? [];
   const [own, theirs] = [wordsOf(text), wordsOf(other)];
@@ -65,7 +68,7 @@ export function changedPart(text: string, other: string): [before: string, chang
   return [own.slice(0, start).join(''), own.slice(start, end).join(''), own.slice(end).join('')];
 }
 
-/** The elements of `[1,2]`, `{1:0.5}/3` or `101`, by their index from 0. */
+/** The elements of a dense (`[1,2]`), sparse (`{1:0.5}/3`) or bit (`101`) vector, by their index from 0. */
 function elementsOf(text: string): { readonly size: number; readonly values: Map<number, number> } {
   const [, pairs, size] = /^\{(.*)\}\/(\d+)$/.exec(text) ?? [];
   if (pairs !== undefined) {

@@ -1,11 +1,11 @@
 /**
  * Locks one key, reads its row and version, and writes it. Used to restore and to resolve conflicts. The writes are
- * local writes.
+ * ordinary writes of this node: they get new versions, and are replicated.
  *
  * Locks are taken in the same order as by users' writes: row, then version. A row that does not exist cannot be locked.
  * So an insert here may wait for a user's insert, while that user waits for the version which is locked here. Therefore
- * the transaction must set a `lock_timeout` shorter than `deadlock_timeout`, so that a deadlock aborts it and not the
- * user's transaction. Since a missing row is not locked, a user may also insert it first. Then that row is not
+ * the transaction must set a `lock_timeout` shorter than `deadlock_timeout`, so that a deadlock aborts this transaction
+ * and not the user's. Since a missing row is not locked, a user may also insert it first. Then that row is not
  * overwritten, and the transaction starts again.
  */
 import type pg from 'pg';
@@ -167,8 +167,8 @@ export class LockedKey {
  */
 
 /**
- * Names the model of the losing row for the rest of the transaction. Throws `model_outdated` if the key has a later
- * model now.
+ * Declares that the writes in the rest of the transaction have the embedding model of the losing row. Throws
+ * `model_outdated` if the key has a later model now.
  */
 export async function nameLoserModel(
   client: pg.ClientBase,

@@ -1,6 +1,7 @@
 /**
  * Makes a real conflict, for people who want to see one. Two nodes update the same row in transactions that overlap, so
- * neither has seen the write of the other. Replication is not paused: if this process dies, the nodes roll back.
+ * neither has seen the write of the other. Replication is not paused for this. So if this process dies, nothing needs
+ * cleaning up: the nodes roll back the open transactions.
  */
 import type pg from 'pg';
 import type { Node } from '../../cluster/nodes/door.pg.ts';

@@ -1,17 +1,20 @@
 /**
  * Housekeeping of conflict records. Deletes records that are no longer open when they are too old or too many. Each
  * node does this on its own, in small steps that hold no lock for long. Open records stay. A deleted record does not
- * come back when the change is delivered again, because the node has seen its loser.
+ * come back when the change is delivered again, because the node has already seen the losing write.
  */
 import type pg from 'pg';
 
 const rowsPerStep = 1000;
-/** The minimum size of a record. If the table is smaller than the limit times this size, counting is skipped. */
+/**
+ * The minimum size of a record. A table that is smaller than `keptMax` times this size cannot have too many records, so
+ * they are not counted.
+ */
 const recordBytesMin = 100;
 
 export interface ConflictRetention {
   readonly keptMax: number;
-  /** Time since the record was closed. */
+  /** How long a record is kept after it was closed. */
   readonly keptMs: number;
 }
 

@@ -65,7 +65,7 @@ export interface BulkDecision {
 /** The arguments of the job that executes a BulkDecision. The job cannot filter by noise. */
 export type BulkDecisionArguments = Pick<BulkDecision, 'action'> &
   Partial<Omit<ConflictFilter, 'noise'>> & {
-    /** This tenant may read the job. */
+    /** The tenant that is allowed to read the job. */
     readonly tenant?: string;
   };
 

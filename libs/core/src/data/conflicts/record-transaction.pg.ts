@@ -1,7 +1,7 @@
 /**
- * Runs a transaction about one conflict record on the primary of its shard, or on the next replica that can. Its writes
- * are local writes with a consistency level, like all others. Users' writes have priority: if the transaction waits too
- * long for a lock, it is rolled back and repeated.
+ * Runs a transaction about one conflict record on the primary of its shard, or else on the next available replica. Its
+ * writes are ordinary writes of that node, and are replicated to a consistency level. Users' writes have priority: if
+ * the transaction waits too long for a lock, it is rolled back and repeated.
  */
 import type pg from 'pg';
 import type { Node } from '../../cluster/nodes/door.pg.ts';
@@ -52,7 +52,7 @@ type Work<T> = (client: pg.ClientBase, record: ConflictJson) => Promise<T>;
 export interface RecordCall {
   readonly id: string;
   readonly deadline: Deadline;
-  /** Undefined: the level of the collection, or else the configured one. */
+  /** The consistency level. If undefined, the collection's level applies, or else the configured default. */
   readonly level: Consistency | undefined;
   readonly onTimeout: LevelOptions['onTimeout'];
   readonly fence?: LevelContext['fence'];
@@ -85,7 +85,7 @@ interface Parts {
 export class RecordTransactions {
   readonly #parts: Parts;
 
-  /** `level` applies if neither the call nor the collection names one. */
+  /** `parts.level` applies if neither the call nor the collection names a consistency level. */
   constructor(parts: Parts) {
     this.#parts = parts;
   }
@@ -235,7 +235,7 @@ const once = <T>(
   work: Work<T>,
 ): Promise<{ done: T } | null> =>
   committing(client, progress, async () => {
-    // `pgquorum.revive`: a row that comes back gets the CRDT fields that it had when it was deleted.
+    // With `pgquorum.revive`, a deleted row that is restored gets the CRDT fields that it had when it was deleted.
     await begin(client, {
       settings: {
         'pgquorum.request': randomId(),

@@ -1,6 +1,6 @@
 /**
- * Resolves all open conflicts of a key. Writes the result as a local write and closes the records. The new version has
- * seen all the others, so it wins on every node.
+ * Resolves all open conflicts of a key. Writes the result as an ordinary write of this node, and closes the conflict
+ * records. The new version has seen all conflicting versions, so it wins on every node.
  *
  * The caller, which serves a user's request or a resolver, decides what the result is. The caller also provides the
  * transaction, which must be READ COMMITTED and without `pgquorum.apply`.
@@ -30,7 +30,7 @@ export interface ResolveKeyOptions {
   readonly reason: string;
   /** Resolves only if this is still the current version of the key. */
   readonly expectedWinner?: Dot;
-  /** Records to close as well, whatever their state. */
+  /** Ids of further conflict records to close, even if they are not open. */
   readonly alsoRecords?: readonly string[];
 }
 

@@ -40,7 +40,7 @@ export async function readAttempts(
 
 /*
  * Stores the failures of custom resolvers in the records that stay open: the error, the number of tries, and when to
- * try again. Only this node knows them; they are not replicated.
+ * try again. These failures are not replicated.
  */
 
 const retryBackoff = { firstMs: 1000, maxMs: 300_000 };
@@ -84,8 +84,8 @@ export async function saveAttempt(
 }
 
 /**
- * True if the resolver should be asked about this record now. Somebody may have set the clock back, so a time far in
- * the future counts like one in the past.
+ * True if the resolver should be asked about this record now. Somebody may have set the clock back, so the record is
+ * also due if the time of its last attempt is far in the future.
  */
 export const attemptIsDueSql = (alias: string, resolver: string, version: string): string =>
   `(${alias}.attempt is null or ${alias}.attempt ->> 'resolver' <> ${resolver}

@@ -2,8 +2,8 @@
  * Custom resolvers that are modules: a file in a configured folder that exports `resolve(ours, theirs, context)`.
  *
  * Each module runs in its own thread, without the environment of this process, and with limits on time and memory. A
- * thread that exceeds them is ended, and a new one is started for the next call. The operator provides the modules and
- * trusts them. The thread limits the damage of bugs, but is not a sandbox against hostile code.
+ * thread that exceeds a limit is ended, and a new thread is started for the next call. The operator provides the
+ * modules and trusts them. The thread limits the damage of bugs, but is not a sandbox against hostile code.
  */
 import { readFile } from 'node:fs/promises';
 import { extname, join, resolve as resolvePath } from 'node:path';
@@ -21,7 +21,7 @@ import {
 import type { WorkerAnswer, WorkerRequest } from './resolver-worker.ts';
 
 const extensions: ReadonlySet<string> = new Set(['.ts', '.mjs', '.js']);
-/** Starting a thread and loading a module may take longer than an answer. */
+/** Starting a thread and loading a module have their own time limit, because they may take longer than a call. */
 const loadTimeoutMs = 30_000;
 /**
  * In tests this file is TypeScript. When built, it may be bundled into the single file of an application, but the

@@ -1,7 +1,7 @@
 /**
  * Resolves one key with a custom resolver. Reads the competing versions, calls the resolver without holding any lock,
- * and writes the result only if the same versions still compete. So the resolver may take long, and another process may
- * do the same at the same time: the second process finds nothing left to resolve, and no write of a user is ignored.
+ * and writes the result only if the same versions still compete. So no write of a user is ignored, even if the resolver
+ * takes long. If two processes work on one key at the same time, the second finds nothing left to resolve.
  */
 import type pg from 'pg';
 import { keyText } from '../../model/changes/change.ts';
@@ -156,8 +156,8 @@ async function write(options: RunOptions, before: Competing, result: ResolvedRow
   const locked = await LockedKey.lock(client, table, key);
   const now = await readCompeting(options, locked);
   if (now === null || !isSameCompetition(before, now)) return null;
-  // Keep the model only if all competing rows have the same one. Otherwise the result may have the embedding of any of
-  // them, and the triggers refuse a new embedding.
+  // The key keeps its embedding model only if all competing rows have the same model. Otherwise the model of the result
+  // is unknown, and the triggers refuse a new embedding that names no model.
   if (now.losers.every(({ version }) => Math.max(version.rank, 1) === Math.max(now.winner.rank, 1)))
     await client.query(`select set_config('pgquorum.keeps_model', 'on', true)`);
   const { records } = await resolveLocked(locked, {

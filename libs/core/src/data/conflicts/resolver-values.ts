@@ -1,7 +1,8 @@
 /**
  * Converts rows between Postgres's texts and the values that a resolver gets and returns. Vectors are arrays of
- * numbers, and JSON is JSON. Booleans and numbers are values of JavaScript if it can represent them. Everything else is
- * text. The values that a resolver returns are checked against the table before anything is written. Pure.
+ * numbers, and JSON is JSON. Booleans and numbers become JavaScript values, if JavaScript can represent them.
+ * Everything else is text. The values that a resolver returns are checked against the table before anything is written.
+ * Pure.
  */
 import type { CollectionTable } from '../../collections/definition.ts';
 import { isRawNumber, parseLossless, rawNumber } from '../../platform/requests/lossless-json.ts';
@@ -72,7 +73,9 @@ export function verdictOf(given: Given): Verdict {
   return { kind: 'row', row: rowTexts(row, given) };
 }
 
-/** Columns that the result does not name keep the value of our row, or of theirs if ours is deleted. */
+/**
+ * Columns that the result does not name keep their value from the row `ours`, or from `theirs` if `ours` is deleted.
+ */
 function rowTexts(row: Record<string, unknown>, { columns, table, sides, exactness }: Given): RowTexts {
   const base = sides.find((side) => side !== null) ?? {};
   const texts: Record<string, string | null> = { ...base };

@@ -1,8 +1,8 @@
 /**
  * The interface of custom resolvers: what they are given, and what they may return.
  *
- * A resolver runs on one node only. Its result is written as a new version that has seen all competing ones. So it may
- * be any function: the nodes agree whatever it does. Pure.
+ * A resolver runs on one node only. Its result is written as a new version that has seen all competing ones. So a
+ * resolver need not be deterministic: all nodes get the same result, whatever it does. Pure.
  */
 import { createHash } from 'node:crypto';
 import type { Version } from '../../model/versioning/version.ts';
@@ -53,7 +53,7 @@ export type ResolverName =
   | { readonly kind: 'sql'; readonly schema: string; readonly name: string }
   | { readonly kind: 'module'; readonly file: string };
 
-/** Expects a name that the rules of collections allow. */
+/** Does not validate the name. It was checked with the conflict rules of its collection. */
 export function parseResolverName(text: string): ResolverName {
   const rest = text.slice(text.indexOf(':') + 1);
   if (text.startsWith('module:')) return { kind: 'module', file: rest };

@@ -1,7 +1,7 @@
 /**
- * Restores the losing write of a conflict. Writes it again as a new version that has seen all others, whatever the row
- * is now. The row that it replaces is kept as a record, so a restore loses nothing either. This is one transaction on
- * the shard's primary. It locks in the same order as users' writes: row, version, record.
+ * Restores the losing write of a conflict. Writes it again as a new version that has seen all other versions of the
+ * key, whatever the row is now. The replaced row is kept as a new conflict record, so a restore loses no data. This is
+ * one transaction on the shard's primary. It locks in the same order as users' writes: row, version, record.
  */
 import type pg from 'pg';
 import { readCollection } from '../../collections/catalog.pg.ts';
@@ -25,7 +25,7 @@ export interface RestoreResult extends DecisionAnswer {
   readonly collection: string;
   readonly key: string;
   readonly deleted: boolean;
-  /** The record of the row that was replaced. Null if there was none. */
+  /** The id of the conflict record that keeps the replaced row. Null if nothing was replaced. */
   readonly replaced: string | null;
 }
 
@@ -53,7 +53,7 @@ export class ConflictRestorer {
 
 type Restored = Omit<RestoreResult, keyof DecisionAnswer> & Decided;
 
-/** Runs in a transaction about the record (record-transaction.pg.ts). */
+/** Restores the losing write of one record. The caller provides the transaction (record-transaction.pg.ts). */
 export async function restoreOn(
   client: pg.ClientBase,
   unlocked: ConflictJson,
@@ -98,7 +98,10 @@ export async function restoreOn(
   };
 }
 
-/** If the other changes of the loser were merged, only the columns that have lost are written back. */
+/**
+ * The values to write back. If only some columns of the losing write have lost and the others were merged, only the
+ * lost columns are written.
+ */
 function restoredValues(
   { loser_row: values, loser_crdt: crdt }: ConflictJson,
   row: RowTexts | null,

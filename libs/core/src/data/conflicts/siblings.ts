@@ -1,6 +1,6 @@
 /**
- * The open losers of a key, which a reader gets as siblings of the current row. With the strategy vector-clock, the
- * reader chooses between them. Pure.
+ * The losing rows of a key's open conflicts. A read returns them with the current row, as its siblings. With the
+ * strategy vector-clock, the reader chooses between them. Pure.
  */
 import { versionView, type NameOfNode, type VersionView } from '../../model/versioning/version-view.ts';
 import { JsonText } from '../../platform/requests/json-text.ts';

@@ -118,7 +118,10 @@ export class DeadLetterStore {
   }
 }
 
-/** Runs work that only this node can do. Fails with `node_unreachable` if the node cannot do it now. */
+/**
+ * Runs work on the node that stores a dead letter. No other node can take over. Fails with `node_unreachable` if the
+ * node cannot do it now.
+ */
 export async function onRequiredNode<T>(node: Node, work: () => Promise<T>): Promise<T> {
   try {
     return await work();

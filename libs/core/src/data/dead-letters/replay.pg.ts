@@ -1,6 +1,6 @@
 /**
- * Applies a dead letter on its node, with the same merge as the change log. So the change takes its correct place among
- * later writes.
+ * Applies a dead letter on its node, with the same merge rules as for changes from the change log. So the change takes
+ * its correct place among later writes.
  *
  * The change is applied and the dead letter removed in one transaction. So either both happen or neither, and of two
  * replays, or a replay and a discard, only one succeeds. If the change fails again, the dead letter stays, with the new
@@ -214,7 +214,7 @@ const decoded = ({ payload }: PayloadRow): Change =>
 
 function changeOf(row: PayloadRow): DataChange {
   const change = decoded(row);
-  // A gap has no change to apply: its row could not be sent.
+  // A gap stands for a row that the origin could not send, so there is no change to apply.
   if (change.kind === 'gap') throw new PgquorumError('replay_failed', change.reason);
   if (!isDataChange(change))
     throw new PgquorumError(

@@ -5,7 +5,7 @@ import type { EmbedderEndpoint } from '../../platform/config/settings.ts';
 import { timeoutSignal, wallClockMs } from '../../platform/runtime.ts';
 
 /**
- * - `busy`: too many requests. `down`: no answer, or an error from a proxy.
+ * - `busy`: the endpoint gets too many requests. `down`: no answer, or an error from a proxy.
  * - `refused`: the endpoint rejects one of the texts, or all. `broken`: an internal error, which a text may have caused
  *   too.
  * - `misfit`: a wrong address, key or model.
@@ -70,7 +70,7 @@ function vectorsOf(text: string, count: number): CallOutcome {
     .map(({ embedding }) => floatsOf(embedding));
   if (vectors.length !== count || vectors.some(({ length }) => length === 0))
     return { kind: 'misfit', why: 'does not answer with one embedding for each text' };
-  // No search would find such a vector. JSON has null for NaN.
+  // No search would find a vector that has only zeros, or a value that is not finite. A NaN arrives in JSON as null.
   if (!vectors.every((one) => one.every(Number.isFinite) && one.some((value) => value !== 0)))
     return {
       kind: 'broken',

@@ -31,9 +31,11 @@ interface Waiting extends CallOptions {
   readonly finish: (result: Embedding) => void;
   isFinished: boolean;
   failures: number;
-  /** The largest number of texts in a call that includes this text. */
+  /** This text may only be sent in a call with at most this many texts. Lowered when a failed call is split. */
   batchMax: number;
-  /** Called if the text is finished while its call is running. */
+  /**
+   * Called when the text gets its result. The running call uses this to abort once none of its texts waits any more.
+   */
   onFinished?: () => void;
 }
 
@@ -174,7 +176,7 @@ export class Endpoint {
   }
 
   #pauseAfter(why: string, retryAfterMs: number): void {
-    // Calls that ran at the same time count as one failure.
+    // If calls that ran at the same time all fail, only the first failure starts a pause and counts for the backoff.
     if (this.#pause !== undefined && retryAfterMs === 0) return;
     const count = this.#trouble?.count ?? 0;
     this.#trouble = { why, count: count + 1 };

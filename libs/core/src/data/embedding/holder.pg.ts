@@ -2,8 +2,8 @@
  * The work of the one replicator that holds the embedder lease: it embeds the queued rows for the whole cluster.
  *
  * The holder reads and writes each shard on one node, preferably its own. The other replicas get the embedding by
- * replication, which also removes the row from their queues. Nothing depends on there being only one holder. A second
- * holder would only send the same texts to the endpoint again.
+ * replication, which also removes the row from their queues. Correctness does not depend on there being only one
+ * holder. A second holder would only send the same texts to the endpoint again.
  */
 import type pg from 'pg';
 import { listCollections, type CollectionRow } from '../../collections/catalog.pg.ts';
@@ -62,7 +62,10 @@ const roundRowsMax = 2000;
  */
 const keptBytesMax = 32 * 1024 * 1024;
 
-/** The shards of a collection that one node serves, and the other nodes that can write them. */
+/**
+ * The shards of a collection that the holder reads and writes on one node. `others` are further nodes that can write
+ * these shards.
+ */
 interface Share {
   readonly collection: CollectionRow;
   readonly node: string;
@@ -84,7 +87,10 @@ export class Holder implements AsyncDisposable {
   readonly #sessions: Sessions<ClusterNode>;
   readonly #prepared = new WeakMap<pg.Client, Promise<void>>();
   readonly #pausedUntilMs = new Map<string, number>();
-  /** The running work of each share. A slow endpoint thus holds up no other collection. These promises never reject. */
+  /**
+   * The running round of each `Share`. Shares run independently, so a slow endpoint holds up no other collection. These
+   * promises never reject.
+   */
   readonly #working = new Map<string, Promise<void>>();
   readonly #failsSinceMs = new Map<string, number>();
   /** The cache of embeddings, by model and text, the oldest first. */
@@ -97,7 +103,9 @@ export class Holder implements AsyncDisposable {
     this.#sessions = new Sessions(options.nodes, { ...queueConnection, patience: 'brief' });
   }
 
-  /** Returns when the signal aborts, when there was no work for a while, or when it has failed for a while. */
+  /**
+   * Returns when the signal aborts, when there was no work for a while, or when the work has kept failing for a while.
+   */
   async run(schedule: Schedule): Promise<'failing' | 'done'> {
     const signal = AbortSignal.any([schedule.signal, this.#ended.signal]);
     let busyAtMs = monotonicMs();
@@ -168,7 +176,7 @@ export class Holder implements AsyncDisposable {
     await this.#sessions.close(node);
   }
 
-  /** Runs one round for a share. The next round gets the collection as it is by then. */
+  /** Runs one round for a share. Only one, so that the next round uses the current definition of the collection. */
   async #work(share: Share, signal: AbortSignal): Promise<void> {
     const { collection, node } = share;
     try {

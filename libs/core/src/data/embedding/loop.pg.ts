@@ -35,7 +35,10 @@ export interface EmbedderOptions extends HolderOptions {
   readonly ttlMs: number;
 }
 
-/** A joining node lacks rows, and an unconfirmed node may not write embeddings. So neither takes the lease. */
+/**
+ * SQL: whether rows are due, the embedder lease is free, and this node may take it. A joining node may not, because it
+ * lacks rows. Nor may a node that is not allowed to write embeddings (`mayDeriveSql`).
+ */
 const needsHolderSql = `(cardinality(${dueSql}) > 0
   and not exists (select from pgquorum.lease l where l.resource = '${embedderLease}')
   and exists (select from pgquorum.node n
@@ -78,7 +81,8 @@ function hold(options: EmbedderOptions, checks: WorkChecks, schedule: Schedule):
     if (options.embedders.known.length === 0 || !(await checks.isAny(needsHolderSql))) return;
     await using leases = ownLeases(options);
     const outcome = await leases.tryAcquire(embedderLease, { signal }).catch((cause: unknown) => {
-      // Without a majority there is no lease. That is not an error here, because the health check reports it.
+      // Without a majority of the voters, no lease can be granted. That is not an error here, because the health check
+      // reports it.
       if (signal.aborted || hasCode(cause, 'replicas_unavailable')) return null;
       throw cause;
     });
@@ -123,7 +127,10 @@ function check(options: EmbedderOptions, checks: WorkChecks, schedule: Schedule)
   });
 }
 
-/** An error of one collection does not hold up the others. Returns whether the work has succeeded for any. */
+/**
+ * Runs `work` for each named collection. An error in one collection does not hold up the others. Returns whether the
+ * work has succeeded for at least one.
+ */
 async function forEach(
   { node }: EmbedderOptions,
   names: readonly string[],

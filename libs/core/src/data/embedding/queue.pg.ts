@@ -87,9 +87,9 @@ export function scanBatch(client: pg.Client, table: CollectionTable): Promise<vo
 }
 
 /**
- * Deletes entries whose row needs no embedding, for example after a truncate. A write that makes a row need an
- * embedding also changes the row's entry. So the entries are locked first, and the delete then sees each such write.
- * Returns the key after which to go on, or null at the end.
+ * Deletes queue entries whose row needs no embedding, for example after a truncate. A write that makes a row need an
+ * embedding also changes the row's queue entry. So this function locks the entries first, and then checks the rows
+ * again: it cannot miss such a write. Returns the key after which to go on, or null at the end.
  */
 export function checkEntries(
   client: pg.Client,
@@ -168,9 +168,9 @@ const hasEmbedderSql = `exists (select from pgquorum.collection c, lateral (sele
 
 /**
  * Writes the embeddings of the rows whose text is unchanged, if the column still uses the same model. Skips rows that
- * another transaction is writing. Writes nothing on a node that may have been restored, because the dots of its
- * versions may still change. `blocked` are the keys with an open conflict in which this node's write has lost
- * (model/versioning/derived.ts).
+ * another transaction is writing. Writes nothing on a node that may have been restored from a backup, because the dots
+ * of its versions may still change. `blocked` are the keys that this node must not write, because one of its own writes
+ * is the loser of an open conflict (model/versioning/derived.ts).
  */
 export async function writeEmbeddings(
   client: pg.Client,

@@ -1,11 +1,12 @@
 /**
- * The job `reembed`. The table gets a second column of vectors, which the holder of the embedder lease fills like the
- * first one. When the new column is full and has its index, one change of the definition switches both the column and
- * the model. So a gateway that has not heard of the switch yet still has a column and a model that fit each other, and
+ * The job `reembed`. The table gets a second column of vectors, which the holder of the embedder lease fills with the
+ * new model's embeddings. When the new column is full and has its index, one change of the definition switches both the
+ * column and the model. So a gateway with the old definition still has a column and a model that fit each other, and
  * nothing has to stop.
  *
  * The definition of the collection records the progress of the move. So a second job for the same model continues the
- * move. A job for another model may use the same column name, and must not mistake that move for its own.
+ * move. A job for another model may use the same column name, and must not continue a move that was begun for a
+ * different model.
  */
 import type pg from 'pg';
 import { newestTopology } from '../../cluster/control/door.pg.ts';
@@ -43,7 +44,7 @@ import { givesSameVectors, type NextEmbedder } from '../../collections/embedder.
 const freshMs = 3000;
 /** After this time all gateways know of the switch: they read a definition again after a second. */
 const gatewaysKnowMs = 3000;
-/** After this time the job lets others run, and comes back later. */
+/** How the job polls a condition. After `withinMs` it pauses, lets other jobs run, and is resumed later. */
 const patience = { everyMs: 500, withinMs: 60_000 };
 
 export const reembedWork: JobWork<ReembedJob> = (job, place) => new Move(job, place).run();
@@ -138,7 +139,7 @@ class Move {
     this.#checkpoint = { ...this.#checkpoint, total };
     await this.#job.report(this.#progress(waiting), isNew ? this.#checkpoint : undefined);
     // Only the node that has tried a text knows that it has failed. On the other nodes its row still counts as waiting.
-    // So a node may have as many old or failed entries as there are failures in total.
+    // So a node counts as filled if its old and failed queue entries do not outnumber the failures of all nodes.
     if (states.every((one) => one!.isScanned && one!.old + one!.failed <= failed)) return null;
     return states.find((one) => one!.problem !== null)?.problem ?? `${waiting} rows wait for their embedding`;
   }
@@ -188,7 +189,7 @@ class Move {
     const { nextEmbedder: begun } = definition;
     if (embeddingColumn(definition) === into || (begun !== undefined && !this.#isOwn(begun))) return;
     if (begun !== undefined) await this.#change(({ nextEmbedder: _, ...before }) => before);
-    // Drop the new column, or the next move would find this model's vectors in it.
+    // Drop the new column. Otherwise a later move that uses its name would find this model's vectors in it.
     if (this.#checkpoint.isAdded || definition.attached === undefined)
       await this.#alter('undo', `drop column if exists ${quoteName(into)}`);
   }
@@ -208,7 +209,7 @@ class Move {
     return changeCollection({ ...this.#request(), change: checked });
   }
 
-  /** The handle for a job that runs as a step of this one. */
+  /** Builds the handle for another job (`index` or `ddl`) that runs as a step of this job. */
   #inner<Arguments>(given: Arguments, step: string) {
     const job = this.#job;
     const report = (_: unknown, index?: unknown): Promise<void> => {
@@ -262,7 +263,7 @@ class Move {
 const givenUp = (): PgquorumError => invalid('the move to this model was cancelled meanwhile');
 const overtaken = (): PgquorumError => invalid('another job has begun to move the collection meanwhile');
 
-/** Returns whether the table has the column. Throws if it cannot be used. */
+/** Returns whether the table has the column. Throws if the column has the wrong type, or has vectors already. */
 async function checkColumn(
   client: pg.Client,
   table: CollectionTable,

@@ -40,8 +40,8 @@ export class EventStreams {
   }
 
   /**
-   * Finds the event to start at. Fails if the node no longer has it. The stream yields pages until the signal aborts.
-   * While nothing happens, the pages are empty.
+   * Finds the event to start at. Fails if the node no longer has the event `after`. The stream yields pages until the
+   * signal aborts. While nothing happens, the pages are empty.
    */
   async open(options: StreamOptions): Promise<AsyncGenerator<readonly ClusterEvent[], void>> {
     const { after } = options;
@@ -98,14 +98,14 @@ export class EventStreams {
         reading = await this.#failOver(reading, lastMs, signal);
       }
       yield events;
-      // The loop's condition notices the abort.
+      // If the signal aborts, the pause ends early, and the loop's condition ends the stream.
       if (events.length < pageMax) await pause(pollMs, signal);
     }
   }
 
   /**
-   * Continues on another node. If no node answers, returns the same place, and the stream tries again until the client
-   * disconnects.
+   * Continues on another node. If no node answers, returns `reading` unchanged, and the stream tries again until the
+   * client disconnects.
    */
   async #failOver(reading: Reading, lastMs: number, signal: AbortSignal): Promise<Reading> {
     try {

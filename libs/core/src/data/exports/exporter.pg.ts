@@ -2,8 +2,8 @@
  * Exports the rows of a collection that pass a filter: one shard after the other, ordered by key within each.
  *
  * Each page is read separately from the first live replica of its shard. So nothing is held open, and if a node fails
- * the next one continues. Rows that a node still has of shards it gave up are never shown. The id of a row determines
- * its place in the export, so the last id is enough to resume.
+ * the next one continues. Leftover rows of a shard that has moved away from a node are never exported. The id of a row
+ * determines its place in the export, so the last id is enough to resume.
  *
  * A row that exists from the beginning to the end is exported exactly once. A write during the export is included if
  * the replica has it when its page is read.
@@ -71,7 +71,10 @@ export class Exporter {
       throw new PgquorumError('replicas_unavailable', `${missing.length} shards have no available replica`);
   }
 
-  /** Reads the next page while the caller uses the current one. Ends with an error if rows are missing. */
+  /**
+   * Reads the next page while the caller uses the current one. Throws at the end if some rows could not be exported
+   * because they have no version.
+   */
   async *pages(collection: CollectionRow, request: ExportRequest): AsyncGenerator<readonly PageRow[], void> {
     const { after } = request;
     const first = after === null ? 0 : shardOf(after, collection.table);

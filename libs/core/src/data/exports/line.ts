@@ -11,10 +11,10 @@ import { jsonOfEmbedding } from '../writes/embedding.ts';
 import { modelOfRank } from '../../replica/models.ts';
 import { decodeToken, type Token } from '../../replica/token.ts';
 
-/* A row of an export. */
+/* What an export includes of each row. */
 
 export interface ExportWanted {
-  /** `base64`: the numbers of dense vectors as bytes. Everything else is text. */
+  /** With `base64`, dense vectors are exported as encoded bytes. Other vector types are always text. */
   readonly embedding: 'numbers' | 'base64';
   readonly crdt: boolean;
 }
@@ -64,7 +64,7 @@ export interface LineContext {
   readonly nameOf: NameOfNode | null;
 }
 
-/** Copies texts from the database that are JSON already, without parsing them. */
+/** Formats a row as one line. Values that the database returns as JSON text are copied without parsing. */
 export function exportLine(row: PageRow, { definition, version, nameOf }: LineContext): string {
   const { models } = definition.conflicts;
   const model = models === undefined ? null : modelOfRank(row.rank, models);

@@ -1,9 +1,9 @@
 /**
- * Cuts the body of an import into lines, and these into blocks. Each block is written at once.
+ * Splits the body of an import into lines, and groups the lines into blocks. A block's lines are written together.
  *
  * The end of a block depends only on the lines before it. So if the same body is sent again, it is cut at the same
  * places, even if the import resumes in the middle. A block can then be recognized by its bytes and the number of lines
- * before it. Holds at most one block. Pure.
+ * before it. At most one block is kept in memory. Pure.
  */
 import { createHash } from 'node:crypto';
 
@@ -12,7 +12,7 @@ const blockLinesMax = 500;
 const blockBytesMax = 2 * 1024 * 1024;
 const newline = 0x0a;
 
-/** Either some bytes of a text, cut anywhere, or whole lines, which may contain any bytes. */
+/** Either a chunk of text that may end in the middle of a line, or a list of whole lines, which may be binary. */
 export type BodyPart = Buffer | readonly Buffer[];
 
 export interface Block {
@@ -51,7 +51,7 @@ export class BlockCutter {
     }
   }
 
-  /** Returns the rest after the end of the body. The last line needs no newline. */
+  /** Call this when the body has ended. Returns the last block, if any. The last line needs no newline. */
   end(): Block | null {
     if (this.#partBytes > 0) this.#endLine();
     return this.#lines.length === 0 ? null : this.#take();

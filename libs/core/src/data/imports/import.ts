@@ -1,10 +1,10 @@
 /**
  * Runs an import, from reading its body to reporting its progress. A few blocks are written at the same time, and the
- * body is read only as fast as they are written. Blocks that have started are finished before the last report. So the
- * blocks in progress limit the memory, however large the body is.
+ * body is read only as fast as they are written. Blocks that have started are finished before the last report. Only the
+ * blocks in progress are in memory, however large the body is.
  *
- * If an id occurs twice, the later line must win. So a block waits for running blocks that share an id with it. Such
- * blocks are committed in the order of the body.
+ * If an id occurs twice, the later line must win. So a block waits for running blocks that share an id with it. Blocks
+ * with a common id are thus committed in the order of the body.
  */
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { monotonicMs, pause } from '../../platform/runtime.ts';
@@ -21,7 +21,7 @@ export interface ReadyBlock {
 }
 
 export interface ImportOptions {
-  /** Throws if the body breaks off, and when `stopped` aborts. */
+  /** Yields the parts of the request body. Throws if the upload is interrupted, or when `stopped` aborts. */
   readonly body: (stopped: AbortSignal) => AsyncIterable<BodyPart>;
   /** The number of lines to skip. */
   readonly from: number;
@@ -56,7 +56,7 @@ export async function* importBody(options: ImportOptions): AsyncGenerator<Import
 
 interface Running {
   readonly ids: ReadonlySet<string>;
-  /** Never rejects. */
+  /** Resolves when the block is written or has failed. Never rejects. */
   readonly over: Promise<void>;
 }
 
@@ -109,7 +109,7 @@ function haveOneInCommon(some: ReadonlySet<string>, others: ReadonlySet<string>)
   return false;
 }
 
-/** Returns the number of lines. */
+/** Passes each block of the body to `take`, until `isOver`. Returns the number of lines read. */
 async function takeAll(
   body: AsyncIterable<BodyPart>,
   take: (block: Block) => Promise<void>,

@@ -11,7 +11,7 @@ import { lineBytesMax } from './blocks.ts';
 
 export type Line =
   | ParsedItem<WriteItem>
-  /** Nothing to write: the line is empty, or it is the last line of a complete export. */
+  /** Nothing to write: the line is empty, or is the last line of a complete export. */
   | null;
 
 const isBlank = (bytes: Buffer): boolean => bytes[0] !== 0x7b && bytes.toString().trim() === '';

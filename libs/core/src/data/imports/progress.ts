@@ -1,12 +1,12 @@
 /**
- * The progress of an import. Blocks are written in parallel and end in any order. A line counts, as written or failed,
- * only when all lines before it count. So an import that resumes after `line` skips nothing. Pure.
+ * The progress of an import. Blocks are written in parallel and end in any order. A line is counted as written or
+ * failed only when all earlier lines are finished. So an import that resumes after `line` skips nothing. Pure.
  */
 import type { PgquorumError } from '../../platform/errors/error.ts';
 import { fitsInToken, joinTokens, type Token } from '../../replica/token.ts';
 
 export interface FailedLine {
-  /** Starts at 1. */
+  /** The line number, starting at 1. */
   readonly line: number;
   readonly id: string | null;
   readonly error: PgquorumError;
@@ -39,7 +39,7 @@ export interface BlockOutcome {
   readonly lines: number;
   readonly written: number;
   readonly failures: readonly FailedLine[];
-  /** The token for the writes of the block. Null if it could not cover all of them. */
+  /** The token for the writes of the block. Null if no token could cover all of these writes. */
   readonly names: Token | null;
 }
 

@@ -1,6 +1,6 @@
 /**
- * Writes a block of an import, in the same way as other writes. Temporary errors are retried for as long as the block
- * has time. Errors of single lines are recorded. Any other error ends the import.
+ * Writes a block of an import, in the same way as other writes. Temporary errors are retried until the block's
+ * deadline. Errors of single lines are recorded. Any other error ends the import.
  */
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { TimeSlice } from '../../platform/event-loop/time-slices.ts';
@@ -28,11 +28,11 @@ export interface BlockOptions {
   readonly tenant: string | null;
   readonly block: Block;
   readonly parse: ParseLine;
-  /** Lines before this one are already done. They are parsed, but not written. */
+  /** The number of lines that an earlier try of the import has finished. They are parsed, but not written. */
   readonly from: number;
   /**
    * The context for one round of the block. An id that occurs again in a block goes into the next round. Each round is
-   * a request of its own, with the same id whenever the import is repeated with the same idempotency key.
+   * a separate write request. Its request id is the same whenever the import is repeated with the same idempotency key.
    */
   readonly contextOf: (round: number) => Promise<WriteContext>;
   readonly embedders: Embedders;
@@ -41,13 +41,14 @@ export interface BlockOptions {
 }
 
 interface Numbered {
-  /** Starts at 1. */
+  /** The line number, starting at 1. */
   readonly line: number;
   readonly item: ParsedItem<WriteItem> & { readonly ok: true };
 }
 
 /**
- * The time limit for embedding a block. A model that runs on a CPU may need this long for all blocks that wait for it.
+ * The time limit for embedding a block. It is long because a model on a CPU is slow, and other blocks may be queued
+ * before this one.
  */
 const embeddedWithinMs = 1_800_000;
 

@@ -20,7 +20,7 @@ import { cancelJob, listJobs, readJob, startJob } from '../../jobs/job-store.pg.
 
 const startWithinMs = 10_000;
 const answerWithinMs = 3000;
-/** Enough for all unfinished jobs of a kind, since there are only few. */
+/** A page size that is large enough to list all unfinished jobs of one kind. */
 const unfinishedMax = 1000;
 
 export interface JobList {
@@ -72,7 +72,7 @@ export class JobBoard {
     return this.start(request);
   }
 
-  /** The nodes for a new job. Those whose replicator is alive come first. */
+  /** The nodes on which a new job could be stored. Nodes whose replicator is alive come first. */
   async homes(): Promise<Node[]> {
     const served = await this.#served();
     const order = this.#nodes.anyOrder();
@@ -109,7 +109,7 @@ export class JobBoard {
     return this.#find(id, readJob);
   }
 
-  /** Returns the job's state at the time of the call. A job that is running ends within seconds. */
+  /** Asks the job to stop, and returns its state without waiting. A running job ends within seconds. */
   cancel(id: string): Promise<JobView> {
     return this.#find(id, cancelJob);
   }

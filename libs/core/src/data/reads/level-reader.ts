@@ -4,10 +4,10 @@
  * The promise: an answer includes every write that was acknowledged at QUORUM before the read began, and no later read
  * at QUORUM returns an older state. So:
  *
- * - The reader asks enough replicas. Each confirms in the same transaction that it knows the same set of replicas. If
- *   all of them have seen the same writes of a key, enough replicas hold the row, and it is the answer.
- * - If they differ, one replica first merges the whole states of the others. Its row is read, and its state is sent
- *   back to the others. The row is the answer only when enough of them hold it. Rows that lose in the merge are kept as
+ * - The reader asks enough replicas. Each confirms in its read transaction that it knows the same replicas as the
+ *   gateway. If all of them have seen the same writes of a key, enough replicas hold the row, and it is the answer.
+ * - If they differ, one replica first merges the whole states of the others. The merged row is read, and the merged
+ *   state is sent back. The row is the answer only when enough of them hold it. Rows that lose in the merge are kept as
  *   conflicts, so a difference never fails a read.
  *
  * Two shortcuts would be wrong. If the reader answered before enough replicas hold the row, a later read could miss it.
@@ -57,7 +57,7 @@ type Failed = Map<RoutedNode, unknown>;
 interface Answers extends DurableRows {
   /** The node that returned the whole rows. The other nodes return only versions. */
   readonly home: RoutedNode;
-  /** What the other nodes have seen. */
+  /** For each of the other nodes, the versions that it has of the keys. */
   readonly others: ReadonlyMap<RoutedNode, Digests>;
 }
 
@@ -113,7 +113,10 @@ export class LevelReader {
     return [...groups.values()].map((group) => ({ collection, ...group }));
   }
 
-  /** Returns true if a node knows a newer set of replicas. `lock` is the error of the previous attempt. */
+  /**
+   * Reads the group into `found`. Returns true if the shard map is outdated, so that the caller must retry. `lock` is
+   * the `table_busy` error of the previous attempt.
+   */
   async #readGroup(
     group: Group,
     options: LevelReadOptions,
@@ -174,8 +177,8 @@ export class LevelReader {
   ): Promise<Answers> {
     const names = everyReplica(group.sets);
     for (;;) {
-      // Nodes that a shard is moving to come last, since they may not have its rows yet. So do nodes whose table is
-      // locked, because they cannot merge the states of other nodes.
+      // Nodes that a shard is moving to come last, since they may not have its rows yet. Nodes whose table is locked
+      // come last too, because they cannot merge the states of other nodes.
       const [complete] = group.sets;
       const rank = (node: RoutedNode): number =>
         Number(!complete!.includes(node.name)) + 2 * Number(node.locks.stopsWrites(group.collection.name));
@@ -200,7 +203,7 @@ export class LevelReader {
     }
   }
 
-  /** Returns null if a node failed and the others are not enough. */
+  /** Reads rows from `home` and versions from `others`. Returns null if `home` or too many other nodes have failed. */
   async #askThese(
     group: Group,
     items: readonly KeyItem[],
@@ -212,8 +215,8 @@ export class LevelReader {
   ): Promise<Answers | null> {
     const ids = items.map(({ id }) => id);
     const { home, failed, level, siblings, deadline, token } = ask;
-    // `others` gets a node's versions as soon as they are read, because any difference matters at once. `held` gets the
-    // node only after its versions are on disk, because only then does it count for the level.
+    // `others` gets a node's versions as soon as they are read, because any difference matters at once. A node is added
+    // to `held`, and so counts for the consistency level, only after these versions are on its disk.
     const others = new Map<RoutedNode, Digests>();
     const held = new Set([home.name]);
     const enough = (): boolean => isMet(level, group.sets, held);
@@ -235,8 +238,8 @@ export class LevelReader {
         .then(() => void held.add(node.name), onFailure(node)),
     );
     const [early] = await Promise.all([first, untilEnough(asked, enough)]);
-    // If `home` lacked a write, read it again. The change log is as fast as the answers of far nodes, so `home` usually
-    // has the write by now.
+    // If `home` lacked a write that another node has, read `home` again. Replication is about as fast as the answer of
+    // a distant node, so `home` usually has the write by now.
     const isBehind = (digests: Digests): boolean =>
       ids.some((id) => hasMore(digests.get(id), early?.rows.get(id)));
     const read = early !== undefined && [...others.values()].some(isBehind) ? await readHome() : early;
@@ -337,7 +340,10 @@ export class LevelReader {
   }
 }
 
-/** Resolves as soon as enough nodes have answered. Rejects if one refuses, since that concerns all items of a group. */
+/**
+ * Resolves as soon as enough nodes have answered. Rejects if a node refuses the read, since a refusal applies to all
+ * items of the group.
+ */
 const untilEnough = (asked: readonly Promise<unknown>[], isEnough: () => boolean): Promise<void> =>
   new Promise((resolve, reject) => {
     for (const one of asked) one.then(() => isEnough() && resolve(), reject);

@@ -1,6 +1,6 @@
 /**
  * Reads by id. At ONE, the first live node of the shard that knows the key answers. The first node is the one on which
- * this gateway writes, unless it has failed since. If a replica in the gateway's zone does not know the key, other
+ * this gateway writes, unless that node has failed. If a replica in the gateway's zone does not know the key, other
  * zones are not asked. For other levels see level-reader.ts.
  */
 import { firstAnswer, type Attempt, type OnSecondRead, type RoutedNode } from '../../cluster/nodes/door.ts';
@@ -29,7 +29,7 @@ const tokenPollMs = 20;
  * not have the latest writes yet.
  */
 const stalledMs = 250;
-/** Replaces `stalledMs` for a node that has already been silent for that long. */
+/** The shorter wait for a node that has already been silent for `stalledMs`. */
 const knownStalledMs = 25;
 
 export interface ReadCallOptions {
@@ -128,7 +128,7 @@ export class Reader {
     options: ReadCallOptions,
   ): Promise<Map<string, ReadResult>> {
     const found = new Map<string, ReadResult>();
-    /** Answers of nodes without a row: they do not know the key, or do not have the token's writes yet. */
+    /** Why nodes returned no row for a key: the key is `unknown`, or the node is `behind` the token's writes. */
     const answered = new Map<KeyItem, 'unknown' | 'behind'>();
     /** The keys that a replica in this zone has reported as unknown. */
     const unknownHere = new Set<KeyItem>();
@@ -148,8 +148,8 @@ export class Reader {
         try {
           read = await this.#readInTime(node, current, asked, options);
         } catch (cause) {
-          // The node refuses even the newest shard map. Skip it if other nodes have already answered for all of these
-          // items.
+          // The node refuses even the newest shard map. Skip the node if other nodes have already answered for all of
+          // these items.
           if (isKind(cause, 'stale-map') && refused.has(node) && asked.every((item) => answered.has(item)))
             return asked;
           throw cause;
@@ -178,8 +178,8 @@ export class Reader {
   }
 
   /**
-   * Whether other zones can be skipped if this node does not know a key. That requires that this gateway has been
-   * writing on the node. Otherwise the gateway's own writes may still be in another zone.
+   * Whether other zones can be skipped if this node does not know a key. True only if this gateway has been sending its
+   * writes to this node. Otherwise the gateway's own writes may still be in another zone.
    */
   #speaksForZone(node: RoutedNode, collection: CollectionRow): boolean {
     const { nodes } = this.#router;
@@ -220,7 +220,8 @@ export class Reader {
         const other = this.#otherThan(node, collection, items);
         if (other === null) return null;
         return async (deadline) => {
-          // The node answers, so it is only slow. This error ends the second attempt, and the first one continues.
+          // If the first node answers the probe, it is only slow. The error then ends this second read, and the first
+          // read continues.
           if (await node.isProbed(Math.max(0, stalledMs - node.silentMs))) throw notYetVisible();
           askedTwice = true;
           const read = await readOn(other, deadline);

@@ -8,7 +8,7 @@ import { Router, type RouterParts } from './router.ts';
 
 const lockOn = (name: string) => new PgquorumError('table_busy', `a lock on ${name}`);
 
-/** The error of a request that finds n1 locked, and whose time ends while it asks n2. */
+/** The error of a request that finds the table locked on n1, and times out while it asks n2. */
 async function errorOfLateRequest(lockOfSecond: PgquorumError | undefined): Promise<unknown> {
   const nodes = [lockOn('n1'), lockOfSecond].map(
     (lock) => ({ locks: { errorFor: () => lock } }) as unknown as RoutedNode,

@@ -6,8 +6,8 @@
  * - If a node fails, its items go to the next nodes of their shards.
  * - If a node refuses the shard map (`stale-map`), the gateway reads the map again and retries.
  * - A write in a leased collection goes only to the writer of its shard. It waits while the shard changes its writer.
- * - If the table is locked on a node, its items go to the next nodes too. If none of them can help, they wait for the
- *   lock.
+ * - If the table is locked on a node, its items go to the next nodes too. If no node can serve them, the items wait for
+ *   the lock.
  * - Any other error fails only the items that were sent to that node.
  */
 import { pauseForLock, type RoutedNode, type RoutedNodes } from '../../cluster/nodes/door.ts';
@@ -54,8 +54,8 @@ export interface Route<T extends Routed, N extends RoutedNode = RoutedNode> {
   /** Resolves with the items for which the next node must be asked. */
   work(node: N, items: readonly T[], state: RouteState<N>): Promise<readonly T[]>;
   /**
-   * Called with the items that no node has served. `node` is the one that refused them, or null when no node was left
-   * to ask. In that case `cause` is null if none of the nodes failed.
+   * Called with the items that no node has served. `node` is the node whose error ended them, or null when no node was
+   * left to ask. In that case `cause` is null if none of the nodes failed.
    */
   failed(items: readonly T[], cause: unknown, node: N | null): Promise<void> | void;
   /**
@@ -79,9 +79,9 @@ export interface RouterParts<N extends RoutedNode> {
 }
 
 /**
- * The replica that gets upserts, deletes and reads at ONE. Using the same one lets a gateway read its own writes. The
- * primary of a leased shard is its writer. If no replica is in the zone of the gateway, the primary counts as the
- * nearest.
+ * Which replica gets upserts, deletes, and reads at ONE. Using the same replica for all of them lets a gateway read its
+ * own writes. The primary of a leased shard is its writer. If no replica is in the zone of the gateway, the primary
+ * counts as the nearest.
  */
 export const usualReplica = ({ definition }: CollectionRow): 'primary' | 'nearest' =>
   definition.writes === 'leased' ? 'primary' : (definition.coordinator ?? 'nearest');
@@ -99,7 +99,10 @@ export class Router<N extends RoutedNode = RoutedNode> {
     this.directory = parts.directory;
   }
 
-  /** The replicas of a shard, the chosen one first. Nodes whose table is locked come later, and down nodes last. */
+  /**
+   * The replicas of a shard, with the primary or the nearest first (`choice`). Nodes whose table is locked come later,
+   * and down nodes last.
+   */
   replicasOf(collection: CollectionRow, shard: ShardNumber, choice = usualReplica(collection)): N[] {
     const rank = (node: N): number => (node.isUp ? Number(node.locks.stopsWrites(collection.name)) : 2);
     return this.nodes
@@ -235,7 +238,8 @@ function noneLeft(cause: unknown): PgquorumError | null {
 
 function noWriter({ collection: { name, writers }, cause }: RouteState, { shard }: Routed): PgquorumError {
   if (hasCondition(cause, 'lease_epoch_unknown')) return noneLeft(cause)!;
-  // The node had confirmed that it is the writer of the request's shards, so the trigger refused a different shard.
+  // The node has confirmed that it writes the request's shards. So if the error names another writer, a foreign key or
+  // a trigger has changed a row of another shard.
   const other = otherWriterIn(cause);
   if (other !== null)
     return new PgquorumError(

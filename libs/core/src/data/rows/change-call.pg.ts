@@ -1,11 +1,11 @@
 /**
- * A request that deletes or patches by filter. If one batch is enough and is found soon, the request writes it.
- * Otherwise it writes nothing, and starts a job.
+ * A request that deletes or patches by filter. If a short scan finds all matching rows and they fit in one batch, the
+ * request changes them. Otherwise it writes nothing, and starts a job.
  *
  * The "plan" of a request is the list of keys to change, or the job to start. With an idempotency key, the plan is
  * stored as the request's record (../writes/records.ts), and reaches the consistency level before a row is written or
- * the job starts. So a repeat gets the first answer, and does not touch rows that have begun to match since. Each
- * request counts as a retry, because a repeat that finds no plan would change other rows.
+ * the job starts. So a repeat gets the first answer, and does not touch rows that have begun to match since. Every
+ * request is treated as a possible retry, because a repeat that missed the stored plan would change other rows.
  */
 import { insertRecords, readRecords } from '../../changelog/door.pg.ts';
 import { onFirst } from '../../cluster/nodes/door.pg.ts';
@@ -110,8 +110,8 @@ export class ChangeCalls {
   }
 
   /**
-   * Starts the job. Returns null if an earlier try has started it. The record `started` remembers that, because old
-   * jobs are deleted.
+   * Starts the job. Returns null if an earlier try has started it. A request record named `started` stores this fact,
+   * because the job itself is deleted when it is old.
    */
   async #startOnce(
     context: WriteContext,
@@ -132,7 +132,9 @@ export class ChangeCalls {
     );
   }
 
-  /** Returns null if there is too much work for one request, so that a job must do it. */
+  /**
+   * Returns the ids of all matching rows, or null if there is too much work for one request, so that a job must do it.
+   */
   async #findAll(context: WriteContext, change: RowChange): Promise<string[] | null> {
     const ids: string[] = [];
     let after: string | null = null;

@@ -35,11 +35,12 @@ interface RowsJob {
     /** The epoch of the collection, so that the job does not touch a later collection with the same name. */
     readonly epoch: number;
     readonly consistency: WriteContext['level'];
-    /** This tenant may read the job. The filter names the same tenant. */
+    /** The tenant that the filter is limited to. That tenant may read the job. */
     readonly tenant?: string | undefined;
   };
   /**
-   * The change is secret because it contains values of rows. It is JSON text, so that long numbers keep their digits.
+   * `change` has the filter and the patch. It is secret because they contain values of rows. It is JSON text, so that
+   * long numbers keep their digits.
    */
   readonly secret: Pick<WriteContext, 'fence'> & { readonly change: string; readonly caller: string };
   readonly unit: 'rows';
@@ -67,8 +68,8 @@ export const changeJobRequest = (
   );
 
 /**
- * Limits the size of a batch, since users of a row wait for at most one batch. Batches of patches stay small, because
- * their rows may have to be sent to the replicas.
+ * Limits the size of a batch, because other writers of its rows must wait until the batch commits. Batches of patches
+ * stay small, because their rows may have to be sent to the replicas.
  */
 const batchLimits = ({ metadata }: RowChange) => ({
   first: batchRows,

@@ -1,10 +1,10 @@
 /**
  * Deletes or patches the rows that pass a filter, a batch of keys at a time:
  *
- * 1. The keys are found on as many replicas as the level needs. So one of them has each write that was acknowledged at
- *    QUORUM, however far the others lag.
- * 2. The usual writer takes the keys (writer.ts). Their coordinator first fetches the writes that a majority has of
- *    these keys. Then it locks the rows, tests the filter again, and changes those that still pass.
+ * 1. The keys are found on as many replicas as the level needs. So every write that was acknowledged at QUORUM is seen
+ *    on at least one replica, however far the others lag.
+ * 2. The keys go through the normal write path (writer.ts). The coordinator first fetches their latest writes from a
+ *    majority. Then it locks the rows, tests the filter again, and changes those that still pass.
  *
  * A batch that is repeated under the same idempotency key writes nothing again, and has the same count.
  */
@@ -90,9 +90,9 @@ export class RowChanger {
       changing(change),
     );
     throwFirstError(results);
-    // A row that does not pass on its coordinator may still pass on the others, for example if an earlier try has
-    // deleted it there and then failed. Reading such rows at the level makes read repair copy the coordinator's state
-    // to the other replicas.
+    // A row that does not pass the filter on its coordinator may still pass on other replicas, for example if an
+    // earlier try has deleted it there and then failed. Reading the unchanged rows at the request's consistency level
+    // makes read repair copy the coordinator's state to the other replicas.
     const left = items.filter((_, at) => 'error' in results[at]!);
     const read =
       level === 'one' || left.length === 0
@@ -165,8 +165,8 @@ function changeSql(collection: CollectionRow, { filter, metadata }: RowChange, b
   if (metadata === null)
     return `delete from ${rows} t where ${chosen} returning ${id}, false as "isTooLarge"`;
   const column = quoteName(metadataColumn(table)!);
-  // As for a single patch, metadata that is too large already may stay too large, as long as it does not grow. The
-  // subquery sees the row as it was.
+  // Metadata that is already too large is accepted if it does not grow, as in a patch by id. The subquery sees the row
+  // as it was before the update.
   return `update ${rows} t set ${column} = pgquorum.merge_patch(t.${column}, ${bind(metadata)}::jsonb) where ${chosen}
     returning ${id}, case when octet_length(t.${column}::text) > ${metadataBytesMax} then
       octet_length(t.${column}::text) > (select coalesce(octet_length(o.${column}::text), 0) from ${rows} o

@@ -35,7 +35,10 @@ export interface ListRequest extends Omit<Scan, 'shards' | 'level'> {
   readonly tenant: string | null;
 }
 
-/** Returns a shorter page when half of the timeout has passed. So a caller can list a table of any size. */
+/**
+ * Once half of the timeout has passed, returns the rows found so far with a cursor. So a list does not time out on a
+ * large table.
+ */
 export async function listRows(
   scanner: RowScanner,
   request: ListRequest,

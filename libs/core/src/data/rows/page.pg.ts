@@ -21,7 +21,7 @@ import { splitTenant } from '../search/tenant-filter.ts';
 import { chosenColumnsSql, chosenMetadataSql } from '../search/fields.ts';
 
 const pageBytes = 2 * 1024 * 1024;
-/** Longer values are free text, not categories. They are not counted. */
+/** `countValues` skips values that are longer than this. They are free text, not categories. */
 const valueLengthMax = 1000;
 /** The size of a window: the most keys that one page scans. */
 export const windowKeys = 20_000;
@@ -30,12 +30,12 @@ export interface Selection {
   /** Null: all rows. */
   readonly filter: Filter | null;
   readonly shards: readonly ShardNumber[];
-  /** The result of `indexesFor`. */
+  /** The indexes to use for the filter, from `indexesFor`. Null: scan without them. */
   readonly indexes: FilterIndexes | null;
 }
 
 export interface Columns {
-  /** `base64`: the numbers of dense vectors as bytes. Everything else is text. Null: no embeddings. */
+  /** With `base64`, dense vectors are read as bytes. Other vector types are always text. Null: no embeddings. */
   readonly embedding: 'numbers' | 'base64' | null;
   readonly metadata: boolean;
   readonly crdt: boolean;
@@ -94,7 +94,7 @@ export async function indexesFor(
 ): Promise<FilterIndexes | null> {
   const { columns = {}, definition } = collection;
   const possible = { metadata: true, ranges: definition.rangeFields ?? [], columns: Object.keys(columns) };
-  // The tenant's condition alone is no reason to use indexes: a tenant may have too many rows to read for each page.
+  // Decide without the tenant's condition. An index lookup by tenant alone could read too many rows for each page.
   const { rest } = splitTenant(filter);
   if (!isServedByIndex(collection, rest, possible)) return null;
   const [table] = (await client.query<Pick<Sample, 'indexes' | 'share'>>(tableStatement(collection))).rows;
@@ -107,7 +107,10 @@ export async function indexesFor(
   return (found ?? passing) > Math.max(3, windowKeys * share) ? null : indexes;
 }
 
-/** The condition for the row `t`. A node may still have rows of shards that it gave up, so the shard is checked too. */
+/**
+ * The condition for the row `t`. A node may still have rows of shards that have moved away, so the shard is checked
+ * too.
+ */
 function selectedSql(collection: CollectionRow, { filter, shards, indexes }: Selection, bind: Bind): string {
   const { table } = collection;
   const passes = rowFilterSql(collection, filter, { bind, indexes });
@@ -150,7 +153,7 @@ function keysSql(collection: CollectionRow, wanted: PageWanted, bind: Bind): str
     where w.passes or w.ends_window order by ${table.key.map((_, at) => `w.key${at}`).join(', ')} limit ${limit}`;
 }
 
-/** The size of a value after reading. Only compressed values must be decompressed to know it. */
+/** SQL: the uncompressed size of a column's value. The value itself is read only if it is compressed. */
 const sizeSql = (column: string | null): string =>
   column === null
     ? '0'

@@ -40,8 +40,8 @@ import {
 
 const tokenPollMs = 20;
 /**
- * A node that has only some of the shards returns this many values, because a value that is rare there may be frequent
- * elsewhere.
+ * For facets: a node that counts only some of the shards returns up to this many values of a field, because a value
+ * that is rare there may be frequent elsewhere.
  */
 export const valuesMax = 10_000;
 
@@ -53,8 +53,8 @@ export interface Scan extends Pick<Selection, 'filter'> {
   /** Only replicas that have the writes of this token are read. */
   readonly token?: Token | null;
   /**
-   * Beyond ONE, as many replicas are read as the level needs, and a page has each row that passes the filter on any of
-   * them. The values of a row may come from an outdated replica.
+   * At QUORUM and ALL, as many replicas are read as the level needs, and a page has each row that passes the filter on
+   * any of them. The values of a row may come from an outdated replica.
    */
   readonly level?: Consistency;
 }
@@ -103,8 +103,8 @@ export class RowScanner {
   }
 
   /**
-   * Merges the pages of several nodes. The result stops at the earliest end among these pages, because that node may
-   * have more rows right after it.
+   * Merges the pages of several nodes. The result stops at the lowest key at which one of the pages ends, because that
+   * page's node may have more rows right after this key.
    */
   async #merge(scan: Scan & Pick<PageWanted, 'limit'>, answers: readonly Answer<Page>[]): Promise<Page> {
     const { collection, deadline, limit } = scan;
@@ -146,8 +146,8 @@ export class RowScanner {
             return items;
           }
           answers.push({ node, found });
-          // Only the current replicas of a shard count for the level. The nodes that it is moving to do not have all of
-          // its rows yet.
+          // Only the current replicas of a shard count for the level. The nodes that the shard is moving to do not have
+          // all of its rows yet.
           return items.filter(
             ({ shard }) =>
               !isMet(
@@ -172,8 +172,8 @@ export class RowScanner {
   }
 
   /**
-   * At ONE the replica on which this gateway writes comes first. Beyond ONE any replicas will do, so all
-   * shards prefer the same nodes, and fewer statements read the table.
+   * At ONE the replica on which this gateway writes comes first. At QUORUM and ALL the order is the same for all
+   * shards, so that fewer nodes have to scan the table.
    */
   #order(collection: CollectionRow, shard: ShardNumber, level: Consistency): Node[] {
     const replicas = this.#router.replicasOf(collection, shard);

@@ -18,8 +18,8 @@ const togetherMax = 8;
 export const connectionsMax = 4;
 
 /**
- * An unknown field, or an entry that is not an object, makes the whole request fail. Any other mistake is the result of
- * that search only.
+ * An unknown field, or an entry that is not an object, makes the whole request fail. Any other mistake fails only the
+ * search that contains it.
  */
 export async function parseSearches(
   body: unknown,
@@ -59,7 +59,10 @@ export function attempt<T>(work: () => T): T | PgquorumError {
   }
 }
 
-/** Groups searches with the same token and `allowPartial`. The groups are small enough to use all connections. */
+/**
+ * Groups searches with the same token and `allowPartial`. Large groups are split, to spread the searches over
+ * `connectionsMax` connections.
+ */
 export function partsOf<T extends { readonly request: SearchRequest }>(searches: readonly T[]): T[][] {
   const alike = Map.groupBy(searches, ({ request: { token, allowPartial } }) =>
     JSON.stringify([token, allowPartial]),

@@ -1,7 +1,7 @@
 /**
- * Searches through the asynchronous index (collections/vector-index.ts). Each entry has the key of a row and a code,
- * which is its vector, possibly quantized. The index returns candidates, nearest code first. An entry counts only if
- * its row still has that code and passes the filter. The rows' own vectors then rank the candidates.
+ * Searches through the asynchronous index (collections/vector-index.ts). Each index entry has the key of a row and a
+ * "code": the row's vector, possibly quantized. The index returns candidates, nearest code first. An entry counts only
+ * if its row still has that code and passes the filter. The rows' own vectors then rank the candidates.
  * pgquorum.search_near does the same for SQL. Pure.
  */
 import {
@@ -61,8 +61,8 @@ export interface EntryScan {
   readonly read: number;
   readonly wanted: number;
   /**
-   * With fewer distinct rows than this, the query returns none. The best of too few candidates may be far from the best
-   * rows.
+   * If the query finds fewer distinct rows than this, it returns no rows. With so few candidates, the truly nearest
+   * rows may be missing.
    */
   readonly least: number;
   readonly bind: Bind;
@@ -76,7 +76,7 @@ export function candidatesSql(
   const { generation, quantization } = entries;
   const order = ['distance', ...table.key.map((_, at) => `key${at}`)].join(', ');
   const equals = quantization === 'binary' || definition.vectorType === 'bit' ? '=' : 'operator(public.=)';
-  // `offset 0` fixes the order of the work: the primary key, then the filter, and only then the vector.
+  // `offset 0` forces this order: find the row by its primary key, test the filter, and only then fetch the vector.
   const passing = `select ${taken}, ${distanceOf('w.vector')} as distance
     from ${nearestFunction(generation)}(${target}, ${bind(read)}::int) e,
       lateral (select * from ${quoteTable(tableNameOf(table))} t

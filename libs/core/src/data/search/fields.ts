@@ -5,7 +5,10 @@ import { invalid, notSupported } from '../../platform/requests/fields.ts';
 import { quoteName } from '../../postgres/identifier.ts';
 import type { Bind } from './filter.ts';
 
-/** The columns are built by one call of `jsonb_build_object`, which takes at most 100 arguments: two for each field. */
+/**
+ * The most entries in `fields`. Columns are returned through one call of `jsonb_build_object`, which takes at most 100
+ * arguments: two for each field.
+ */
 export const fieldsMax = 50;
 const fieldForm = /^(\$columns\.[^\0]+|[^.$\0][^.\0]*(\.[^.\0]+){0,7})$/;
 const columnPrefix = '$columns.';

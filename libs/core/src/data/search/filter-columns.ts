@@ -1,8 +1,9 @@
 /**
  * The SQL of filters on the id, and on the columns of an attached table. Pure.
  *
- * A column of a common type is compared in that type, so that the owner's index serves it. The value is checked here:
- * a cast that fails on the server would be an internal error. Columns of other types are compared as JSON.
+ * A column of a common type is compared in that type, so that an existing index on the column can be used. The value is
+ * checked here: a cast that fails on the server would be an internal error. Columns of other types are compared as
+ * JSON.
  */
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import type { CollectionTable } from '../../collections/definition.ts';
@@ -17,7 +18,7 @@ import type { Bind, Comparison } from './filter.ts';
 
 interface ColumnType {
   readonly kind: 'text' | 'typed';
-  /** What a value must be, for errors. */
+  /** Describes the valid values, for error messages. */
   readonly takes: string;
   /** The text for Postgres, or null if the value does not fit. */
   readonly textOf: (value: unknown) => string | null;
@@ -59,7 +60,7 @@ const text = strings('text', 'a string', () => true);
 const time =
   /^(\d{4}-\d\d-\d\d)(?:[T ](?:[01]\d|2[0-3]):[0-5]\d(?::[0-5]\d(?:\.\d{1,9})?)?(Z|[+-](?:0\d|1[0-5]):[0-5]\d)?)?$/;
 
-/** Null if the value is not a timestamp. Otherwise its offset from UTC, or the empty text if it has none. */
+/** Returns the UTC offset of a timestamp, or '' if it has none. Returns null if the value is not a timestamp. */
 function zoneOf(value: unknown): string | null {
   const [, day, zone = ''] = (typeof value === 'string' && time.exec(value)) || [];
   return day !== undefined && isDate(day) && !day.startsWith('0000') ? zone : null;

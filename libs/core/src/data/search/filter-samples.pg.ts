@@ -86,7 +86,7 @@ export class FilterSamples {
     return this.#tables.set(place, rows[0]!);
   }
 
-  /** Returns undefined unless the tenant was found to be large a moment ago. */
+  /** Returns the cached facts of a tenant that was recently measured as large. Otherwise undefined. */
   largeTenant({ node, collection, tenant }: OfTenant): TenantFacts | undefined {
     return this.#largeTenants.get(`${placeOf(node, collection)} ${tenant}`);
   }
@@ -138,7 +138,10 @@ export class FilterSamples {
 const placeOf = (node: string, { name, createdAt }: CollectionRow): string =>
   `${node} ${name} ${createdAt.getTime()}`;
 
-/** A sample is valid until the table has grown to about twice its size, or shrunk to half. */
+/**
+ * The cache key of a sample. The key stays the same until the table has grown to about twice its size, or shrunk to
+ * half.
+ */
 const keyOf = ({ node, collection, shards }: Sampled, { share }: Table, filter: unknown): string =>
   JSON.stringify([placeOf(node, collection), filter, shards, Math.round(Math.log2(share))]);
 
@@ -149,7 +152,7 @@ function readTable(client: pg.ClientBase, collection: CollectionRow): Promise<pg
 
 const timeoutStatement = statement(`select set_config('statement_timeout', $1, true)`);
 
-/** The server cancels the statement after this time. */
+/** Runs `send` with `statement_timeout` set to `timeoutMs`. */
 async function inTime<T>(client: pg.ClientBase, timeoutMs: number, send: () => Promise<T>): Promise<T> {
   const [, answer] = await inOneAnswer(client, () =>
     awaitAll([runPrepared(client, { ...timeoutStatement, values: [String(timeoutMs)] }), send()]),

@@ -1,9 +1,9 @@
 /**
  * Makes the SQL condition of a filter, on the table's alias `t`, with bound values. Searches, lists, exports, writes by
- * filter and checks all get their condition here, so a filter means the same to them. Pure.
+ * filter and checks all get their condition here, so a filter means the same everywhere. Pure.
  *
- * For a row that does not pass, the condition may be null instead of false. Index lookups are only added to the
- * condition. They find at least the rows that pass, and never decide alone whether a row passes.
+ * For a row that does not pass, the condition may be null instead of false. Index lookups are added to the condition,
+ * and do not replace it. They find at least the rows that pass, and never decide alone whether a row passes.
  *
  * JSON is compared by SQL/JSON paths in lax mode, which treats arrays as MongoDB does: a step into a field goes through
  * an array of objects, and a comparison holds if it holds for one element. Only values of the same type match, and
@@ -39,7 +39,8 @@ const lookedUpMax = 1000;
 export type Filtered = Pick<CollectionRow, 'table' | 'definition' | 'columns'>;
 
 /**
- * The valid indexes that a node has. They may be the user's own, and an index of the definition may still be missing.
+ * The valid indexes that exist on a node. They include indexes that the user has created, and may lack an index that
+ * the collection's definition asks for.
  */
 export interface FilterIndexes {
   readonly metadata: boolean;
@@ -60,7 +61,9 @@ interface Options {
   readonly bind: Bind;
   /** If set, the condition is written in a form that can use these indexes. */
   readonly indexes?: FilterIndexes | null;
-  /** No row passes if the indexes find more than this many. The remaining rows are then not read. */
+  /**
+   * If the indexes find more rows than this, the condition is false for all rows. The remaining rows are then not read.
+   */
   readonly ifFoundAtMost?: number;
 }
 
@@ -93,11 +96,11 @@ export function parseRowFilter(collection: Filtered, given: unknown, tenant: str
   return filter as Filter;
 }
 
-/** Whether these indexes can find the rows that pass, so that the others need not be read. */
+/** Whether these indexes can find the rows that pass the filter, without a scan of the whole table. */
 export const isServedByIndex = (collection: Filtered, filter: unknown, indexes: FilterIndexes): boolean =>
   filter !== null && servedPart(parseFilter(filter), collection, indexes) !== null;
 
-/** The condition for the rows that the indexes find. Null if they serve the whole filter, or nothing of it. */
+/** The condition for the rows that the indexes find. Null unless the indexes serve only a part of the filter. */
 export function foundByIndexSql(
   collection: Filtered,
   filter: unknown,
@@ -110,7 +113,10 @@ export function foundByIndexSql(
     : conditionSql(served, { collection, bind, tenant: splitTenant(filter).tenant });
 }
 
-/** The values that a filter sees in a field, as a JSON array. Throws if rows cannot be grouped by the field. */
+/**
+ * SQL: the values of a field as a JSON array, found in the same way as a filter finds them. Throws if rows cannot be
+ * grouped by the field.
+ */
 export function groupsSql(collection: Filtered, field: string, bind: Bind, path = 'groupBy.field'): string {
   const [first] = partsOf(parseFilter({ [field]: { $exists: true } }));
   if (first?.kind !== 'exists' || first.names[0] === '$id') throw invalid(`${path}: must name a field`);
@@ -200,8 +206,8 @@ function lookupSql(served: Condition, target: Target): string {
     }
     if (part.kind !== 'in' || !isMetadata(part, collection) || !hasSubquery(part, collection))
       return conditionSql(part, target);
-    // In a single lookup for all values, the server would compare each row that it finds with all of them. `offset 0`
-    // makes it look up each value separately.
+    // In a single lookup for all values, the server would compare each row that it finds with every value. `offset 0`
+    // makes the server look up each value separately.
     const paths = bind(part.values.map((value) => equalsPath(`$${stepsOf(part.names)}`, [value])));
     return `${conditionSql(part, target)} and ${among(`select f.ctid from unnest(${paths}::jsonpath[]) p(path),
       lateral (select t.ctid from ${rows} t where ${metadataSql(collection)} @@ p.path offset 0) f`)}`;

@@ -12,7 +12,10 @@ import { checkNotForeign } from './foreign-filter.ts';
 
 const levelsMax = 16;
 const conditionsMax = 256;
-/** The index lookup repeats the field's name for each value of `$in`, so a long name would fill the memory. */
+/**
+ * Limits the length of a field name. The index lookup repeats the name for each value of `$in`, so a long name would
+ * fill the memory.
+ */
 const fieldLengthMax = 1024;
 /** Limits the array positions in a field's path, because each one needs a subquery. */
 const positionsMax = 4;
@@ -27,7 +30,7 @@ export type Order = '>' | '>=' | '<' | '<=';
 export type Comparison = {
   /** The parts of the field's name. The first may be `$id` or `$columns`. */
   readonly names: readonly string[];
-  /** Where the comparison stands in the request, for errors. */
+  /** The position of the comparison in the request, for error messages. */
   readonly path: string;
 } & (
   | { readonly kind: 'in'; readonly values: readonly unknown[] }
@@ -121,7 +124,7 @@ function parseObject(filter: unknown, place: Place): Condition {
   );
 }
 
-/** This condition does not count towards the limit, since the caller's filter may already have reached it. */
+/** `$group` does not count towards `conditionsMax`, since the caller's filter may already be at that limit. */
 const parseGroup = ({ kind, field, values }: GroupCondition, place: Place): Condition =>
   kind === 'in'
     ? parseField(field, { $in: values }, { ...place, used: { conditions: 0 } })

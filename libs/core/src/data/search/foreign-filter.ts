@@ -3,7 +3,8 @@
  * suggests the equivalent filter. Read as pgquorum filters, they would compare a field with an object, and silently
  * match nothing. Pure.
  *
- * A field or a value that really has such a form is written with `$eq`, which is never mistaken for a foreign filter.
+ * If the metadata really looks like a foreign filter, the caller can compare it with `$eq`, which is never refused
+ * here.
  */
 import { invalid, isObject } from '../../platform/requests/fields.ts';
 import { isRawNumber } from '../../platform/requests/lossless-json.ts';
@@ -99,7 +100,7 @@ function translate(given: unknown): Meant {
   return name === 'bool' ? ofBool(value) : ofElasticsearch(name, value);
 }
 
-/** Qdrant's filter, and the inside of Elasticsearch's `bool`. */
+/** Translates `must`, `should`, `must_not` and `filter`, as used by Qdrant and in Elasticsearch's `bool`. */
 function ofClauses(given: Fields): Meant {
   const parts = Object.entries(given).flatMap(([name, value]) => {
     const inner = [value ?? []].flat().map(translate);

@@ -9,8 +9,8 @@ import { byDistance, type Match, type SearchOutcome, type SearchResult } from '.
 /**
  * The constant that is added to each rank. A greater offset reduces the lead of the first ranks. With the usual 60, any
  * row that is in both lists beats a row that is first in only one, and one common word is enough to be in the text
- * list. In 20 test searches, the nearest vector then stayed among the best three matches only 11 times. With 2 it
- * always did, and the matches were as good.
+ * list. In 20 test searches, the nearest vector then stayed among the best three matches only 11 times. With an offset
+ * of 2 it stayed there all 20 times, and the matches were as good.
  */
 const rankOffset = 2;
 /**
@@ -19,14 +19,14 @@ const rankOffset = 2;
  */
 const leastRanked = 100;
 
-/** The searches that a request needs. */
+/** Splits a request by both distance and text into one search for each. Other requests stay as they are. */
 export function sidesOf(request: SearchRequest): SearchRequest[] {
   if (request.by !== 'both') return [request];
   const k = Math.min(kMax, Math.max(leastRanked, 2 * request.k));
   return weightsOf(request).map(({ by }) => ({ ...request, k, by }));
 }
 
-/** A list with weight 0 is not searched. */
+/** The weights of the search by distance and the search by text. A search with weight 0 is left out. */
 const weightsOf = ({ textWeight }: SearchRequest) =>
   [
     { by: 'distance' as const, weight: 1 - textWeight },

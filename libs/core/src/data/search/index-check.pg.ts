@@ -6,7 +6,7 @@
  * own index, so each is checked.
  *
  * A check takes a few random rows, searches near them for as many rows as a search may ask for, and counts the results.
- * It runs after a vacuum, and pauses so that checks take at most 1% of the time.
+ * Checks run after a vacuum, with pauses so that they take at most 1% of the time.
  */
 import type pg from 'pg';
 import type { NodeAddress } from '../../platform/config/settings.ts';
@@ -99,7 +99,8 @@ export interface Reached {
 }
 
 /**
- * Checks the index and stores the result. Returns null if there was no row to search near. The next check may find one.
+ * Checks the index and stores the result. Returns null if the random sample had no row to search near. The next check
+ * takes a new sample.
  */
 export async function checkIndex(client: pg.Client, index: VectorIndex): Promise<IndexState | null> {
   const startedAt = monotonicMs();
@@ -131,7 +132,7 @@ export async function checkIndex(client: pg.Client, index: VectorIndex): Promise
   return state;
 }
 
-/** Returns the result of the worst search. */
+/** Searches near random rows. Returns how many rows the worst search reached, and how many it should have reached. */
 async function countReached(
   client: pg.Client,
   { vector, operator, predicate, pages, ...index }: VectorIndex,

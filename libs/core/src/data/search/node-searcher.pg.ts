@@ -1,6 +1,6 @@
 /**
  * Runs a group of searches on a node. If the node is late, other replicas are asked for the same rows. The attempt that
- * is no longer needed is cut off, which also ends its statement on the server.
+ * is no longer needed is aborted, which also ends its statement on the server.
  */
 import type pg from 'pg';
 import { mapInSlices } from '../../platform/event-loop/time-slices.ts';
@@ -185,7 +185,7 @@ export class NodeSearcher {
   }
 }
 
-/** Classifies searches, so that those of one class take about the same time. */
+/** The key under which latencies are tracked for hedging. Searches with the same key take about the same time. */
 const kindOf = (node: Node, collection: CollectionRow, part: readonly Search[]): string =>
   [
     node.name,
@@ -240,7 +240,7 @@ interface Finding {
   /** Sent after the last search: checks that the node still holds the shards. */
   readonly held: () => Promise<void>;
   readonly explain: (search: Search, how: Omit<Explanation, 'node'>) => void;
-  /** An earlier attempt has failed, perhaps because its index generation is gone. */
+  /** Set after an attempt has failed, perhaps because its index generation was dropped. A second failure is thrown. */
   readonly hasMissed?: true;
 }
 
@@ -254,18 +254,18 @@ interface Searches {
 interface Planned {
   readonly search: Search;
   readonly way: SearchPlan;
-  /** The plan that compares all rows that pass. */
+  /** The fallback plan, which compares all rows that pass the filter. */
   readonly all: SearchPlan;
   readonly sample: TimedSample | null;
 }
 
-/** If the statements were made for an index that the node no longer has, the search starts again. */
+/** Runs the searches. Starts again if their statements were built for an index that the node no longer has. */
 async function findNearest(client: pg.PoolClient, searches: Searches, finding: Finding): Promise<Row[][]> {
   const { node, indexes } = finding;
   const index = indexes.of(node, searches.collection);
   const found = await findWith(client, searches, { ...finding, index }).catch((cause: unknown) => {
-    // The generation of the asynchronous index may have been dropped. Or the node was replaced, and its generation of
-    // that number has other vectors.
+    // The generation of the asynchronous index may have been dropped. Or the node was replaced, and the new node's
+    // generation with that number is for other vectors.
     const mayBeGone = typeof index !== 'string' && isStatementError(cause) && !isTemporary(cause);
     if (!mayBeGone || finding.hasMissed) throw cause;
     return { other: 'none', hasMissed: true } as const;
@@ -277,8 +277,8 @@ async function findNearest(client: pg.PoolClient, searches: Searches, finding: F
 }
 
 /**
- * If a search through an index returns fewer rows than requested, all rows are searched: the index may reach only a
- * part of them, or only few that pass the filter.
+ * If a search through an index returns fewer rows than requested, it is repeated as an exact search. The index may
+ * reach only a part of the rows, or too few of those that pass the filter.
  */
 async function findWith(
   client: pg.PoolClient,
@@ -327,8 +327,8 @@ async function findWith(
     if (short.length === 0 || ofNode !== expected) return;
     for (const [place, rows] of (await run(short)).entries()) found[short[place]!.at] = rows;
   };
-  // If the asynchronous index gave too few rows, first retry with more candidates. Many of its entries may be outdated
-  // or duplicates, until its next generation is ready.
+  // If the asynchronous index gave too few rows, first retry with more candidates. Many index entries may be outdated
+  // or duplicates until the next generation of the index is ready.
   await againIfShort(({ way }) =>
     way.kind === 'nearest' && typeof indexOf(way, index) !== 'string' ? { ...way, times: 4 } : null,
   );
@@ -342,8 +342,8 @@ interface Planning extends Finding, Pick<Wanted, 'shards'> {
   /** The node's vector index on the whole table, as opposed to the index of a tenant. */
   readonly index: NodeIndex;
   /**
-   * If set, the planning measures instead of assuming that an unknown tenant is small, or that few rows pass a new
-   * filter.
+   * If set, the tenant's size is measured and the filter is sampled. Otherwise the plan may assume that an unknown
+   * tenant is small, or that few rows pass a new filter.
    */
   readonly measures?: true;
 }
@@ -441,7 +441,8 @@ async function runSearches(
     isWanted ? runPrepared<{ ms: number }>(client, { ...clockStatement, values: [] }) : undefined;
   const sent = statements.map(async ({ settings, text, values, isCommon, isTimed }, at) => {
     const bound = [timeout];
-    // The values are bound, because the server keeps each different text for as long as the connection lives.
+    // Send the values as parameters: the statement is prepared, and the server keeps each distinct SQL text until the
+    // connection ends.
     const set = settings.map((one) => {
       const value = 'sql' in one ? one.sql : `$${bound.push(String(one.value))}`;
       return `set_config('${one.name}', ${value}, true) as "${one.name}"`;
@@ -484,9 +485,9 @@ interface ShardQuery {
  * Removes rows from search results if the node was not asked for their shard. Such rows belong to a shard that has
  * moved away and is not cleaned up yet, or SQL wrote them on this node.
  *
- * The server could skip them by looking up the shard of each row that it meets, but that is half of its work in a
- * search for 200 rows. The shard follows from the key, and such rows are rarely among the results. So the results are
- * checked here first. The server filters by shard only if such rows were found on the node recently.
+ * The server could skip them by looking up the shard of each row that it visits, but those lookups are half of its work
+ * in a search for 200 rows. The shard follows from the key, and such rows are rarely among the results. So the results
+ * are checked here first. The server filters by shard only if such rows were found on the node recently.
  */
 class ForeignShardFilter {
   /** Node and collection -> the time until which rows of other shards are expected there. */

@@ -1,8 +1,9 @@
 /**
  * Makes the answer to a search with `offset` or `groupBy` from plain searches. Pure.
  *
- * One document may have all of the best rows, so a single search does not always find enough groups. Further searches
- * then look for rows of groups that are not full, and finally only for the rows that the best groups still lack.
+ * All of the best rows may belong to one group, such as one document, so a single search does not always find enough
+ * groups. Further searches then look for rows of groups that are not full, and finally only for the rows that the best
+ * groups still lack.
  */
 import { invalid } from '../../platform/requests/fields.ts';
 import { JsonText } from '../../platform/requests/json-text.ts';
@@ -15,11 +16,11 @@ import type { Match, SearchResult } from './result.ts';
 /** Yields the searches to run, takes their results, and returns the answer. */
 export type Page = Generator<SearchRequest, SearchResult, SearchResult>;
 
-/** Asking for this many rows takes hardly longer than asking for fewer. */
+/** A search for groups asks for at least this many rows. Asking for fewer would hardly be faster. */
 const rowsLeast = 64;
 /**
- * Limits how much an answer repeats. A row with an array is returned once in each of its groups, so one row could fill
- * the memory of the gateway.
+ * Limits the size of the repeated rows in an answer. A row whose `groupBy` field is an array is returned once in each
+ * of its groups, so one row could fill the memory of the gateway.
  */
 const repeatedMegabytesMax = 16;
 

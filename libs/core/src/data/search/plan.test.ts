@@ -2,7 +2,7 @@ import { expect, test } from '@jest/globals';
 import { planFilteredSearch, planLikeSimilar, type Sample } from './plan.ts';
 
 const indexes = { metadata: true, ranges: [], columns: [] };
-/** A hundredth of a table of 100,000 rows. */
+/** A sample of 1% of a table with 100,000 rows. */
 const sample = (passing: number): Sample => ({
   rows: 1000,
   passing,

@@ -3,14 +3,14 @@
  *
  * A vector index returns rows in the order of their distance, and the filter is checked for each. That is fast if many
  * rows near the vector pass, and finds little if only few do. So a sample of the table estimates how many rows pass.
- * The plan assumes that these rows are spread evenly, and reads the index only as far as it then needs to. If that
- * gives fewer than `k` rows, all rows that pass are searched.
+ * The plan assumes that these rows are spread evenly, and computes from that how far to read the index. If that gives
+ * fewer than `k` rows, all rows that pass are searched.
  */
 import type { FilterIndexes } from './filter-sql.ts';
 
 import type { Quantization } from '../../collections/definition.ts';
 
-/** The result for a random sample of the table's pages. */
+/** The row counts in a random sample of the table's pages, and which indexes the table has. */
 export interface Sample {
   readonly rows: number;
   readonly passing: number;
@@ -37,7 +37,8 @@ export interface Explanation {
 
 export type SearchPlan =
   /**
-   * No filter: returns the nearest rows, with any index that there is. With `isTenantIndexed`, uses the tenant's index.
+   * No filter: returns the nearest rows, using a vector index if there is one. With `isTenantIndexed`, uses the
+   * tenant's index.
    */
   | {
       readonly kind: 'nearest';
@@ -71,7 +72,7 @@ export const readsVectorIndex = (
 ): way is Extract<SearchPlan, { kind: 'nearest' | 'index' }> =>
   way.kind === 'nearest' || way.kind === 'index';
 
-/** An index returns rows only roughly in order, so a few more than wanted are taken. */
+/** An index returns rows only roughly in order, so a search takes this many rows for each requested match. */
 const takenPerMatch = 1.2;
 /**
  * The scan reads this multiple of the rows that it would need if the matching rows were spread evenly, plus `readMore`
@@ -107,7 +108,8 @@ export const rowsFound = ({ found, passing, share }: Pick<Sample, 'found' | 'pas
 
 /**
  * Applications send the same filter with changing values, and a sample takes longer than comparing a few rows. So if
- * indexes found few rows for a similar filter, the search assumes the same for this one. Null if they found many.
+ * indexes found few rows for a similar filter, the search assumes the same for this one. Returns null if the indexes
+ * found many rows.
  */
 export function planLikeSimilar(k: number, similar: Sample): SearchPlan | null {
   // Up to this many rows, `planFilteredSearch` would also compare all of them.

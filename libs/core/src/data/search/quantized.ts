@@ -1,11 +1,11 @@
 /**
- * Searches through a quantized index: the index finds candidates, and their whole vectors rank them.
+ * Searches through a quantized index: the index finds candidates, which are then ranked by their unquantized vectors.
  *
  * An index serves only statements that sort by its own expression. The definition does not say which index a node has:
- * the job `index` replaces them one after the other, those of attached tables belong to their owner, and each node has
+ * the job `index` replaces indexes one after the other, the user manages those of attached tables, and each node has
  * its own generations of the asynchronous index. So each search first checks the node's catalog, in the same round
- * trip. If the search's statement was made for another index, it reads nothing, and node-searcher.pg.ts then sends the
- * right statement.
+ * trip. If the search's statement was made for another index, the statement reads nothing, and node-searcher.pg.ts then
+ * sends the right statement.
  */
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import {
@@ -52,8 +52,8 @@ export function candidatesOf(request: SearchRequest, index: NodeIndex, share = 1
 }
 
 /**
- * SQL: the `k` nearest rows of the query `found`. If too few candidates pass a filter, the best of them may be far from
- * the best rows. Then the query returns no rows, so that all rows are compared.
+ * SQL: the `k` nearest rows of the query `found`. If too few candidates pass a filter, the truly nearest rows may be
+ * missing. The query then returns no rows, and the caller falls back to an exact search.
  */
 export function bestCandidatesSql(
   found: string,
@@ -65,7 +65,7 @@ export function bestCandidatesSql(
   return `select * from (${enough}) c order by distance limit ${bind(k)}::int`;
 }
 
-/** The setting that describes the node's index, until the search's transaction ends. */
+/** The name of a transaction-local Postgres setting. A search stores the description of the node's index in it. */
 export const indexSetting = 'pgquorum.index';
 
 export const describeIndex = (index: NodeIndex): string =>
@@ -96,8 +96,9 @@ export function indexOfNodeSql(
 }
 
 /**
- * SQL: the quantization of the index that serves the collection's metric on this node, or null without an index. Of
- * several indexes it takes the one that a job is about to swap in, then that of the definition, then the most precise.
+ * SQL: the quantization of the index that serves the collection's metric on this node, or null without an index. If
+ * there are several, it prefers the index that a job is about to swap in, then the index of the collection's
+ * definition, then the most precise index.
  *
  * The query avoids `pg_get_indexdef`, which would lock the table, because it runs before the statement has a timeout.
  */
@@ -123,8 +124,9 @@ function quantizationOfTableSql(table: CollectionTable, definition: CollectionDe
 }
 
 /**
- * SQL: false if the node has another index. Postgres checks this before it reads a row. A generation of the
- * asynchronous index needs no such check: once it is retired, a search sees none of its entries.
+ * SQL: false if the node's vector index is not the `index` that the statement was built for. Postgres checks this
+ * before it reads a row. A generation of the asynchronous index needs no such check: once it is retired, a search sees
+ * none of its entries.
  */
 export const isIndexOfNodeSql = (index: NodeIndex): string =>
   typeof index === 'string'

@@ -49,18 +49,21 @@ export interface SearchRequest {
     | { readonly kind: 'none' };
   /** A text to embed. Its embedding must be put into `near` before the search runs. */
   readonly meaning: string | null;
-  /** With `groupBy`, `k` and `offset` count groups. Only page.ts knows of offsets and groups. */
+  /** With `groupBy`, `k` and `offset` count groups. page.ts turns offsets and groups into plain searches. */
   readonly k: number;
   readonly offset: number;
   readonly groupBy: GroupBy | null;
   readonly filter: unknown;
-  /** The model of the vector to search near. If the collection has several models, `filter` is limited to this one. */
+  /**
+   * The model of the vector to search near. If the collection has several models, `filter` lets only rows of this model
+   * pass.
+   */
   readonly model: string | null;
   /** Search all rows, even if there is an index. Rows with the same distance are then ordered by id. */
   readonly exact: boolean;
   readonly efSearch: number | null;
   readonly probes: number | null;
-  /** How many rows a quantized index finds, to be ranked by their whole vectors. */
+  /** How many rows a quantized index finds, to be ranked by their unquantized vectors. */
   readonly candidates: number | null;
   readonly include: readonly Include[];
   /** Null: the whole metadata, and no columns. */
@@ -68,7 +71,7 @@ export interface SearchRequest {
   readonly maxDistance: number | null;
   /** Words to look for in the text of the collection. */
   readonly text: string | null;
-  /** `all`: the text has the syntax of `websearch_to_tsquery`. */
+  /** `any`: a row needs only one of the words. `all`: the text has the syntax of `websearch_to_tsquery`. */
   readonly textMatch: 'any' | 'all';
   /** How much the rank by text counts beside the rank by distance, from 0 to 1. */
   readonly textWeight: number;
@@ -210,7 +213,8 @@ function parseWords(
 
 /**
  * Returns the model that the search names. If the collection lists models, a search near an embedding must name one,
- * because vectors of two models cannot be compared. A search near a stored vector must do so only if there are several.
+ * because vectors of two models cannot be compared. A search near a stored vector must name a model only if the
+ * collection lists several.
  */
 function parseModel(body: Body, { conflicts }: CollectionDefinition): string | null {
   const { models = [] } = conflicts;

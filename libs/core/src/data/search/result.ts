@@ -10,9 +10,14 @@ export interface Match {
   /** Null if the row was found by its text, and the search or the row has no vector. */
   readonly distance: number | null;
   readonly score: number;
-  /** In a search by both text and vector, where `score` comes from ranks: the score of `distance`. */
+  /**
+   * The score computed from `distance` alone. Set in a search by both text and vector, where `score` comes from ranks.
+   */
   readonly vectorScore?: number;
-  /** The value of the field of `groupBy`. Until page.ts has made the groups, an array of all its values. */
+  /**
+   * The value of the field of `groupBy`. Until page.ts has made the groups, this is an array of all values that the row
+   * has in that field.
+   */
   readonly group?: JsonText;
   readonly embedding?: JsonText<EmbeddingView>;
   readonly metadata?: JsonText | null;

@@ -1,13 +1,13 @@
 /**
  * Finds the nearest rows of a collection.
  *
- * If every node holds every shard, one node is asked. Otherwise the smallest set of live replicas is asked that has all
- * shards. Each of them returns only rows of the shards that it is asked for. So no row is returned twice, and rows that
- * a node should not have are never returned. Such rows belong to a shard that moved away, or were written by SQL on a
- * node without the shard.
+ * If every node holds every shard, one node is asked. Otherwise the gateway asks the smallest set of live nodes that
+ * together have all shards. Each node returns only rows of the shards that it is asked for. So no row is returned
+ * twice, and rows that a node should not have are never returned. Such rows belong to a shard that moved away, or were
+ * written by SQL on a node without the shard.
  *
- * Searches of one request are grouped where possible: a node answers a group on one connection, without a pause between
- * them.
+ * Searches of one request are grouped where possible: a node answers a group on one connection, without a round trip
+ * between the searches.
  */
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import { staleMapTries } from '../../replica/expected-topology.ts';
@@ -361,7 +361,7 @@ export class Searcher {
   }
 }
 
-/** The token whose writes must have arrived before the search can begin. */
+/** The token that the read of a search's stored vector must wait for, as JSON. 'null' for other searches. */
 const awaitedOf = (request: SearchRequest | PgquorumError): string =>
   !isPgquorumError(request) && request.near.kind === 'id' ? JSON.stringify(request.token) : 'null';
 
@@ -391,8 +391,8 @@ const explained = (search: Search, found: readonly FoundRows[]): Pick<SearchResu
   search.request.explain ? { explain: found.flatMap((one) => one.explained.get(search) ?? []) } : {};
 
 /**
- * Drops rows beyond `maxDistance`. The query does not do that: if no further row is near enough, an index scan would go
- * on to its limit.
+ * Drops rows beyond `maxDistance`. This is not a condition in the SQL: if too few rows were near enough, the index scan
+ * would continue up to its limit.
  */
 const isMatch =
   ({ request: { maxDistance } }: Search) =>

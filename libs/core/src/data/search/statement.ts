@@ -44,8 +44,8 @@ export const efSearchLeast = 128;
 const efSearchPerMatch = 1.5;
 /**
  * The default `hnsw.ef_search` with a filter. It is higher, because rows that pass a filter are farther away than the
- * nearest rows overall. In 100,000 rows of which a tenth pass, 200 candidates found 0.93 to 0.97 of them, and 400 found
- * 0.99.
+ * nearest rows overall. In 100,000 rows of which a tenth pass, recall was 0.93 to 0.97 with a value of 200, and 0.99
+ * with 400.
  */
 const efSearchFiltered = 400;
 const probesDefault = 10;
@@ -56,7 +56,7 @@ const probesDefault = 10;
 export const scanTuplesMax = 200_000;
 /**
  * The memory in which an index scan remembers the visited rows, as a multiple of `work_mem`, which is 4 MB by default.
- * With pgvector's default of 1, a scan ends after a tenth of the rows.
+ * With pgvector's default of 1, a scan ends after a tenth of `scanTuplesMax`.
  */
 export const scanMemoryMultiplier = 12;
 
@@ -130,11 +130,11 @@ export function searchStatement(
 }
 
 const textSettings: readonly SearchSetting[] = [
-  // A scan of the table parses every text, once for each word.
+  // A sequential scan would parse the text of every row, once for each word of the search.
   { name: 'enable_seqscan', value: 'off' },
   // A bitmap scan with too little memory becomes lossy, and parses every text on the pages that have a common word.
   { name: 'work_mem', value: '64MB' },
-  // The estimated cost is high, and compiling would take longer than the search.
+  // The high estimated cost would trigger JIT, and compiling would take longer than the search.
   { name: 'jit', value: 'off' },
 ];
 
@@ -164,7 +164,8 @@ function indexSettings(
   const usual = filter === null ? Math.max(efSearchLeast, Math.ceil(k * efSearchPerMatch)) : efSearchFiltered;
   const efSearch = Math.min(efSearchMax, Math.max(asked ?? usual, k));
   const settings: SearchSetting[] = [
-    // A cached plan would still read the whole table after the table has grown.
+    // Plan each search anew. A plan that was cached for a small table would still scan the whole table after it has
+    // grown.
     { name: 'plan_cache_mode', value: 'force_custom_plan' },
     { name: 'enable_seqscan', value: 'on' },
     { name: 'hnsw.ef_search', value: efSearch },
@@ -221,8 +222,8 @@ const tableSql = ({ schema, table }: CollectionTable): string => quoteTable({ sc
 const distanceColumn = quoteName('distance of pgquorum');
 
 /**
- * The inner query finds the nearest rows, in a form that can use the index. The outer one adds versions and texts to
- * these few.
+ * The inner query finds the nearest rows, in a form that can use the index. The outer query adds versions and converts
+ * values to text, for these few rows only.
  */
 function searchSql(
   collection: Collection,
@@ -300,7 +301,7 @@ function extentOf(
   return { read: readPerCandidate * wanted, wanted, least: leastOf(usual) };
 }
 
-/** The columns of the nearest rows `n`. */
+/** The select list of the inner query `n`, which finds the nearest rows. */
 function takenSql(table: CollectionTable, embedding: string): string {
   const metadata = metadataColumn(table);
   return [
@@ -317,7 +318,7 @@ function versionsSql(table: CollectionTable, { include }: SearchRequest): string
   return ` left join ${versionTable(table)} v on ${isVersion}`;
 }
 
-/** The distance of the whole vectors, and the one by which the index sorts. */
+/** SQL: the exact distance, and the possibly quantized distance by which the index sorts. */
 function distancesSql(
   definition: Collection['definition'],
   quantization: Quantization,
@@ -405,8 +406,8 @@ export function tableStatement({ table, definition }: Collection): {
 }
 
 /**
- * Counts the rows in a random sample of the pages, how many of them pass the filter, and how many its indexes find.
- * Also measures the time.
+ * Counts the rows in a random sample of the pages, how many of them pass the filter, and how many the indexes find for
+ * the filter. Also measures the time.
  */
 export function sampleStatement(
   collection: Collection,

@@ -1,7 +1,7 @@
 /**
  * Limits a filter to the rows of a tenant. The tenant becomes one more condition of the filter, `$tenant`. So the
- * tenant goes wherever the filter goes: to other replicas, into jobs, and into the second test under the lock of a row.
- * Pure.
+ * tenant goes wherever the filter goes: to other replicas, into jobs, and into the recheck of the filter after a row is
+ * locked. Pure.
  */
 import type { CollectionDefinition, CollectionTable } from '../../collections/definition.ts';
 import { checkTenant } from '../../collections/tenants.ts';

@@ -2,8 +2,8 @@
  * The SQL that is special to the search of a tenant. Pure.
  *
  * Most tenants are small. The primary key finds their rows, and comparing all of them is exact and as fast as a vector
- * index. So that is tried first, without a sample of the table. That statement finds nothing if the tenant is large. A
- * large tenant is planned like any filter, unless it has a vector index of its own.
+ * index. So a search first tries this exact comparison, without sampling the table. Its statement returns no rows if
+ * the tenant is large. A large tenant is planned like any filter, unless it has a vector index of its own.
  */
 import { tableNameOf, type Quantization } from '../../collections/definition.ts';
 import { keyColumnsSql } from '../../collections/key-sql.ts';
@@ -38,7 +38,7 @@ export function smallTenantSql(collection: Filtered, filter: unknown, bind: Bind
 export const smallTenantSettings = (filter: unknown): { name: string; value: string }[] => [
   { name: 'jit', value: 'off' },
   { name: 'max_parallel_workers_per_gather', value: '0' },
-  // The plan is the same for all tenants, and making it takes longer than comparing a hundred rows.
+  // The plan is the same for all tenants, and planning takes longer than comparing a hundred rows.
   ...(splitTenant(filter).rest === null ? [{ name: 'plan_cache_mode', value: 'force_generic_plan' }] : []),
 ];
 

@@ -3,8 +3,8 @@
  *
  * The ranking functions of Postgres do not know which words are rare, so in a search text "file" would count as much as
  * "urlparse". They also parse the text of every row that matches, and most rows have some word of the search text. So
- * the index is asked for the rows of each word, which parses no text and shows how rare the word is. Only the rows with
- * the rarest words are then parsed, and ranked by BM25.
+ * each word is looked up in the index separately. The lookup parses no text, and shows how rare the word is. Only the
+ * rows with the rarest words are then parsed, and ranked by BM25.
  *
  * All counts come from rows that meet the conditions of the search. So a score reveals nothing about other rows.
  */
@@ -34,7 +34,7 @@ const dashes = /-(?:[\s\p{Cc}!&|()<]*-){2,}/gu;
 
 interface Ranking {
   readonly request: SearchRequest;
-  /** On the table's alias `t`. */
+  /** SQL conditions that the rows must meet, on the table's alias `t`. */
   readonly conditions: readonly string[];
   readonly bind: Bind;
 }

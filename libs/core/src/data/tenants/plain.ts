@@ -57,7 +57,10 @@ export const plainResult = <T extends Result>(tenant: Tenant, result: T): T =>
         ...(result.error && { error: plainError(tenant, result.error) }),
       };
 
-/** There is one result for each item. An item that could not be parsed has its id as it was sent. */
+/**
+ * `results[i]` belongs to `parsed[i]`. An item that could not be parsed still has the caller's id, so it is not
+ * converted.
+ */
 export const plainResults = <T extends Result>(
   tenant: Tenant,
   parsed: readonly ParsedItem<unknown>[],
@@ -78,7 +81,9 @@ export const plainOperation = (
   ...(vectors && { vectors: vectors.map((row) => plainRow(tenant, row)) }),
 });
 
-/** In an attached table the tenant is a column of its own, so the columns of a row stay as they are. */
+/**
+ * Gives a conflict plain ids. The rows of an attached table stay unchanged, because their tenant is a separate column.
+ */
 export function plainConflict(tenant: Tenant, view: ConflictView): ConflictView {
   if (tenant === null) return view;
   const { key, loser, current } = view;

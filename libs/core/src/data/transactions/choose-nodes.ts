@@ -1,12 +1,12 @@
 /**
  * Chooses the node on which a transaction uses a shard: the writer of a leased shard, and otherwise the oldest replica
- * that the Raft leader counts as up. Transactions that need a transaction lease use its holder instead
- * (lease-holders.ts). That is usually the same node, so both kinds of transactions see each other's locks, but this is
- * not guaranteed.
+ * that the Raft leader counts as up. Transactions that need a transaction lease use the lease's holder instead
+ * (lease-holders.ts). The holder is usually the same node, so both kinds of transactions see each other's locks, but
+ * this is not guaranteed.
  *
- * The order is the same for all collections and shards. So transactions on collections that every node holds run on one
- * node. A gateway does not skip a node that it cannot use for a moment, because other gateways may still be using that
- * node.
+ * The order of the nodes is the same for all collections and shards. So transactions on collections that every node
+ * holds run on one node. A gateway does not skip a node that it cannot use for a moment, because other gateways may
+ * still be using that node.
  */
 import { monotonicMs } from '../../platform/runtime.ts';
 import type { RoutedNode } from '../../cluster/nodes/door.ts';

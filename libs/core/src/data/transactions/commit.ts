@@ -2,8 +2,9 @@
  * Commits a transaction. If only one node has written, that node usually commits by itself. Otherwise each writing node
  * prepares its part, the Raft log decides, and then they commit (docs/internals/transactions.md).
  *
- * Invariant: a prepared part is rolled back only if the log has aborted the transaction, or if no commit was proposed.
- * Only this code proposes commits. The replicators finish whatever this code leaves undone (cluster/transactions).
+ * Invariant: a prepared part is rolled back only if the Raft log has aborted the transaction, or if no commit was
+ * proposed. Only this code proposes commits. The replicators finish whatever this code leaves undone
+ * (cluster/transactions).
  */
 import { decideTransaction, encodeState, type Ending } from '../../cluster/transactions/door.ts';
 import {
@@ -46,14 +47,14 @@ export interface CommitPlan {
 }
 
 /**
- * The write set in the Raft log may be this many times `wholeTransactionBytesMax`. A patch is small, but its state has
- * the whole row, and Base64 adds a third.
+ * The write set in the Raft log may be this many times as large as `wholeTransactionBytesMax`. A patch is small, but
+ * the write set has the whole row, and Base64 adds a third.
  */
 const writeSetTimes = 2;
 
 /**
- * Commits the transaction, and ends it even on failure. Among the errors, only `write_outcome_unknown` means that it
- * may have committed.
+ * Commits the transaction, and ends it even on failure. Among the errors, only `write_outcome_unknown` means that the
+ * transaction may have committed.
  */
 export async function commit(
   parts: TransactionParts,
@@ -73,7 +74,7 @@ export async function commit(
 
 /**
  * The participants that must commit. With an idempotency key, one node commits even if no row was written, so that the
- * key is recorded. A repeated delete must not delete rows that were added since.
+ * key is recorded. Otherwise a repeated delete could delete rows that were added after the first try.
  */
 export function writersOf({ participants }: Transaction, { key }: Pick<CommitPlan, 'key'>): Participant[] {
   const writers = participants.filter(({ hasWritten }) => hasWritten);
@@ -117,8 +118,8 @@ class Commit {
 
   /**
    * Whether a transaction with one writing node needs two phases anyway. If the holder of a shard's lease fails, the
-   * next holder may lack its last commits, and overwrite some of their rows. That would leave half of the transaction.
-   * With two phases, the next holder gets the rows from the Raft log.
+   * next holder may lack its last commits, and overwrite some of their rows. Only a part of the transaction would then
+   * survive. With two phases, the next holder gets the rows from the Raft log.
    */
   async #mustSurvive(writer: Participant): Promise<boolean> {
     const { settings, router, unpreparable } = this.#parts;
@@ -152,8 +153,8 @@ class Commit {
   #markerOf({ writtenUses, epochs }: Participant): Marker {
     const { uuid, key, fence, level } = this.#plan;
     const committed = this.#committed;
-    // If other nodes will wait for the dots of these versions or store them, the node's identity must be confirmed. The
-    // versions of an unconfirmed node may still get other dots.
+    // If other nodes will wait for the dots of these versions or store them, the node's identity must be confirmed.
+    // Until then, the dots of the node's versions may still change.
     const isShown =
       this.#writers.length > 1 ||
       writtenUses.some(({ collection }) => levelOf(collection, level, this.#parts.settings) !== 'one');
@@ -265,8 +266,8 @@ class Commit {
   }
 
   /**
-   * The shard leases that the commit needs. In a fenced transaction, the locks also matter on the nodes where it has
-   * only read.
+   * The shard leases that the commit needs. A fenced transaction (transaction.ts) also needs the leases of nodes where
+   * it has only read, because it relies on its locks there.
    */
   #shardLeases(): ShardLease[] {
     const using = this.#isFenced ? [...this.#writers, ...this.#readers] : this.#writers;
@@ -289,8 +290,8 @@ class Commit {
   }
 
   async #abort(reason: string): Promise<Committed> {
-    // Check the nodes before rolling back. If this process was frozen, the Raft log may have committed the transaction
-    // and forgotten it since.
+    // Before rolling back, ask the nodes whether the transaction has committed. If this process was frozen, the Raft
+    // log may have committed the transaction, and have dropped that decision since.
     const earlier = await findCommitted(this.#parts, this.#plan.uuid, this.#plan.deadline);
     if (earlier !== null) return this.#committed;
     this.inDoubt = null;
@@ -302,7 +303,10 @@ class Commit {
     throw aborted('node', `the cluster has aborted the transaction: ${reason}`);
   }
 
-  /** Returns the nodes on which the prepared part was ended. The replicators end it on the others. */
+  /**
+   * Commits or rolls back the prepared parts. Returns the nodes on which that succeeded. On the other nodes, the
+   * replicators do it later.
+   */
   async #endAll(how: Ending): Promise<string[]> {
     const ended = await Promise.all(
       this.#writers.map(async ({ node, transaction }) => {

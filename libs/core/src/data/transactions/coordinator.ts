@@ -89,7 +89,7 @@ export interface Begun {
 }
 
 export interface RunAnswer extends CommitAnswer {
-  /** Empty if the request was repeated, and the nodes that wrote were lost with the first answer. */
+  /** Empty if the request is a repeat, and the nodes that had stored the first answer are lost. */
   readonly results: readonly OperationResult[];
 }
 
@@ -120,15 +120,15 @@ interface Open {
   readonly timer: Timer;
   /** Null until an operation has succeeded. */
   transaction: Transaction | null;
-  /** The last request. The next one waits for it. */
+  /** The promise of the latest request. The next request of the transaction waits for it. */
   queue: Promise<unknown>;
   /** Aborts the running operation, and the operations that wait behind it. */
   readonly ending: AbortController;
 }
 
 /**
- * The outcome of a transaction that has left no marker under its own id. It must be small, so it is not an Error, whose
- * stack would keep the variables of the request alive.
+ * The outcome of a transaction that has stored no commit marker under its own id, so only this process knows it. It is
+ * not an Error, because a stack trace would keep the variables of the request in memory.
  */
 type Ended =
   | { readonly kind: 'aborted'; readonly detail: string; readonly reason: AbortReason }
@@ -141,7 +141,7 @@ export const transactionMsMax = 300_000;
 const runsWaiting = { waitingMax: 1024, waitMs: defaultTimeoutMs };
 const retryBackoff = { firstMs: 10, maxMs: 250 };
 const abortWithinMs = 2000;
-/** This many outcomes are kept for later requests. */
+/** The outcomes of this many ended transactions are kept in memory, to answer later requests about them. */
 const endedKeptMax = 10_000;
 
 const idPattern = /^([0-9a-f]{8}-[0-9a-f]{4}-7[0-9a-f]{3}-[0-9a-f]{4}-[0-9a-f]{12})\.([0-9a-f]{16})$/;
@@ -434,8 +434,8 @@ export class Coordinator {
   async #commitOpen(open: Open, call: CommitCall, options: CommitOptions): Promise<Committed> {
     const { id } = open;
     const transaction = open.transaction ?? new Transaction(this.#parts, open);
-    // The key gets an empty body, so the operations of two tries are not compared. A repeat may send other operations,
-    // because they may depend on what it reads.
+    // The idempotency key is hashed with an empty body, so the operations of two tries are not compared. A repeat may
+    // send other operations, because the caller may choose them by what it reads.
     const level = options.level ?? open.level;
     const used = transaction.participants.flatMap(({ uses }) => [...uses.values()]);
     const key = this.#keyOf(
@@ -463,8 +463,8 @@ export class Coordinator {
     } catch (cause) {
       if (endOf(cause).kind === 'unknown') throw cause;
       this.#keepAborted(id, cause);
-      // Record that this attempt has not committed. If that fails, the next try asks the nodes of this attempt for the
-      // outcome.
+      // Record that this attempt has not committed. If storing the record fails, the next try asks the nodes of this
+      // attempt for the outcome.
       if (key !== null)
         await abortAttempt(this.#parts.router, { ...plan, key, deadline: deadlineIn(abortWithinMs) }).catch(
           () => undefined,
@@ -478,7 +478,7 @@ export class Coordinator {
 
   /**
    * Runs `work`, unless a transaction with the same idempotency key has committed. Such a transaction may also commit
-   * while `work` runs. Then `work` fails on the record of the key, and the other transaction is returned.
+   * while `work` runs. Then `work` fails because the key is already recorded, and the other transaction is returned.
    */
   async #onceByKey(
     { key, deadline }: CommitPlan,
@@ -515,13 +515,17 @@ export class Coordinator {
     if (idempotencyKey === undefined) return null;
     const { settings } = this.#parts;
     const hash = (text: string | Uint8Array): Buffer => createHash('sha256').update(text).digest();
-    // Other writes hash the collection name in place of the empty text. No name is empty, so the ids never collide.
+    // Writes outside transactions hash their collection's name where this has ''. No collection name is empty, so the
+    // request ids never collide.
     const request = keyedRequestId(hash([principal, '', idempotencyKey].join('\0')));
     const level = asked ?? strongest(collections.map((one) => levelOf(one, asked, settings)));
     return { request, bodyHash: hash(body).toString('hex'), level: level ?? settings.consistencyLevel };
   }
 
-  /** Leaves out collections that cannot be found. The transaction reports that, with the index of the operation. */
+  /**
+   * Returns the collections of the operations, without those that are not found. Running the transaction reports a
+   * missing collection, with the index of the operation.
+   */
   async #collectionsOf(operations: readonly unknown[], deadline: Deadline): Promise<CollectionRow[]> {
     const { directory } = this.#parts.router;
     const found = await Promise.allSettled(
@@ -578,8 +582,8 @@ export class Coordinator {
       if (first === null) throw outcomeUnknown(id, 'no node that answers has its idempotency key');
       return first;
     }
-    // Try the idempotency key first, because the markers are only on the nodes that have written, which may be down.
-    // The level ONE is enough, since nothing is run again.
+    // Try the idempotency key first, because the commit markers are only on the nodes that have written, which may be
+    // down. The level ONE is enough, since nothing is run again.
     const first = key && (await findByKey(this.#parts.router.replicas, { ...key, level: 'one' }, deadline));
     if (first !== null) return first;
     // The markers of an old transaction may be deleted. The margin allows for clocks that differ by some minutes.

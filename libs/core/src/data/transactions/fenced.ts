@@ -3,8 +3,8 @@
  * log checks them.
  *
  * Invariant: such a commit is acknowledged only if no later holder can replace its rows without having seen them. This
- * is guaranteed if a majority confirms the leases after a majority has the rows. After a takeover the replicas must
- * show that the rows were not replaced.
+ * is guaranteed if a majority confirms the leases after a majority has the rows. If another node has taken a lease
+ * over, the replicas must instead show that the rows were not replaced.
  */
 import type { LeasesRead } from '../../cluster/leases/door.ts';
 import { withEach } from '../../cluster/nodes/door.ts';
@@ -46,7 +46,10 @@ async function readLeases(
   };
 }
 
-/** Checks the leases before the commit. A node that is cut off must not commit what could never be acknowledged. */
+/**
+ * Checks the leases before the commit. A node that is cut off must not commit a transaction that could never be
+ * acknowledged.
+ */
 export async function requireLeases(parts: TransactionParts, needed: readonly ShardLease[]): Promise<void> {
   if (needed.length === 0) return;
   const { ended } = await readLeases(parts, needed, (why) => aborted('node', why));

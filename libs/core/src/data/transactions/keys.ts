@@ -1,13 +1,13 @@
 /**
- * Transactions with an idempotency key. They follow the rule of all requests (../writes/records.ts). The record
+ * Transactions with an idempotency key. They use request records, as other writes do (../writes/records.ts). The record
  * `commit` is written together with the rows, and has the answer.
  *
- * A node may commit and fail before any other has the record. If a transaction is sent in a single request, its
- * versions name its key, so a second try counts as the same write. An open transaction gets its key only with the
- * commit, and a second try may write other rows. So an open transaction first stores the record `attempt` on a
- * majority, which names the nodes on which it is about to commit. A later try on other nodes commits only after a node
- * of the attempt has confirmed that the attempt will never commit, by storing the record `abort`. Tries that share a
- * node wait for each other there (pgquorum.lock_request).
+ * A node may commit and fail before any other node has the record. If a transaction is sent in a single request, the
+ * versions of its rows name its idempotency key, so a second try counts as the same write. An open transaction gets its
+ * key only with the commit, and a second try may write other rows. So an open transaction first stores the record
+ * `attempt` on a majority. This record names the nodes on which the transaction is about to commit. A later try on
+ * other nodes commits only after a node of the attempt has confirmed that the attempt will never commit, by storing the
+ * record `abort`. Tries that share a node wait for each other there (pgquorum.lock_request).
  */
 import { withFirst, type RoutedNode } from '../../cluster/nodes/door.ts';
 import type { TransactionKey } from '../../cluster/topology/door.ts';
@@ -43,8 +43,8 @@ const contentOf = ({ kind, content }: RequestRecord): Committed[] =>
   kind === 'commit' && content !== null ? [parseLossless(content) as Committed] : [];
 
 /**
- * Ranks the commits of one key. A commit in one phase may be superseded by a try under a later lease (fenced.ts). Other
- * commits are final, and rank highest.
+ * Ranks the commits of one idempotency key. A commit in one phase may be superseded by a try under a later lease
+ * (fenced.ts). Other commits are final, and rank highest.
  */
 const generationOf = ({ leases }: Committed): number =>
   leases === undefined ? Number.MAX_SAFE_INTEGER : Math.max(0, ...leases.map(({ generation }) => generation));
@@ -84,7 +84,7 @@ export async function attemptKey(
   writers: readonly RoutedNode[],
 ): Promise<Committed | null> {
   const level = key.level === 'one' ? 'one' : 'quorum';
-  // The transaction should not wait for the nodes while it has locks.
+  // Fail at once without a majority, so that the transaction does not hold its locks while it waits for nodes.
   if (level !== 'one' && !isMajorityUp(nodes))
     throw aborted('node', 'an idempotency key needs a majority of the nodes, but fewer are up');
   const names = writers.map(({ name }) => name);
@@ -112,8 +112,8 @@ export async function attemptKey(
 }
 
 /**
- * Asks one of the nodes of an attempt for its commit. Returns null if the attempt has not committed. It then never
- * will.
+ * Asks one node of an earlier attempt whether the attempt has committed. If not, returns null, and the node stores
+ * `abort` so that the attempt never commits.
  */
 async function endAttempt(
   replicas: TransactionReplicas,

@@ -1,9 +1,9 @@
 /**
  * Finds the nodes that hold transaction leases (collections/writers.ts). If no transaction has needed these leases
- * before, it asks the cluster for them.
+ * before, this code asks the cluster to grant them.
  *
- * Invariant: a holder is returned only after its node had opened the shard. A majority knew the lease by then, so no
- * earlier holder gets a commit acknowledged that a later read of a majority would miss.
+ * Invariant: a holder is returned only after its node has opened the shard for transactions. A majority knew the lease
+ * by then, so no earlier holder gets a commit acknowledged that a later read of a majority would miss.
  *
  * A holder may be out of date. Then its node refuses the transaction, or the commit fails, and `doubt` is called.
  */
@@ -26,7 +26,7 @@ export interface Holder {
 }
 
 interface Known {
-  /** By resource. Only shards that are open have a holder. */
+  /** By the resource name of the lease. A holder is listed only when it is ready for transactions. */
   readonly holders: ReadonlyMap<string, Holder>;
   isInDoubt: boolean;
   usedAtMs: number;
@@ -84,8 +84,8 @@ export class LeaseHolders {
   }
 
   /**
-   * The holder that transactions of this process have used a moment ago, if it can write the shard. Asks no node. A
-   * leased collection has none: its routing knows the writers.
+   * The holder that transactions of this process have used a moment ago, if it can write the shard. Asks no node.
+   * Returns undefined for a leased collection, whose writers the router knows already.
    */
   recent({ collection, shard }: ShardOf): RoutedNode | undefined {
     if (collection.writers !== undefined) return undefined;
@@ -96,7 +96,7 @@ export class LeaseHolders {
     return (collection.map?.[shard]?.replicas.includes(node.name) ?? true) ? node : undefined;
   }
 
-  /** Marks all known holders as doubtful, so that the next transactions ask the nodes again. */
+  /** Marks all cached holders as possibly outdated, so that the next transactions ask the nodes again. */
   doubt(): void {
     for (const known of this.#known.values()) known.isInDoubt = true;
   }

@@ -1,11 +1,11 @@
 /**
  * Messages between gateways, which do not know each other's addresses. A message is a row in pgquorum.gateway_message
- * of any node, and a notification. A message may get lost, so relay.ts repeats it.
+ * of any node, and a notification. A message may get lost, so relay.ts sends it again.
  *
  * While a gateway needs messages, it listens on one connection to every node. So it can still be reached after the loss
  * of a node. The name of that session in pg_stat_activity shows other gateways that the gateway is alive. An advisory
- * lock would not do, because any role can take it. Any role can also listen and notify, so notifications have no
- * content.
+ * lock would not do, because any role can take it. Any role can also listen and notify, so the message is not put into
+ * the notification's payload.
  */
 import type pg from 'pg';
 import type { Node, Nodes } from '../../cluster/nodes/door.pg.ts';
@@ -123,7 +123,7 @@ export class Mailbox {
     return delivery;
   }
 
-  /** The mailbox can be opened again afterwards. */
+  /** Closes all connections. The mailbox can be opened again afterwards. */
   async close(): Promise<void> {
     this.#isWanted = false;
     for (const [node, link] of this.#links) this.#drop(node, link);

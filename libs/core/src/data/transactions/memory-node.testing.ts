@@ -28,14 +28,14 @@ export interface LogState {
   readonly decisions: readonly TransactionDecision[];
 }
 
-/** A transaction as its node has it. */
+/** The state of a transaction on the database server. */
 export class ServerTransaction {
   state: 'open' | 'prepared' | 'ended' = 'open';
   preparedAtMs = 0;
   readonly keys = new Map<string, StoredKey>();
   /** By `keyName`. */
   readonly written = new Map<string, KeyItem & { readonly collection: string }>();
-  /** The resources of the transaction leases whose gates it has passed. */
+  /** The resource names of the transaction leases whose gates this transaction has passed. */
   readonly gates = new Set<string>();
   marker: { readonly uuid: string; readonly answer: string } | null = null;
   record: RequestRecord | null = null;
@@ -55,7 +55,7 @@ export class MemoryNode {
   /** Gives a command to the Raft log, which may lose it. */
   readonly propose: (command: TransactionCommand) => void;
   log: LogState;
-  /** When this node has got each decision, and when it has learned that it is finished. */
+  /** For each decision: when this node stored it, and when this node learned that it is finished. */
   readonly times = new Map<string, { readonly storedMs: number; finishedMs?: number }>();
   /** By `<uuid> <node of the part>`. `blocked` is a marker that is not committed, and a redo has no answer. */
   readonly markers = new Map<string, 'blocked' | { readonly answer: string | null }>();
@@ -176,7 +176,7 @@ export class MemoryNode {
       );
   }
 
-  /** As pgquorum.check_settled. */
+  /** Does the same as pgquorum.check_settled. */
   checkSettled(collection: string, shards: readonly number[], isOnlyWriter: boolean): void {
     const isInTheWay = ({ node, collections }: DecidedPart): boolean =>
       (isOnlyWriter || (livenessNamed(this.log.topology, node)?.state ?? 'up') !== 'up') &&

@@ -222,7 +222,7 @@ class MemoryTransaction implements NodeTransaction {
       const sent = this.#link.call(deadline, answer, () => progress && (progress.commitSent = true));
       const found = await within(deadline, sent).catch((cause: unknown) => {
         this.isLost = true;
-        // If the node does not learn of it, the time limit ends the transaction.
+        // Tries to roll back. If this call does not reach the node either, the timeout ends the transaction.
         this.#link.call(deadlineIn(1000), () => this.#rollBack()).catch(() => undefined);
         throw cause;
       });
@@ -407,7 +407,7 @@ class MemoryTransaction implements NodeTransaction {
     return this.#run((server) => this.#mark(server, marker));
   }
 
-  /** No history names a lease of the caller, so `fence` is not checked. */
+  /** Writes the transaction's marker. No simulated caller passes a lease, so `fence` is not checked. */
   async #mark(
     server: ServerTransaction,
     { uuid, answer, confirmedAs, record, epochs }: Marker,

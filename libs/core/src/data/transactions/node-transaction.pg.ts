@@ -56,7 +56,10 @@ const markStatement = statement('select pgquorum.mark_transaction($1, $2, $3, $4
 const recordStatement = statement('select pgquorum.record_commit($1, $2, $3, $4, $5)');
 const pingStatement = statement('select');
 const idleLimitStatement = statement(`select set_config('idle_in_transaction_session_timeout', $1, true)`);
-/** The server ends an idle transaction at most twice this long after the transaction's timeout. */
+/**
+ * The margin on `idle_in_transaction_session_timeout`. The server ends an idle transaction at most 2 * `idleSlackMs`
+ * after the transaction's own timeout.
+ */
 const idleSlackMs = 1000;
 const findPageRows = 1000;
 

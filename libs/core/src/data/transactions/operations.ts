@@ -61,8 +61,8 @@ export interface CommittedRows {
   readonly node: string;
   readonly collection: string;
   /**
-   * `row` is set only if the last write was an operation on CRDT fields. It is the counter of the row's last write in
-   * this transaction, or null if there was none.
+   * Each key with the dot of its last write. `row` is set only if that write was an operation on CRDT fields. `row` is
+   * then the counter of the transaction's last write of the row itself, or null if there was none.
    */
   readonly keys: readonly (readonly [id: string, origin: number, counter: number, row?: number | null])[];
   /** In a leased collection: the writer generation of each shard. */
@@ -92,7 +92,7 @@ export const needsLock = (operation: Operation): boolean =>
   (operation.kind === 'get' && operation.forUpdate) ||
   (operation.kind === 'patch' && operation.items.some(({ ifMatch }) => ifMatch !== null));
 
-/** Checks what does not depend on the collection. */
+/** Returns the kind and the collection name of an operation. Makes only the checks that need no collection. */
 export function headOf(given: unknown): { readonly op: OperationName; readonly collection: string } {
   if (!isObject(given)) throw invalid('an operation must be an object');
   const op = oneOf('op', given['op'], operationNames);
@@ -203,7 +203,7 @@ function conditionOf(fields: Fields, collection: CollectionRow, tenant: string |
   return { exists: exists ?? true, ifMatch, filter: isAboutRow ? filter : null };
 }
 
-/** Adds to an error which of several operations has caused it. */
+/** Adds the index of the failed operation to its error. */
 export function inOperation(cause: unknown, at: number): unknown {
   if (!isPgquorumError(cause) || 'operation' in cause.extra) return cause;
   const extra = { ...cause.extra, operation: at };

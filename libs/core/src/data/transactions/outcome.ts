@@ -1,7 +1,7 @@
 /**
- * The outcome of a transaction that has ended: how any gateway finds it in the nodes, and how it waits for the
- * consistency level. Each node that has written stores a marker: a row with everything that is needed to answer a
- * repeated commit. keys.ts finds a transaction by its idempotency key.
+ * The outcome of a transaction that has ended: how any gateway finds the outcome on the nodes, and how the gateway
+ * waits for the consistency level. Each node that has written stores a marker: a row with everything that is needed to
+ * answer a repeated commit. keys.ts finds a transaction by its idempotency key.
  */
 import type { Fence, TransactionKey } from '../../cluster/topology/door.ts';
 import type { NodeNumber } from '../../model/clocks/dot.ts';
@@ -77,7 +77,7 @@ function askAll<T>(
   );
 }
 
-/** Returns null if no node that answers has a part of the transaction. */
+/** Finds a commit by its markers. Returns null if no node that answers has a marker of the transaction. */
 export async function findCommitted(
   parts: TransactionParts,
   uuid: string,
@@ -96,8 +96,8 @@ const aheadMs = 5000;
 
 /**
  * Settles a transaction in doubt, whose gateway is gone or does not know the outcome. Returns null if it has not
- * committed, and makes sure that it never does. If the transaction is prepared, waits until a replicator has obtained a
- * decision on it.
+ * committed, and makes sure that it never does. If the transaction is prepared, waits until a replicator has obtained
+ * the decision to commit or abort.
  */
 export async function settleOutcome(
   parts: TransactionParts,

@@ -37,7 +37,7 @@ export interface Use {
   readonly holders: Map<ShardNumber, Holder>;
   /** Keys that were read under lock, and whether they had a row. */
   readonly locked: Map<string, boolean>;
-  /** The last write of each key. It covers the earlier ones. */
+  /** The last write of each key. Its version includes the transaction's earlier writes of that key. */
   readonly written: Map<string, Written>;
 }
 
@@ -76,7 +76,10 @@ export class Participant {
     return use !== undefined && (use.locked.has(id) || use.written.has(id));
   }
 
-  /** Checks that the node serves the shards. The caller need not wait: if this fails, the next calls fail too. */
+  /**
+   * Checks that the node serves the shards. The caller need not await the result: if the check fails, the next calls
+   * fail too.
+   */
   enter(
     collection: CollectionRow,
     shards: readonly ShardNumber[],
@@ -98,15 +101,16 @@ export class Participant {
   }
 
   /**
-   * Checks that the node still holds the transaction leases of these shards. A hand-over then waits for the end of the
-   * transaction. Call it after `enter`. The caller need not wait for this either.
+   * Checks that the node still holds the transaction leases of these shards. A hand-over of a lease to another node
+   * then waits for the end of the transaction. Call this after `enter`. As with `enter`, the caller need not await the
+   * result.
    */
   useLeases(collection: CollectionRow, holders: ReadonlyMap<ShardNumber, Holder>): Promise<unknown> {
     const known = this.#useOf(collection).holders;
     const added = [...holders].filter(([shard]) => !known.has(shard));
     if (added.length === 0) return Promise.resolve();
-    // Check each lease only once. A hand-over closes the gate of its shards to new transactions, and a second check
-    // would fail a transaction that the hand-over is waiting for.
+    // Check each lease only once. During a hand-over the node refuses new transactions on the lease's shards, so a
+    // second check would fail a transaction that the hand-over is waiting for.
     const unchecked = added.filter(([, { resource }]) => !this.#leases.has(resource));
     for (const [shard, holder] of added) {
       known.set(shard, holder);
@@ -142,8 +146,8 @@ export class Participant {
   async upsert(collection: CollectionRow, items: readonly WriteItem[]): Promise<Versioned[]> {
     const { locked } = this.#useOf(collection);
     const all: (readonly WrittenKey[])[] = [];
-    // Writers without locks may insert a row that the transaction has found missing. `onlyNew` keeps the upsert from
-    // replacing that row.
+    // A write that takes no key locks may insert a row after the transaction has read that key as missing. `onlyNew`
+    // keeps the upsert from replacing that row.
     for (const [onlyNew, some] of Map.groupBy(items, ({ id }) => locked.get(id) === false)) {
       const written = await this.transaction.upsert(collection, some, onlyNew);
       if (onlyNew && written.some(({ own }) => !own)) throw insertedMeanwhile(collection);

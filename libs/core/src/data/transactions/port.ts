@@ -1,6 +1,7 @@
 /**
- * The part of the port to a replica that runs transactions. The other files here ask a node only through the port, so
- * the simulation runs them as they are (docs/internals/simulation.md). replica/port.ts lists the errors of all calls.
+ * The interface (port) through which transactions use a replica. The other files in this folder reach a node only
+ * through this port, so the simulation runs them unchanged (docs/internals/simulation.md). replica/port.ts lists the
+ * errors of all calls.
  *
  * replica.pg.ts implements it with Postgres, and memory.testing.ts in memory. Both pass the same contract
  * (test/replica/transaction-contract.ts).
@@ -43,15 +44,16 @@ export interface TransactionReplica {
   /** The transaction leases of the collection, as this node knows them. */
   readLeases(collection: CollectionRow, deadline: Deadline): Promise<LeaseReport>;
   /**
-   * The answers in the markers of the parts that the node has committed. Null for a part that a replicator has redone
-   * from the Raft log.
+   * Returns `Marker.answer` for each part of the transaction that the node has committed. The answer is null for a part
+   * that a replicator has redone from the Raft log.
    */
   readMarkers(uuid: string, deadline: Deadline): Promise<(string | null)[]>;
   /** Returns what the node knows of a transaction. Afterwards the transaction can no longer begin to commit there. */
   block(question: OutcomeQuestion, deadline: Deadline): Promise<Finding>;
   /**
-   * Waits briefly for a transaction that is committing with the key, and returns the records of the key. If none of
-   * them is a commit, stores the record `abort`, which keeps that attempt from committing here.
+   * Waits briefly for a transaction that is committing with the idempotency key, and returns the records of that key.
+   * If none of the records is a commit, stores the record `abort`, so that the aborted attempt cannot commit on this
+   * node.
    */
   endAttempt(abort: RequestRecord, deadline: Deadline): Promise<RequestRecord[]>;
 }
@@ -76,8 +78,8 @@ export interface NodeTransaction {
     expected: readonly ExpectedTopology[],
   ): Promise<unknown>;
   /**
-   * Checks that the node holds these transaction leases, and has all that earlier holders have committed on the
-   * `shards`. A hand-over then waits for the end of the transaction.
+   * Checks that the node holds these transaction leases, and has everything that earlier lease holders have committed
+   * on the `shards`. A hand-over of these leases then waits until the transaction ends.
    */
   useLeases(
     collection: CollectionRow,
@@ -136,7 +138,7 @@ export interface TransactionLimits {
   /** The node ends the transaction after this time, even if the gateway is frozen. */
   readonly timeoutMs: number;
   readonly lockTimeoutMs: number;
-  /** The id of the request for the versions, if the transaction has an idempotency key. */
+  /** The request id that is stored in the versions of the written rows. Null without an idempotency key. */
   readonly request: string | null;
 }
 
@@ -155,16 +157,18 @@ export interface RowsWanted {
   readonly max: number;
 }
 
-/** What a node that has written stores as the last step of a transaction, so that the outcome can be found later. */
+/**
+ * The record that each writing node stores as the last step of a transaction, so that the outcome can be found later.
+ */
 export interface Marker {
   readonly uuid: string;
-  /** The answer to a repeated commit. */
+  /** The answer that the caller gets if it repeats the commit request. */
   readonly answer: string;
   /** The names of all nodes that have written. */
   readonly writers: readonly string[];
-  /** If set, the node refuses unless its identity is confirmed under this number. */
+  /** If set, the node refuses to write the marker unless its identity is confirmed under this node number. */
   readonly confirmedAs: NodeNumber | null;
-  /** The lease of the caller, which must be held. */
+  /** The lease that the caller has named. The transaction commits only if that lease is still held. */
   readonly fence: Fence | undefined;
   /**
    * Stored as the record `commit` of the idempotency key. The node refuses if the key already has a record `commit`, or
@@ -197,8 +201,8 @@ export interface OutcomeQuestion {
 }
 
 /**
- * - `open`: the node cannot tell yet.
- * - `never`: it has not committed here. If all nodes say so, it has not committed.
- * - `lost`: it has not committed here, but a database that could have committed it is gone.
+ * - `open`: the node does not know the outcome yet.
+ * - `never`: the transaction has not committed on this node. If all nodes say so, it has not committed at all.
+ * - `lost`: the transaction has not committed on this node, but a database that could have committed it is gone.
  */
 export type Finding = 'committed' | 'aborted' | 'open' | 'lost' | 'never';

@@ -1,11 +1,11 @@
 /**
  * Lets any gateway serve the requests of any transaction. It has the methods of the Coordinator, and passes a request
  * on (mailbox.pg.ts) if another process owns the transaction. The gateway that has received a request checks the
- * rights. The owner only compares the principal.
+ * rights. The owner only checks that the caller is the principal that began the transaction.
  *
  * The sender repeats a request until the owner responds. The owner remembers the operations of its open transactions,
- * so it runs each of them once. If the owner is gone or silent, the local Coordinator answers from the nodes. This is
- * the last resort, because an open transaction can then never commit.
+ * so it runs each of them once. If the owner is gone or silent, the local Coordinator answers from the nodes. That
+ * fallback is the last resort, because a transaction that is still open can never commit after it.
  */
 import type { Node, Nodes } from '../../cluster/nodes/door.pg.ts';
 import type { ErrorCode } from '../../platform/errors/codes.ts';
@@ -86,7 +86,7 @@ const repeatTicks = 2;
  * sender may freeze too.
  */
 const sentMax = 5;
-/** The connections stay for this many ticks after their last use. Messages that nobody takes expire meanwhile. */
+/** The mailbox keeps its connections for this many ticks after their last use. Unread messages expire in that time. */
 const idleTicks = 30;
 
 export class Relay {
@@ -117,7 +117,7 @@ export class Relay {
     });
   }
 
-  /** If this process cannot listen on any node, the transaction can only be used here. */
+  /** If this process cannot listen on any node, other gateways cannot pass requests to it for this transaction. */
   async begin(call: BeginCall): Promise<Begun> {
     const begun = this.#coordinator.begin(call);
     await this.#listen();
@@ -137,7 +137,7 @@ export class Relay {
       if (!(cause instanceof RangeError)) throw cause;
       failure = invalid('the operation is nested too deeply');
     }
-    // As in the owner, an operation that fails ends its transaction.
+    // A failed operation ends its transaction, as it would if it had failed in the owning gateway.
     await this.rollback(id, rest);
     throw failure;
   }
@@ -256,7 +256,7 @@ export class Relay {
 
   /**
    * Runs a request of another gateway once, and sends the answer. A large request takes seconds to parse on a busy
-   * machine, so it counts as running from before it is parsed.
+   * machine, so the owner reports it as running even during parsing.
    */
   async #serve({ id, from, body }: { id: string; from: string; body: string }, via: Node): Promise<void> {
     const known = this.#served.get(id);

@@ -1,4 +1,4 @@
-/** The port for transactions (port.ts) with Postgres. */
+/** The Postgres implementation of the port for transactions (port.ts). */
 import type pg from 'pg';
 import { confirmedSql, insertRecords } from '../../changelog/door.pg.ts';
 import { leaseJsonSql, TopologyStore } from '../../cluster/control/door.pg.ts';
@@ -76,8 +76,8 @@ async function readLeases(client: pg.PoolClient, collection: CollectionRow): Pro
 }
 
 /**
- * Adds the group to the setting that lists the groups that need leases. Also removes the groups of dropped collections
- * from it.
+ * Adds a lease group (`transactionGroup`) to the cluster setting that lists which groups need leases. Also removes the
+ * groups of dropped collections from that setting.
  */
 async function requestLeases(nodes: readonly Node[], group: string): Promise<void> {
   await using store = new TopologyStore(nodes);
@@ -107,9 +107,9 @@ const blockSql = `insert into pgquorum.transaction_marker (id, node, is_committe
   values ($1, $2, false, clock_timestamp() + interval '${markersKeptMs} ms') on conflict do nothing`;
 
 /**
- * Decides what it means that this node has no marker. A commit with one phase has its only marker on its node, but its
- * rows may be on the other replicas. So the result is `never` only if all nodes were asked, and none has lost commits
- * since the transaction began.
+ * Decides the result if this node has no marker of the transaction. A one-phase commit stores its marker only on the
+ * committing node, although its rows may have reached other replicas. So the result is `never` only if all nodes were
+ * asked, and none has lost commits since the transaction began.
  */
 const absenceSql = `select case
     when not ${confirmedSql} or exists (select from pgquorum.member m where not m.retired and m.name <> all ($1))

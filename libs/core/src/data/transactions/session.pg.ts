@@ -47,8 +47,8 @@ export class TransactionSessions {
     const ended: Promise<unknown> = withSession(options, (client) => {
       const released = Promise.withResolvers<void>();
       const release = (failure?: unknown): Promise<unknown> => {
-        // Do not pass a connection error on as such: it may come from another node. If this connection is broken, the
-        // pool drops it anyway.
+        // Replace a connection error with a plain error: it may come from another node, and must not count as a failure
+        // of this node. If this connection is broken, the pool drops it anyway.
         if (failure === undefined) released.resolve();
         else released.reject(isConnectionError(failure) ? new Error('a connection was lost') : failure);
         return ended;

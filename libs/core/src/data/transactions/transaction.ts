@@ -2,8 +2,8 @@
  * One open transaction: it sends each operation to the nodes of its shards (choose-nodes.ts), and collects the results.
  * commit.ts ends it. Only one call may run at a time.
  *
- * From its first locking read beyond ONE, a transaction is **fenced**: it uses a shard with several replicas only on
- * the node that holds the shard's lease, and commits only while that node still holds the lease.
+ * From its first locking read at QUORUM or ALL, a transaction is **fenced**: it uses a shard with several replicas only
+ * on the node that holds the shard's lease, and commits only while that node still holds the lease.
  */
 import { createHash } from 'node:crypto';
 import type { RoutedNode } from '../../cluster/nodes/door.ts';
@@ -66,7 +66,7 @@ export interface TransactionParts {
   readonly leases: Pick<LeaseReader, 'read'>;
   readonly chooser: NodeChooser;
   readonly holders: LeaseHolders;
-  /** The collections whose transactions Postgres has refused to prepare, because a trigger used NOTIFY. */
+  /** The collections for which Postgres has refused PREPARE TRANSACTION, because a trigger used NOTIFY. */
   readonly unpreparable: Set<string>;
 }
 
@@ -107,11 +107,11 @@ export class Transaction {
   readonly #participants = new Map<RoutedNode, Participant>();
   /** The transaction keeps the shard maps that it has seen first. A node refuses them if they are out of date. */
   readonly #collections = new Map<string, CollectionRow>();
-  /** The keys of both maps come from `placeOf`. */
+  /** The node that the transaction uses for each shard, and (below) the shard's lease holder. Keys: see `placeOf`. */
   readonly #places = new Map<string, RoutedNode>();
   readonly #holders = new Map<string, Holder>();
   readonly #cut = new AbortController();
-  /** Has a random part, so that two transactions in a deadlock between nodes do not both time out. */
+  /** The lock timeout has a random part, so that two transactions in a deadlock between nodes do not both time out. */
   readonly #lockTimeoutMs: number;
   #bytes = 0;
   #isFenced = false;
@@ -180,7 +180,9 @@ export class Transaction {
     }
   }
 
-  /** Makes a running call fail. The servers roll back what is not prepared. */
+  /**
+   * Cuts all connections of the transaction, so that a running call fails. The servers roll back what is not prepared.
+   */
   cut(): void {
     this.#cut.abort();
   }
@@ -310,7 +312,7 @@ export class Transaction {
     );
   }
 
-  /** Places the shards that need a transaction lease on their holders. */
+  /** Assigns each shard that needs a transaction lease to the node that holds that lease. */
   async #findHolders(all: readonly ShardOf[], deadline: Deadline): Promise<void> {
     for (const of of all) {
       if (this.#holders.has(placeOf(of)) || !this.#needsLease(of, deadline)) continue;
@@ -330,8 +332,8 @@ export class Transaction {
   }
 
   /**
-   * Makes the transaction fenced. Rows that it has already written need the lease too. So they must be on the lease
-   * holder, and that node must not lack other writes of these rows.
+   * Makes the transaction fenced. Rows that it has already written need the lease too. So these rows must have been
+   * written on the lease holder, and that node must not lack other writes of these rows.
    */
   async #fence(deadline: Deadline): Promise<void> {
     this.#isFenced = true;
@@ -437,12 +439,12 @@ export class Transaction {
   }
 
   /**
-   * Beyond ONE, a transaction must see each write that was acknowledged at QUORUM before. Its node may lack one,
-   * because other writes go to any replica. So the versions are compared, and rows are copied if they differ, which is
-   * rare.
+   * Beyond ONE, a transaction must see each write that was acknowledged at QUORUM before. The transaction's node may
+   * lack such a write, because other writes go to any replica. So this compares the node's versions with those of a
+   * majority, and copies the rows that differ, which is rare.
    *
-   * The copy is written on another connection, so keys that this transaction holds are left out. The copy may wait for
-   * a lock of another transaction, so it is limited by the lock timeout.
+   * The copy is written on another connection, so keys that this transaction has locked are left out. The copy may wait
+   * for a lock of another transaction, so it is limited by the lock timeout.
    */
   async #catchUp(participant: Participant, context: LevelContext, items: readonly KeyItem[]): Promise<void> {
     const { node } = participant;
@@ -499,7 +501,7 @@ export class Transaction {
     }
   }
 
-  /** Operations on CRDT fields count once for each request. So each patch of a transaction is a request of its own. */
+  /** Operations on CRDT fields are applied only once per request id. So each patch of a transaction gets its own id. */
   #requestOf({ at }: Step): RequestIdentity {
     const request = this.#plan.whole?.request ?? null;
     if (request === null) return { id: '', bodyHash: null };

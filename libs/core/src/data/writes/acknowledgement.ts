@@ -1,6 +1,6 @@
 /**
- * The answer to the caller of a write: which nodes have it, and whether they are enough for the level. The answer is
- * made after quorum-replicator.ts has sent the write to the replicas. Pure.
+ * The answer to the caller of a write: which nodes have the write, and whether they are enough for the consistency
+ * level. The answer is made after quorum-replicator.ts has sent the write to the replicas. Pure.
  */
 import type { Fence } from '../../cluster/topology/door.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
@@ -31,7 +31,7 @@ export interface Acknowledgement {
   readonly required: number;
   /** Set if the write must not be acknowledged, because its lease is over. */
   readonly refusal?: PgquorumError;
-  /** Describes the locked tables that have kept the write from further replicas. */
+  /** One message for each replica that did not get the write because a table was locked. */
   readonly locks: readonly string[];
   /** The winning version on each node where this write does not win, by node name. Copied from PendingKey. */
   readonly winners?: ReadonlyMap<string, Winner> | undefined;
@@ -119,7 +119,7 @@ export interface CommittedWrite {
   readonly coordinator: string;
   /** True if this request committed the write. False if an earlier request with the same idempotency key did. */
   readonly fresh: boolean;
-  /** For a fresh write in a leased collection: the writer generation of the writer that committed it. */
+  /** For a fresh write in a leased collection: the writer generation in which it was committed. */
   readonly generation?: number | undefined;
   /** For a fresh write: its vector clock, which says which earlier writes it had seen. */
   readonly clock?: Clock;
@@ -138,9 +138,9 @@ export interface PendingKey extends AwaitedKey {
   sets: ReplicaLists;
   /** If set, collects the winning version on each node where this write does not win, by node name. */
   readonly winners?: Map<string, Winner> | undefined;
-  /** A node that has the state, or should get it, was unreachable. */
+  /** True if a node that should send or receive the key's state was unreachable, or its table was locked. */
   isLost?: boolean;
-  /** A node that has the state, or should get it, has a newer shard map than the gateway. */
+  /** True if a node that should send or receive the key's state has a newer shard map than the gateway. */
   isRefused?: boolean;
   /** The coordinator failed after the commit, so for a while no other node may have had the write. */
   wasStranded?: boolean;

@@ -32,8 +32,8 @@ export async function awaitLog(
     const holders = new Set(fresh ? [coordinator] : []);
     return { id, shard, dots, coordinator, holders, sets: replicaLists(collection, shard, nodes) };
   });
-  // Reads the shard map again, because replicas with another map refuse to answer. If no node can be asked, the old map
-  // is kept.
+  // Reads the shard map again, because replicas with another map refuse to answer. If the new map cannot be read, the
+  // old map is kept.
   const readMap = async (): Promise<void> => {
     const older = collection;
     collection = await directory.newerThan(older, deadline).catch(() => older);

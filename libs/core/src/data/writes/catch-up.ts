@@ -3,8 +3,8 @@
  * replica may commit upserts and deletes, so the coordinator may lack the latest of them. A patch of the old row could
  * undo them, or revive a deleted row. Only the writer of a leased collection has all writes.
  *
- * `seenByOthers` only asks what a majority has seen, and `keysBehind` compares that with the node. `catchUp` copies the
- * missing writes to the node.
+ * `seenByOthers` asks which writes a majority has seen, and `keysBehind` compares these with the coordinator's writes.
+ * `catchUp` copies the missing writes to the coordinator.
  */
 import type { RoutedNode } from '../../cluster/nodes/door.ts';
 import { emptyClock, includes, join, type Clock } from '../../model/clocks/clock.ts';
@@ -38,7 +38,10 @@ export function baseReplicas(
   return isFitToWrite(nearest) ? [[node.name, nearest.name]] : null;
 }
 
-/** Keys, and the node that will write them but may lack earlier writes. A majority of each of `sets` must be asked. */
+/**
+ * `node` will write the keys in `items`, but may lack earlier writes of them. To find out, a majority of each replica
+ * list in `sets` must be asked.
+ */
 export interface Lagging {
   readonly node: RoutedNode;
   readonly items: readonly KeyItem[];
@@ -81,7 +84,7 @@ export async function seenByOthers(
   return isKnown ? new Map(seen) : null;
 }
 
-/** Copies the writes that a majority has of these keys to the node that will write them. */
+/** Reads the states of the keys from a majority of the replicas, and merges them into the node that will write. */
 export async function catchUp(
   router: Router,
   { collection, deadline }: LevelContext,
@@ -116,7 +119,7 @@ export async function catchUp(
         throw cause;
       });
   };
-  // Usually the node has the row, so the row is read only if it does not.
+  // First read the states without their rows, which `node` usually has. `bringFrom` reads the rows if they are needed.
   const bring = (other: RoutedNode): Promise<void> => bringFrom(other, { kind: 'row' });
   if (await askMajority(router, lagging, bring, () => isKind(refusal, 'stale-map'))) return;
   throw (
@@ -156,9 +159,9 @@ function laggingOf(
 }
 
 /**
- * Returns the keys of which the node lacks a write, and the keys about which too few replicas have answered. Open
- * transactions call this, so it does not check the topology: a topology change waits for these transactions, and the
- * check would wait for that change.
+ * Returns the keys for which the node lacks a write that a majority has, and the keys about which too few replicas have
+ * answered. Open transactions call this, so it does not check the topology: a topology change waits for these
+ * transactions, and the check would wait for that change.
  */
 export async function keysBehind(
   router: Router,

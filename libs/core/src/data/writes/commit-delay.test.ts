@@ -10,13 +10,13 @@ function scene() {
     timers.set(work, nowMs + ms);
     return () => timers.delete(work);
   });
-  /** Returns the function that answers these writes. */
+  /** Submits `count` writes. Returns a function that completes them. */
   const send = (name: string, count: number): (() => void) => {
     const { promise, resolve } = Promise.withResolvers<void>();
     for (let at = 0; at < count; at += 1) void delay.admit(promise).then(() => begun.push(name));
     return resolve;
   };
-  /** The writes that begin within this time. */
+  /** Advances the clock by `ms`, and returns the names of the writes that have begun. */
   const within = async (ms: number): Promise<string> => {
     await new Promise(setImmediate);
     nowMs += ms;

@@ -4,8 +4,9 @@
  *
  * A write passes several steps: its commit, the change log, the apply on each replica, and the query that checks its
  * arrival. Each step runs one transaction for whatever is waiting, and a transaction costs as much as several rows. If
- * writes begin as they come, they spread over the steps, and all transactions stay small. So while many writes are
- * under way, new ones wait until those are answered, and then begin together. They keep their order.
+ * each write begins as soon as it arrives, the writes spread over the steps, and all transactions stay small. So while
+ * many writes are under way, new writes wait until the running ones are answered, and then begin together, in their
+ * order of arrival.
  */
 import { clearTimer, setTimer } from '../../platform/runtime.ts';
 

@@ -3,12 +3,12 @@
  * steps.
  *
  * If a node fails, its keys go to the next node. That is safe even if the failed node has committed them: both writes
- * have the same request id and merge as one. With an idempotency key, the nodes are first asked whether they have the
- * write already.
+ * have the same request id and merge as one. If the request has an idempotency key, the nodes are first asked whether
+ * they have the write already.
  *
  * A repeated request is answered with what its earlier try wrote. In a leased collection that write may have lost
- * against the next writer (lost-writes.ts). Then the write counts as never done, and is executed again. So is a patch
- * that has lost while only a failed node had it.
+ * against the next writer (lost-writes.ts). Then the write counts as never done, and is executed again. A patch is also
+ * executed again if it lost a conflict while only a failed node had it.
  */
 import type { RoutedNode } from '../../cluster/nodes/door.ts';
 import { hasCode, isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
@@ -33,9 +33,9 @@ export class Coordination<T extends KeyItem> {
   readonly committed = new Map<string, Committed>();
   readonly #kind: WriteKind<T>;
   #attempt: Attempt;
-  /** The writes of earlier tries that have lost, by `writeName`. */
+  /** The writes of earlier tries that have lost against a concurrent write, by `writeName`. */
   readonly #lost = new Set<string>();
-  /** The acknowledged writes whose keys have another winner on some replica. */
+  /** The acknowledged writes against which another version of the key wins on some replica, by id. */
   readonly #contested = new Map<string, Contested>();
 
   constructor(attempt: Attempt, kind: WriteKind<T>) {
@@ -120,8 +120,8 @@ export class Coordination<T extends KeyItem> {
         if (items.length === 0) return [];
         const lost = this.#lost.size === 0 ? {} : { lost: this.#lost };
         const again = { ...request, ...lost, mayBeCommitted: doubtful.length > 0 || this.#lost.size > 0 };
-        // Fix the expected topology before `commit` fetches missing writes, so that the node refuses the commit if the
-        // topology changes meanwhile.
+        // Record the expected topology before `commit` fetches missing writes, so that the node refuses the commit if
+        // the topology changes meanwhile.
         const expected = expectWriting(attempt.collection, items, { level, fence, nodes: router.nodes });
         const progress: CommitProgress = { commitSent: false, onCommit: () => node.commits.sent() };
         try {
@@ -155,13 +155,14 @@ export class Coordination<T extends KeyItem> {
   }
 
   /**
-   * Replicates the writes, and adds the acknowledgements to the results. Removes the results of earlier tries that have
-   * lost.
+   * Replicates the writes, and adds the acknowledgements to the results. If an item's earlier tries have all lost
+   * against concurrent writes, removes its result, so that `run` commits it again.
    */
   async #replicate(all: readonly Committed[]): Promise<void> {
     const attempt = this.#attempt;
     const { router, replicator, request, collection, level } = attempt;
-    // Skip repeated writes that have a request record: that record is stored only after the row has reached the level.
+    // Skip repeated writes that have a request record: that record is stored only after the row has reached the
+    // consistency level.
     const done = all.filter(({ write, record }) => write.fresh || record === undefined);
     // A leased collection needs no check for other winners: the only writer of a shard has all earlier writes.
     const wantsWinners =
@@ -174,8 +175,8 @@ export class Coordination<T extends KeyItem> {
         request: done.every(({ isOperation }) => isOperation) ? undefined : requestToRemember(request),
       },
     );
-    // Returns the tries of an item, if one of them must have won for the item to be acknowledged. Other writes are
-    // acknowledged even if they lose, and leave a conflict.
+    // Returns the tries of an item that may be acknowledged only if one of its tries has won against concurrent writes.
+    // Returns none for other items: these are acknowledged even if they lose, and leave a conflict.
     const triesOf = ({
       write: { id, shard, dots },
       tries = [],
@@ -251,7 +252,7 @@ export class Coordination<T extends KeyItem> {
       const result = second.results.get(id)!;
       if (!('error' in result)) continue;
       if (isNotFound(result) && winners.has(id)) {
-        // The key needs no second write. Enough replicas must get its winner instead.
+        // The key needs no second write. Instead, its winning version must reach enough replicas.
         replicated.push({
           result: this.results.get(id) as Written,
           write: { id, shard, fresh: false, ...winners.get(id)! },

@@ -1,6 +1,7 @@
 /**
- * Beyond ONE, keeps a try of a request from undoing writes that came after the request was acknowledged. A partition
- * can hide one try from another. Then the request is written twice, and either write may have the later time.
+ * At QUORUM and ALL, keeps one try of a repeated request from undoing writes that came after the request was
+ * acknowledged. During a network partition, a retry may not see the earlier try. Then the request is written twice, and
+ * either write may have the later time.
  */
 import type { RoutedNodes } from '../../cluster/nodes/door.ts';
 import type { ReplicaLists } from '../../model/consistency.ts';
@@ -12,8 +13,8 @@ import type { LevelContext } from './acknowledgement.ts';
 type Context = LevelContext & { readonly keyed: { readonly isRetry?: boolean | undefined } | null };
 
 /**
- * Whether a try could undo later writes. Not in a leased collection: there the epochs of the writers decide between the
- * tries (lost-writes.ts).
+ * Whether a try could undo later writes. False for a leased collection, where the epochs of the writers decide which
+ * try wins (lost-writes.ts).
  */
 const isAtRisk = ({ level, collection }: Context): boolean =>
   level !== 'one' && collection.writers === undefined;
@@ -35,7 +36,7 @@ export function replicasOf(
   return [...shards].flatMap((shard) => replicaLists(context.collection, shard, nodes));
 }
 
-/** The request that the replicas of a write must remember, so that a retry finds it on any majority. */
+/** The request id that the replicas must store with a write, so that a retry finds the write on any majority. */
 export const requestToRemember = ({ id, bodyHash }: RequestIdentity): string | undefined =>
   bodyHash === null ? undefined : id;
 
@@ -43,9 +44,9 @@ export const requestToRemember = ({ id, bodyHash }: RequestIdentity): string | u
 const aheadMsMax = 60_000;
 
 /**
- * Gives a retry a timestamp that is not before the fastest node's clock. An earlier try may be committed on a node that
- * is cut off. If the retry had an earlier timestamp, later writes could lose against the earlier try when that node is
- * back.
+ * Gives a retry a timestamp that is not before the time of the node whose clock is furthest ahead. An earlier try may
+ * be committed on a node that is cut off. If the retry had an earlier timestamp, later writes could lose against the
+ * earlier try when that node is back.
  */
 export function afterEarlierTries(
   context: Context,

@@ -39,7 +39,7 @@ export type EmbeddingView = readonly number[] | SparseVectorJson | string;
 const halfLimit = 65_520;
 /** Half-precision numbers up to this size round to zero. */
 const leastHalf = 2 ** -25;
-/** The squares of smaller values lose precision, so the direction of a vector of such values is not reliable. */
+/** In single precision, squares of values below this limit are inexact. A vector of them has no reliable direction. */
 const leastSingle = 1e-18;
 
 /** The head of pgvector's binary format: two bytes for the dimension, and two that are zero. */
@@ -98,7 +98,9 @@ export function parseEmbedding(
 export const embeddingBytes = (value: unknown, shape: EmbeddingShape, arena?: VectorArena): Buffer =>
   encodeEmbedding(parseEmbedding(value, shape, arena));
 
-/** Converts to the binary format. The memory of a dense embedding is reused, so the embedding itself is lost. */
+/**
+ * Converts to the binary format. The memory of a dense embedding is reused, so `embedding` must not be used afterwards.
+ */
 export function encodeEmbedding(embedding: Embedding): Buffer {
   if (typeof embedding === 'string') return encodeBits(embedding);
   return embedding instanceof Float32Array ? encodeInPlace(embedding) : encodeSparse(embedding);
@@ -230,8 +232,8 @@ export const jsonOfEmbedding = (text: string): JsonText<EmbeddingView> =>
   new JsonText(text.startsWith('[') ? text : JSON.stringify(embeddingOfText(text)));
 
 /**
- * Whether the embedding has an angle to others. The zero vector has none, nor has a vector so small that it is computed
- * as zero.
+ * Whether the embedding has a direction, so that its angle to other vectors is defined. False for the zero vector, and
+ * for a vector so small that it is computed as zero.
  */
 export function hasDirection(embedding: Embedding | EmbeddingView, precision: Precision): boolean {
   if (typeof embedding === 'string') return embedding.includes('1');

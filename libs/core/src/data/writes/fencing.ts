@@ -1,11 +1,12 @@
 /**
  * Keeps the writes of a former lease holder from being acknowledged. Pure.
  *
- * The node that commits a write checks the lease in its transaction. That node may not know the next holder yet. So
- * beyond ONE, a majority of all nodes is asked too, after the write has reached its replicas. If they confirm the
- * lease, any next holder gets the lease after that moment, so its reads at QUORUM find the write.
+ * The node that commits a write checks the lease in its transaction. That node may not know yet that the lease has a
+ * new holder. So beyond ONE, a majority of all nodes is asked too, after the write has reached its replicas. If they
+ * confirm the lease, any next holder gets the lease after that moment, so its reads at QUORUM find the write.
  *
- * The writer of a shard in a leased collection is checked in the same way. The gateway adds that lease by itself.
+ * In a leased collection, the lease of the shard's writer is checked in the same way. The request need not name that
+ * lease: the gateway adds it.
  */
 import { notHeldText, type Fence, type Lease } from '../../cluster/topology/door.ts';
 import type { LeaseReader, LeasesRead, LeaseTimers } from '../../cluster/leases/door.ts';
@@ -14,7 +15,7 @@ import { monotonicMs } from '../../platform/runtime.ts';
 
 /** A write that is on enough replicas. */
 export interface FencedWrite {
-  /** In a leased collection: the resource of its shard, and the writer generation in which it was committed. */
+  /** In a leased collection: the name of the shard's lease, and the writer generation that committed the write. */
   readonly writer?: { readonly resource: string; readonly generation: number | undefined } | undefined;
   /** The nodes that have the write. */
   readonly acks: readonly string[];
@@ -36,8 +37,8 @@ export class Fencing {
   }
 
   /**
-   * Throws `fenced` before anything is written. Safety does not depend on this check. It only avoids committing writes
-   * that `after` would refuse.
+   * Called before anything is written. Throws `fenced` if the lease is no longer held. Safety does not depend on this
+   * check. It only avoids committing writes that `after` would refuse.
    */
   async before(fence: Fence): Promise<void> {
     const known = this.#confirmed.get(fence.resource);
@@ -78,8 +79,9 @@ export class Fencing {
 }
 
 /**
- * Whether the current writer of the shard has the write. A fresh write must be of the current writer generation. A
- * repeated request has no generation, so the writer must be among the nodes that have acknowledged it.
+ * Whether the current writer of the shard has the write. A write that this request has committed must belong to the
+ * current writer generation. A repeated request has no generation, so the writer must be among the nodes that have
+ * acknowledged it.
  */
 function isOnWriter({ writer, acks }: FencedWrite, leases: LeasesRead): boolean {
   if (writer === undefined) return true;

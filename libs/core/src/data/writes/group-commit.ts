@@ -25,7 +25,7 @@ export interface NodeWrite<T extends KeyItem, R> extends Pick<
 > {
   readonly write: GroupWrite<T, R>;
   readonly part: WritePart<T>;
-  /** Resolves when the request is answered. Set if later writes may wait for that (commit-delay.ts). */
+  /** Resolves when the request is answered. If set, later writes may be delayed until then (commit-delay.ts). */
   readonly answered?: Promise<void> | undefined;
 }
 
@@ -33,8 +33,8 @@ type Queued = NodeWrite<KeyItem, unknown> & Grouped;
 type Queue = GroupQueue<Queued, unknown>;
 
 /**
- * Repeats a transaction after a deadlock with another writer, or after another transaction wrote a later model. The
- * failed try was rolled back.
+ * Repeats a transaction after a deadlock with another writer, or after another transaction has written the key with a
+ * newer embedding model. The failed try was rolled back.
  */
 const afterRaces: RetryPolicy = { on: (cause) => isKind(cause, 'deadlock', 'later-model'), attempts: 5 };
 

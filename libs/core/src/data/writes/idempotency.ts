@@ -1,14 +1,15 @@
 /**
  * Requests with an idempotency key.
  *
- * A first try looks its key up only on its coordinator, in the transaction that writes (replica/port.ts). So a key
- * costs no round trip. A retry may have another coordinator, which has not received the first write yet. It would
- * write again, and could undo a later write. So a request that is marked as a retry first asks all nodes, here.
+ * A first try looks its key up only on its coordinator, in the transaction that writes (replica/port.ts). So an
+ * idempotency key costs no extra round trip. A retry may have another coordinator, which has not received the first
+ * write yet. That coordinator would write again, and could undo a later write. So for a request that is marked as a
+ * retry, this file first asks all nodes.
  *
  * Beyond ONE a majority must answer, so an acknowledged try is always found. If a node that does not answer has a try
  * that was never acknowledged, the write is done again under the same request id, and both count as one write. The
  * request id includes the hash of the body. A second body under the same key is refused if a node sees both bodies.
- * Otherwise they count as two writes.
+ * Otherwise the two requests count as two writes.
  */
 import type { RoutedNode } from '../../cluster/nodes/door.ts';
 import type { CollectionTable } from '../../collections/definition.ts';
@@ -21,13 +22,13 @@ import { cannotAnswer } from '../routing/router.ts';
 
 export interface AskOptions<R> extends RequestQuestion {
   readonly replicas: Replicas;
-  /** A majority of each set must answer, unless everything is found. */
+  /** A majority of each set of replicas must answer, unless `isAll` returns true. */
   readonly sets: ReplicaLists;
   /** The collection that the request writes, for errors. */
   readonly collection?: string;
   /** Reads what a node has recorded of the request. */
   readonly recall: (replica: Replica, question: RequestQuestion) => Promise<Recalled<R>>;
-  /** True if no other node could add anything. */
+  /** Whether the records found so far are complete, so that the remaining nodes need not answer. */
   readonly isAll: (recorded: readonly R[]) => boolean;
 }
 
@@ -54,7 +55,7 @@ export async function recallRequest(
 }
 
 /**
- * Collects what the nodes have recorded of the request. Stops waiting as soon as everything is known. Otherwise waits
+ * Collects what the nodes have recorded of the request. Stops waiting as soon as `isAll` returns true. Otherwise waits
  * for a silent node until that node is found to be down. The silent node may be the only one that has recorded a write
  * which was replaced since, and without its answer the write would be done twice.
  */
@@ -89,7 +90,7 @@ export async function askAboutRequest<R>(options: AskOptions<R>): Promise<R[]> {
       'too few nodes could look up the idempotency key, so the request was not run',
     );
   // Refuse a reused key only if this body was never written. Two bodies may both have been written, on different nodes,
-  // and then a repeat of either gets its own answer.
+  // and then a repeat of either body gets the answer for that body.
   if (recorded.length === 0 && hashes.size > 0 && !hashes.has(options.request.bodyHash!))
     throw new PgquorumError(...keyReused);
   return recorded;

@@ -28,7 +28,7 @@ export type ParsedItem<T> =
 export interface ItemShape extends EmbeddingShape, Partitioned {
   /** Checks an id and converts it to the stored id. Default: any text is an id. */
   readonly storedIdOf?: StoredIdOf;
-  /** The field of the metadata that must name the tenant of the id. */
+  /** The metadata field whose value must be the tenant to which the id belongs. */
   readonly tenantField?: string | undefined;
   /** The attached table has no column for metadata. */
   readonly withoutMetadata?: boolean;
@@ -37,7 +37,10 @@ export interface ItemShape extends EmbeddingShape, Partitioned {
   readonly models: Models;
   readonly crdt?: CrdtFields | undefined;
   readonly embedder?: TextSource | undefined;
-  /** For gRPC, which cannot tell a missing embedding from null: an item with a text is embedded in both cases. */
+  /**
+   * For gRPC, which cannot tell a missing embedding from null: if true, the text of an item is embedded even when its
+   * embedding is null.
+   */
   readonly embedsNull?: boolean | undefined;
 }
 

@@ -1,12 +1,12 @@
 /**
  * Finds out whether the write of an earlier try of a request has lost against a concurrent write.
  *
- * The replicas may have seen a write that was never in the row. For example, an old writer of a leased collection may
- * have committed a write while the new writer changed the same row. Such a write must not be acknowledged when its
- * request is repeated. A write has lost if the newest version of its key has not seen it. That test fails once the key
- * is written again, because the new version has seen both winner and loser. Then the loss shows in the conflict record,
- * or in the writer's entry in pgquorum.lost_write. That table also covers writes that have no conflict record, because
- * the old writer had overwritten them.
+ * A write may have reached the replicas without ever becoming the current version of its row. For example, an old
+ * writer of a leased collection may have committed a write while the new writer changed the same row. Such a write must
+ * not be acknowledged when its request is repeated. A write has lost if the newest version of its key has not seen it.
+ * That test fails once the key is written again, because the new version has seen both winner and loser. Then the loss
+ * shows in the conflict record, or in the writer's entry in pgquorum.lost_write. That table also covers writes that
+ * have no conflict record, because the old writer had overwritten them.
  */
 import type { RoutedNode, RoutedNodes } from '../../cluster/nodes/door.ts';
 import { versionEpoch } from '../../collections/epoch.ts';
@@ -42,7 +42,7 @@ export interface EarlierWrite {
  */
 export type EarlierOutcome = 'won' | 'lost' | PgquorumError;
 
-/** The leases that keep other nodes from writing the shards. */
+/** For each shard: the lease that lets only one node write the shard, and the holder of that lease. */
 export interface Guard {
   readonly resourceOf: (shard: ShardNumber) => string;
   readonly holderOf: (shard: ShardNumber) => string | undefined;
@@ -58,8 +58,8 @@ export interface EarlierOptions {
   /** Default: the leases of a leased collection. */
   readonly guard?: Guard | undefined;
   /**
-   * The id of the request. Set it if `writes` has all tries that the caller knows. If the nodes know a further try,
-   * that try may have won.
+   * The id of the request. Set it if `writes` has all tries that the caller knows. If the nodes report that another try
+   * has won, the outcome is then unknown instead of `lost`.
    */
   readonly request?: string | undefined;
 }
@@ -110,8 +110,8 @@ export async function earlierOutcomes(
 }
 
 /**
- * Asks all replicas of the writes that are up. Returns the answers by the name of the node. With `withinMs`, a node
- * that needs longer is left out.
+ * Asks each replica that is up whether the writes have won or lost there. Returns the answers by the name of the node.
+ * With `withinMs`, a node that needs longer is left out.
  */
 export async function askFates(
   replicas: Replicas,

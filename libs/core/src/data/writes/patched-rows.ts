@@ -1,7 +1,7 @@
 /**
  * Keeps a gateway from running patches of one row on two nodes at the same time.
  *
- * A patch sees the writes of its row that a majority has, and those that its own node has. If the gateway turns to
+ * A patch sees the writes of its row that a majority has, and those that its own node has. If the gateway switches to
  * another node, for example because the primary is back, its last patches on the first node may not have reached a
  * majority yet. A patch on the new node would then be in conflict with them, and one side would lose. So the new patch
  * waits until the earlier patches are answered.
@@ -41,7 +41,8 @@ export class PatchedRows {
       );
     const place: Place = {
       async take(node, deadline) {
-        // Give up the previous place before waiting, so that two patches never wait for each other.
+        // Remove this patch's entry for its previous node before waiting, so that two patches never wait for each
+        // other.
         leave();
         const patience = { everyMs: pollMs, withinMs: remainingMs(deadline) / 2, deadline };
         if (!(await until(() => isFree(node) && enter(node), patience))) enter(node);

@@ -1,12 +1,13 @@
 /**
  * Patches, as a kind of write (write-kind.ts). A request has one patch.
  *
- * A patch runs only if its node has the writes that other replicas have of the key (catch-up.ts). If the gateway's own
- * replica and that node are a majority, this costs no round trip between regions. The query to the other replicas
- * cannot be sent together with the patch: nothing rolls back a committed write.
+ * A patch runs only if its node has all writes of the key that other replicas have (catch-up.ts). If that node and the
+ * replica in the gateway's zone are a majority, this check costs no round trip between regions. The check must finish
+ * before the patch is sent, because a committed patch cannot be rolled back.
  *
  * In a leased collection, patches beyond ONE are linearizable. So an earlier try counts only if it has not lost against
- * the next writer (lost-writes.ts), and a refusal for If-Match is confirmed like a write.
+ * the next writer (lost-writes.ts), and a failed If-Match is reported only after a majority has confirmed the version
+ * that was found.
  */
 import type { RoutedNode } from '../../cluster/nodes/door.ts';
 import { generationOf } from '../../collections/writers.ts';
@@ -62,7 +63,7 @@ export const patching: WriteKind<PatchItem> = {
       request,
       deadline,
       recall: (replica, question) => replica.recallPatch(question, collection.table, item!.id),
-      // If a try must have won, wait for all nodes: one try may have lost while another has won.
+      // If only a winning try counts (`mustHaveWon`), wait for all nodes: one try may have lost while another has won.
       isAll: (found) => !mustHaveWon(attempt, item!) && found.some((record) => isNow(record, record.now)),
     });
     return new Map(records.length === 0 ? [] : [[item!.id, earlier(attempt, item!, records)]]);
@@ -71,12 +72,13 @@ export const patching: WriteKind<PatchItem> = {
     const found = attempt.collection.writers === undefined ? undefined : foundInstead(cause);
     return found === undefined || attempt.level === 'one' ? null : doubtRefusal(attempt, item!, node!, found);
   },
-  // A second write would do harm in two cases. An increment could count twice, because a restored node may not know a
-  // folded increment yet. A repeat with If-Match could get 412 because of its own earlier write.
+  // A second write would do harm in two cases. An increment could count twice, because a restored node may not yet know
+  // an increment that was folded into the counter's total (model/crdt/fold.ts). A repeat with If-Match could get 412
+  // because of its own earlier write.
   isDelicate: ({ operations, ifMatch }) => operations !== null || ifMatch !== null,
   countsTwice: ({ operations }) => operations !== null,
-  // A patch with If-Match stays on a locked node. Other gateways may not have seen the lock and still use that node, so
-  // two nodes could accept the same version.
+  // If the table is locked on its node, a patch with If-Match waits instead of going to another node. Other gateways
+  // may not have seen the lock and still use the first node, so two nodes could accept the same If-Match version.
   waitsForLock: ({ ifMatch }) => ifMatch !== null,
 };
 
@@ -168,8 +170,8 @@ function earlier(attempt: Attempt, item: PatchItem, records: readonly PatchRecor
 }
 
 /**
- * Whether an earlier try of the patch counts only if it has won. For other patches, concurrent writes are all
- * acknowledged, and leave a conflict.
+ * True for a patch with If-Match, or in a leased collection. An earlier try of such a patch does not count if it has
+ * lost against a concurrent write. For other patches, concurrent writes are all acknowledged, and leave a conflict.
  */
 const mustHaveWon = ({ collection }: Attempt, { ifMatch }: PatchItem): boolean =>
   collection.writers !== undefined || ifMatch !== null;

@@ -1,6 +1,6 @@
 /**
- * Deletes remembered gateway requests that nobody will repeat any more. Works in small steps, so that no lock is held
- * for long.
+ * Deletes the stored records of gateway requests that are too old to be repeated. Works in small steps, so that no lock
+ * is held for long.
  */
 import type pg from 'pg';
 import { isKeyedSql } from '../../collections/trigger.ts';
@@ -8,14 +8,14 @@ import { isKeyedSql } from '../../collections/trigger.ts';
 const rowsPerStep = 5000;
 
 /**
- * A request without an idempotency key is repeated only by its gateway, and at most until its deadline. This time is
- * longer than any deadline, to allow for clock skew.
+ * A request without an idempotency key is repeated only by its gateway, and at most until its deadline. This interval
+ * is longer than any deadline, to allow for clock skew.
  */
 const repeatedWithin = '10 minutes';
 
 /**
- * Raises pgquorum.request_horizon to the time up to which this node has applied every log, minus `repeatedWithin`. Does
- * nothing while changes wait in pgquorum.parked: they may be repeats of a request.
+ * Raises pgquorum.request_horizon to the time up to which this node has applied every change log, minus
+ * `repeatedWithin`. Does nothing while changes wait in pgquorum.parked: they may be repeats of a request.
  */
 const raiseHorizonSql = `with reached as (
     select least(clock_timestamp(), min(case when s.state = 'ready' then coalesce((

@@ -47,7 +47,7 @@ type Sending = Omit<LevelContext, 'onTimeout'>;
 /** A node to read the states from. */
 interface Source {
   readonly node: RoutedNode;
-  /** True if this node committed the writes of this request. It checked the topology when it did. */
+  /** True if this node committed the writes of this request. That commit has already checked the topology. */
   readonly hasCommitted?: boolean;
   /** States that were already read from this node after it committed the writes. */
   readonly known?: ReadonlyMap<string, WriteChange> | undefined;
@@ -61,7 +61,7 @@ function addHolder(key: PendingKey, { name }: RoutedNode, winner: Winner | null 
   if (winner != null) key.winners?.set(name, winner);
 }
 
-/** Whether a node that merges this state remembers the request. */
+/** Whether the state contains the request id, so that a node that merges the state can recognize a retry. */
 const namesRequest = ({ version, losers, requests }: WriteChange, request: string | undefined): boolean =>
   request === undefined ||
   [version, ...losers.map(({ loser }) => loser), ...requests].some((one) => one.request === request);
@@ -69,7 +69,7 @@ const namesRequest = ({ version, losers, requests }: WriteChange, request: strin
 const lacking = (level: Consistency, keys: readonly PendingKey[]): PendingKey[] =>
   keys.filter(({ sets, holders }) => !isMet(level, sets, holders));
 
-/** Records a failure that is worth a retry. */
+/** Records on the key whether the failure is worth a retry: a failed node, a locked table, or an outdated shard map. */
 function recordFailure(key: PendingKey, node: RoutedNode, cause: unknown): void {
   key.isLost ||= isNodeFailure(cause) || hasCode(cause, 'table_busy');
   key.isRefused ||= isKind(cause, 'stale-map');
@@ -128,7 +128,7 @@ export class QuorumReplicator {
     );
   }
 
-  /** Whether the state of a write that the node commits now will have to be sent, because the change log is slow. */
+  /** Whether the gateway will have to send a new write of this node to the replicas, because the change log is slow. */
   sendsState({ collection, level }: LevelContext, node: RoutedNode, shard: ShardNumber): boolean {
     if (level === 'one') return false;
     const key = { sets: replicaLists(collection, shard, this.#router.nodes), holders: new Set([node.name]) };
@@ -136,8 +136,9 @@ export class QuorumReplicator {
   }
 
   /**
-   * Returns the nearest replicas to which the change log will soon deliver the writes of `source`, as many as the level
-   * needs. Returns none if the log is not fast enough. The log may be fast to one node, and far behind to another.
+   * Returns the nearest replicas to which the change log will soon deliver the writes of `source`, as many as the
+   * consistency level needs. Returns none if too few replicas get the log fast enough. The lag of the log differs
+   * between replicas.
    */
   #deliveredByLog(
     source: RoutedNode,
@@ -221,8 +222,8 @@ export class QuorumReplicator {
   }
 
   /**
-   * Like `replicate`, but only waits for the change log, and never sends states. For writes that must reach each
-   * replica together.
+   * Like `replicate`, but only waits for the change log, and never sends states. Used for the writes of a transaction,
+   * which each replica must apply together.
    */
   async awaitLog(
     context: LevelContext,
@@ -337,8 +338,8 @@ export class QuorumReplicator {
       addHolder(key, source.node, isOther ? { version, seen: seen ?? version.clock } : null);
     }
     let whole: Promise<typeof states> | undefined;
-    // If a replica needs the whole rows, they are sent to it separately. So a replica that does not answer delays no
-    // other.
+    // The states may leave out unchanged values. A replica that needs the whole rows gets them in a second call of its
+    // own, so that it need not wait for another replica that does not answer.
     const send: Send = async (node, some) => {
       const sendFrom = (from: typeof states): Promise<Arrived> =>
         this.#router.replicas.of(node).mergeStates(
@@ -360,7 +361,7 @@ export class QuorumReplicator {
     await within(deadline, this.#send([...states.keys()], send, sending)).catch(() => undefined);
   }
 
-  /** Returns the states of those keys whose writes the source has. */
+  /** Returns the states of the keys on the source node. Leaves out a key if the source lacks its write. */
   async #statesOf(
     source: Source,
     keys: readonly PendingKey[],
@@ -446,7 +447,8 @@ export class QuorumReplicator {
   }
 
   /**
-   * Reads the collection again. If no node can be asked, returns the given collection, and the caller retries with it.
+   * Reloads the collection with its shard map. If no node can be asked, returns the given collection, and the caller
+   * retries with it.
    */
   #newerThan(collection: CollectionRow, deadline: Deadline): Promise<CollectionRow> {
     return this.#router.directory.newerThan(collection, deadline).catch(() => collection);
@@ -500,7 +502,7 @@ async function confirmLeases(
     );
   let refusals = await refusalsIn(collection);
   if (collection.writers !== undefined && refusals.some((refusal) => refusal !== null)) {
-    // Read the collection again: the leases may have ended because it is no longer leased.
+    // Read the collection again: the writers' leases may have ended because the collection is no longer leased.
     const now = await newer();
     const repeated = done.filter(({ fresh }, at) => !fresh && refusals[at] !== null);
     await Promise.all(

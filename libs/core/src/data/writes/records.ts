@@ -1,7 +1,7 @@
 /**
  * Stores and finds the records by which nodes remember requests with an idempotency key. There is one rule
- * (docs/concepts/consistency.md): a request is acknowledged only when its record has reached its level, and a repeat
- * beyond ONE runs only after a majority has answered that it has no such record (idempotency.ts).
+ * (docs/concepts/consistency.md): a request is acknowledged only when enough nodes for its consistency level have its
+ * record, and a repeat beyond ONE runs only after a majority has answered that it has no such record (idempotency.ts).
  *
  * For a written row, the version serves as the record, because it names the request. Everything else needs a
  * RequestRecord. One node stores the RequestRecord first, and its change log delivers it to all others. The gateway
@@ -80,8 +80,8 @@ const resendPauseMs = 100;
  * node that has none of the request's rows does not block the request.
  *
  * Two tries of a request may store different records of the same name (two plans, see ../rows/change-call.pg.ts). A
- * node keeps the first one that it gets, and counts only for that one. So at most one of them reaches a majority.
- * Throws if this record can no longer do so.
+ * node keeps the first record that it gets, and acknowledges only that record. So at most one of the records reaches a
+ * majority. Throws if this record can no longer reach one.
  */
 export async function replicateRecord(
   replicas: Replicas,

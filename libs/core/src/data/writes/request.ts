@@ -30,7 +30,10 @@ export type ItemResult =
       readonly id: string;
       readonly shard: ShardNumber;
       readonly version: VersionView;
-      /** The dot of a patch's operation on CRDT fields. It differs from the version of the row. */
+      /**
+       * The dot of a patch's operation on CRDT fields. The operation has its own dot, apart from that of the row's
+       * version.
+       */
       readonly operation?: { readonly origin: string; readonly counter: string };
       readonly coordinator: string;
       readonly acks: readonly string[];
@@ -47,7 +50,7 @@ export const isNotFound = (result: object | { readonly error: PgquorumError }): 
 /**
  * Whether all nodes are asked about the idempotency key before anything is written. If the caller does not say whether
  * the request is a retry, it counts as one in three cases: the process has no zone, the collection is leased, or
- * `isDelicate` is set. In the last two, a second write would break a guarantee.
+ * `isDelicate` is set (see `WriteKind.isDelicate`). In the last two cases, a second write would break a guarantee.
  */
 export const countsAsRetry = (
   { keyed, collection }: WriteContext,

@@ -29,8 +29,8 @@ import {
 type RowWrite<T extends KeyItem> = GroupWrite<T, NodeOutcome>;
 
 /**
- * Builds a kind of write that writes whole keys, any number at once. If `readsRows` returns true, the coordinator first
- * fetches the writes that a majority has of these keys. Keys that were not written count as not found.
+ * Builds a `WriteKind` that writes a batch of whole rows. If `readsRows` returns true, the coordinator first fetches
+ * the latest writes of these keys from a majority of the replicas. Keys that were not written count as not found.
  */
 export const rowKind = <T extends KeyItem>(
   write: RowWrite<T>,

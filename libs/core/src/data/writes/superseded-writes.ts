@@ -3,13 +3,13 @@
  *
  * The coordinator may not have received that earlier write, and its clock may be behind. But a majority has the earlier
  * write, so one of the replicas that acknowledge the new write has it too, and reports that another version wins. Then
- * the coordinator fetches the writes that a majority has of the key, and writes again. The second write has seen
- * everything that was acknowledged before the request began, so it needs no check.
+ * the coordinator fetches the key's writes from a majority, and writes again. The second write has seen everything that
+ * was acknowledged before the request began, so it needs no check.
  *
  * A request must not take effect twice. So the key is not written again in two cases: the winner has seen the request's
- * first write, or that first write has at some time won on a majority. The replicas remember the second case by
- * themselves. The first case may no longer hold when the request is repeated, so it gets a record (records.ts).
- * docs/internals/decisions.md has the reasons.
+ * first write, or that first write has at some time won on a majority. The replicas themselves remember that a write
+ * has won. But the winner may be replaced before the request is repeated, so the first case is stored in a request
+ * record (records.ts). docs/internals/decisions.md has the reasons.
  */
 import { covers, includes, type Clock } from '../../model/clocks/clock.ts';
 import { sameDot } from '../../model/clocks/dot.ts';
@@ -30,15 +30,15 @@ export interface BlindRequest {
   readonly deletes: boolean;
 }
 
-/** A write whose key has another winner on some of its replicas. */
+/** A write against which another version of its key wins on some replicas. */
 export interface Contested {
   readonly write: CommittedWrite;
   readonly winners: NonNullable<Acknowledgement['winners']>;
 }
 
 /**
- * Whether the request has its effect if this version wins. That is so if the version has seen the write, belongs to the
- * same request, or is a delete like the request.
+ * Whether the request counts as done if `version` wins. True if the version has seen the write, belongs to the same
+ * request, or is a delete like the request.
  */
 export function fulfils(
   version: CurrentVersion,
@@ -55,10 +55,10 @@ const knownTo = ({ clock, dots }: CommittedWrite): Clock => ({ ...clock, [dots[0
 
 /**
  * - `unopposed`: only the coordinator itself has written the key again. This is the usual case for a busy key.
- * - `carried`: the winner fulfils the request, and a majority has that winner.
+ * - `carried`: the winning version fulfils the request (see `fulfils`), and a majority has that winner.
  * - `followed`: the winner fulfils the request, but too few replicas are known to have it. Without that winner an
  *   earlier write could still win.
- * - `superseded`: a write that has not seen this one wins.
+ * - `superseded`: the winning version has not seen the request's write.
  */
 type Verdict = 'unopposed' | 'carried' | 'followed' | 'superseded';
 
@@ -78,7 +78,10 @@ function verdictOf(
 }
 
 export interface Judgement {
-  /** Writes that can be acknowledged because a later winner fulfils the request. The request needs a record of that. */
+  /**
+   * Writes that can be acknowledged because a later winner fulfils the request. A request record must store that fact,
+   * so that a repeat does not write again.
+   */
   readonly carried: CommittedWrite[];
   /** Writes to do again. But if the winner on a majority fulfils the request, that winner is replicated instead. */
   readonly again: CommittedWrite[];
@@ -130,7 +133,10 @@ export async function judge(
   return judgement;
 }
 
-/** Whether an earlier try could have been acknowledged, and why. `fates` has the nodes that have answered. */
+/**
+ * Whether an earlier try could have been acknowledged: it has `won` on a majority, or a later winner has fulfilled the
+ * request (`carried`). `fates` has the answers of the replicas, by node name.
+ */
 function pastOf(
   { nodes }: Replicas,
   { collection }: LevelContext,
@@ -139,7 +145,7 @@ function pastOf(
 ): 'won' | 'carried' | 'lost' | PgquorumError {
   const all = [...fates.values()];
   const sets = replicaLists(collection, write.shard, nodes);
-  // The try that won may differ from the one that the repeat has found.
+  // For each try, list the nodes on which it has won. `write` is only one of the tries, and another may have won.
   const wonOn = [write.dots[0]!, ...all.flatMap(({ won }) => won)].map((dot) => [
     nodes.nameOf(dot.origin),
     ...[...fates].flatMap(([name, { won }]) => (won.some((one) => sameDot(one, dot)) ? name : [])),

@@ -27,7 +27,7 @@ export interface Attempt extends WriteContext, WriterParts {
   readonly request: RequestIdentity;
   /** Shared by all kinds of writes, so that the writes of one key keep their order. */
   readonly groups: GroupCommit;
-  /** Resolves when the request is answered. Set if later writes may wait for that (commit-delay.ts). */
+  /** Resolves when the request is answered. If set, later writes may be delayed until then (commit-delay.ts). */
   readonly answered?: Promise<void> | undefined;
 }
 
@@ -44,8 +44,8 @@ export interface Committed {
   readonly result: Written;
   readonly write: CommittedWrite;
   /**
-   * Set if a repeat could not see from the versions that the item is done. That happens if a trigger has skipped the
-   * write, or if a later write has fulfilled the request (superseded-writes.ts).
+   * Set if the item needs a request record, because the row's version does not show a retry that the item is done. That
+   * happens if a trigger has skipped the write, or if a later write has fulfilled the request (superseded-writes.ts).
    */
   readonly record?: UnchangedKey | undefined;
   /**
@@ -56,11 +56,11 @@ export interface Committed {
   /** True if a repeat without an idempotency key would take effect a second time. */
   readonly countsTwice?: boolean;
   /**
-   * Writes of earlier tries. In a leased collection, and with `ifLost`, one of them must have won (lost-writes.ts). If
-   * all have lost, the item is written again.
+   * Writes of earlier tries. In a leased collection, and with `ifLost`, one of them must have won against concurrent
+   * writes (lost-writes.ts). If all have lost, the item is written again.
    */
   readonly tries?: readonly Dot[];
-  /** If this write loses while only its failed coordinator has it, the item is written again. */
+  /** If true, the item is written again if this write loses a conflict while only its failed coordinator has it. */
   readonly mayBeRedone?: boolean;
   /** The answer, given which of the `tries` have won. */
   readonly resultOf?: (won: readonly boolean[]) => Written;
@@ -92,7 +92,7 @@ export interface WriteKind<T extends KeyItem> {
   ): Promise<PgquorumError | null>;
   /**
    * Whether a second write of the item would do harm. If so, the nodes are asked for an earlier try, unless the caller
-   * says that there is none.
+   * says that this is the first try.
    */
   isDelicate?(item: T): boolean;
   /** Whether a repeat without an idempotency key would take effect a second time. */

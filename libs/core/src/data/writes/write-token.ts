@@ -9,7 +9,7 @@ import type { Replicas } from '../../replica/port.ts';
 import { fitsInToken, type Token, type TokenPosition } from '../../replica/token.ts';
 import type { CommittedWrite, LevelContext } from './acknowledgement.ts';
 
-/** The writes are valid without a token, so the caller does not wait long for one. */
+/** How long to wait for a node's WAL position. The wait is short, because the writes are valid without a token. */
 const positionTimeoutMs = 2000;
 
 /**

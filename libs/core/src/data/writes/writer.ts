@@ -1,7 +1,7 @@
 /**
- * The entry to all writes of a gateway or a job, except transactions. coordination.ts takes a request from its checked
- * items to its results. This file adds what only some kinds need: a second node for deletes, and records for the keys
- * that a request has left as they were.
+ * The entry point for all writes of a gateway or a job, except transactions. coordination.ts takes a request from its
+ * checked items to its results. This file adds what only some kinds need: a delete is sent to a second node if the
+ * first lacks the row, and keys that a request has left unchanged get a request record.
  */
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { requestError } from '../../postgres/request-error.ts';
@@ -27,7 +27,7 @@ import { writeOrder } from './write-order.ts';
 
 export interface WriteResults {
   readonly results: ItemResult[];
-  /** Names all writes. Null if that is not possible. */
+  /** The token for all writes of the request. Null if no token can cover them all. */
   readonly token: Token | null;
 }
 
@@ -128,7 +128,7 @@ export class Writer {
     kind: WriteKind<T>,
   ): Promise<Results> {
     const { promise, resolve } = Promise.withResolvers<void>();
-    // No commit delay while a far node is up: each group would take too long.
+    // No commit delay (commit-delay.ts) while a node with a long round trip is up: each group would take too long.
     const answered = this.#parts.router.nodes.all.some(({ isUp, isFar }) => isUp && isFar)
       ? undefined
       : promise;

@@ -5,7 +5,10 @@ import { leaderView, unstableReasons, type ControlState, type MemberReport } fro
 
 const since = '2026-01-31T12:00:00.000Z';
 
-/** Three voters, of which n1 leads. `reports` and `nodes` are the differences by member. Null: it does not answer. */
+/**
+ * Three voters with n1 as the leader. `reports` and `nodes` override the defaults, by member number. A null report
+ * means that the member does not answer.
+ */
 function state(
   reports: Record<number, Partial<MemberReport> | null> = {},
   nodes: Record<number, Partial<TopologyNode>> = {},

@@ -1,6 +1,6 @@
 /**
- * The public views of the control plane: the leader, the topology, its history, and whether the cluster is
- * stable. Views name their fields one by one, so that no address ever gets into them. Pure.
+ * The public views of the control plane: the leader, the topology, its history, and whether the cluster is stable. Each
+ * view copies its fields one by one, so that a node's address is never exposed by accident. Pure.
  */
 import {
   edgeBetween,
@@ -27,9 +27,9 @@ export type MemberReport = Pick<Report, 'jobs'> &
   >;
 
 export interface ControlState {
-  /** The newest topology that any member has. */
+  /** The newest topology that any Raft member has. */
   readonly topology: Topology;
-  /** Without the members that have not answered. */
+  /** One report for each Raft member that has answered. */
   readonly reports: readonly MemberReport[];
 }
 
@@ -47,7 +47,8 @@ export const votersOf = ({ reports }: ControlState): readonly number[] => latest
 
 /**
  * Finds the leader: the running member that claims to lead in the newest term. If the leader itself has not answered, a
- * majority of the voters must name it. Members that do not run are ignored, because their tables are out of date.
+ * majority of the voters must name it as their leader. Members that do not run are ignored, because their tables are
+ * out of date.
  */
 export function leaderView(state: ControlState): LeaderView {
   const term = Math.max(0, ...state.reports.map((report) => report.term));
@@ -63,7 +64,7 @@ export function leaderView(state: ControlState): LeaderView {
 
 /**
  * Says why decisions or writes at QUORUM would stop without this node. Null if they would go on. The nodes in `away`
- * do not count, although they may still have a report.
+ * count as stopped, even if they still answer.
  */
 export function whyNeeded(state: ControlState, name: string, away: readonly string[]): string | null {
   const present = presentNodes(state.topology);
@@ -87,16 +88,19 @@ export interface TopologyNodeView {
   readonly zone: string;
   readonly weight: number;
   readonly role: TopologyNode['role'];
-  /** Whether the node is a Raft voter. This follows a change of `role` after a moment. At most seven nodes vote. */
+  /**
+   * Whether the node is a Raft voter. After a change of `role`, `votes` changes a moment later. At most seven nodes
+   * vote.
+   */
   readonly votes: boolean;
   readonly state: 'joining' | 'active' | 'leaving' | 'lost';
-  /** The leader decides this from the answers of the node. */
+  /** Whether the node is up, as the leader has decided from the node's answers. */
   readonly liveness: Liveness['state'];
   /** Whether its database answers this process. */
   readonly reachable: boolean;
   /** Whether a process runs its Raft member. */
   readonly served: boolean;
-  /** The index of the topology that the node has. */
+  /** The Raft log index of the newest topology that the node has. */
   readonly index: number | null;
   /** How far the node is behind its slowest peer. Null for a witness, and if it is not known. */
   readonly lagMs: number | null;

@@ -1,4 +1,4 @@
-/** Finds out how far the archive of changes reaches, and whether it continues. Pure. */
+/** Finds out up to which time changes are archived, and whether archiving still runs. Pure. */
 import {
   backupArchives,
   limitsOf,
@@ -24,7 +24,7 @@ const wholeArchives = ({ nodes }: Evidence): BackupArchive[] =>
 const lagOf = ({ nowMs, reachedMs }: NodeArchive): number => Math.max(0, Math.round(nowMs - reachedMs!));
 
 interface Reach {
-  /** A backup reaches as far as its slowest node. This is that node's archive. */
+  /** The archive of the node that lags most. The backup can be restored only up to the end of this archive. */
   readonly slowest: NodeArchive;
   /**
    * The origin with the greatest gap in the archive. Undefined if all origins are archived up to the end of `slowest`.

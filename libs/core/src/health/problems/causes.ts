@@ -1,6 +1,7 @@
 /**
- * Explains the text of an error. Errors reach health as texts, because other processes have stored them. Postgres
- * errors are matched by their SQLSTATE where possible, since the server may write its messages in any language. Pure.
+ * Explains the text of an error. The health check has only the text, because another process has stored the error in a
+ * table. Postgres errors are matched by their SQLSTATE where possible, since the server may write its messages in any
+ * language. Pure.
  */
 import { kafkaProblemPattern } from '../../changelog/kafka/address.ts';
 import { actions, advise, type Advice } from '../../platform/errors/actions.ts';
@@ -98,7 +99,7 @@ export const ifLost = (node: string): Advice =>
 const known: readonly (readonly [RegExp, (node: string, found: RegExpExecArray) => Explanation])[] = [
   // Kafka errors are matched first, because their text may look like an error of a node, such as ECONNREFUSED.
   [kafkaProblemPattern, () => kafkaFails],
-  // replication/apply/schema/run.pg.ts writes these two texts.
+  // The next two patterns match messages from replication/apply/schema/run.pg.ts.
   [
     /schema change (\d+) \(.*?\) has failed/,
     (node, [, number]) =>
@@ -116,7 +117,7 @@ const known: readonly (readonly [RegExp, (node: string, found: RegExpExecArray) 
         'solve that first, and pgquorum continues by itself',
       ),
   ],
-  // changelog/wal/create-slot.pg.ts writes these two texts.
+  // The next three patterns match messages from changelog/wal/create-slot.pg.ts.
   [
     /process (\d+) has an open transaction/,
     (node, [, pid]) => ({

@@ -13,7 +13,7 @@ export const constraintFindings = (evidence: Evidence): Finding[] => [
   ...orphans(evidence),
 ];
 
-/** Names the keys of the oldest clash of each collection, but not the value. */
+/** Reports the oldest clash of each collection. The message has the keys of the rows, but not the duplicate value. */
 function clashes({ nodes }: Evidence): Finding[] {
   const noted = nodes.flatMap(({ details }) => details?.clashes ?? []);
   return [...Map.groupBy(noted, ({ collection }) => collection)].map(([collection, reports]) => {

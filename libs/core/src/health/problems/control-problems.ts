@@ -1,6 +1,6 @@
 /**
- * The problems of the Raft group that decides about nodes, collections and shards. Among writes, these problems stop
- * only those that need a lease. Elections and starts are normal, so most states count only after they have lasted for a
+ * The problems of the Raft group that decides about nodes, collections and shards. These problems stop a write only if
+ * it needs a lease. Elections and restarts are normal, so most states are reported only after they have lasted for a
  * while. Pure.
  */
 import {
@@ -34,7 +34,8 @@ interface Group {
   /** The nodes and witnesses that have answered, and can store a vote. */
   readonly able: readonly MemberStatus[];
   /**
-   * Those of `able` whose Raft member runs. A node without a heartbeat is left out: a frozen process keeps its lock.
+   * The entries of `able` whose Raft member runs. A node without a heartbeat is left out: a frozen process keeps its
+   * lock, and so only seems to run.
    */
   readonly running: readonly MemberStatus[];
   /** The findings about nodes that run, but cannot write. */
@@ -63,8 +64,8 @@ const areTooMany = (missing: readonly string[], { voters }: Group): boolean =>
   missing.length > 0 && missing.length * 2 >= voters.length;
 
 /**
- * Whether the group has a leader. If the named leader has answered, it must say itself that it leads, because a member
- * that is stuck goes on naming its last leader.
+ * Whether the group has a leader. If the node that a member names as leader has answered, that node must confirm that
+ * it leads, because a member that is stuck goes on naming its last leader.
  */
 const hasLeader = ({ able, running }: Group): boolean =>
   running.some(
@@ -133,7 +134,7 @@ function tooFewVoters(missing: readonly string[], group: Group, ofNodes: readonl
       `only ${voters.length - missing.length} of ${voters.length} voters can take part: requests at quorum ` +
       'fail unless most replicas are up, while those at consistency one and by SQL go on; ' +
       'there are no leases, and collections, nodes and shards cannot be changed',
-    // The majority was lost when this voter failed.
+    // The time at which the majority was lost: when half of the voters had failed.
     sinceMs: times.length === missing.length ? times[Math.ceil(voters.length / 2) - 1] : undefined,
     cause: reasons[0]?.cause ?? 'connection',
     why:
@@ -191,7 +192,7 @@ function noLeader({ nodes, limits }: Evidence, group: Group): Finding[] {
 
 const resume = actions.resume();
 
-/** See raft/core/recovery.ts. */
+/** Finds restarted Raft members that take no part until other voters have answered them (raft/core/recovery.ts). */
 function waitingMembers({ limits }: Pick<Evidence, 'limits'>, group: Group): Finding[] {
   const stops = hasLeader(group) ? '' : ': until it does, the cluster decides nothing, and has no leases';
   return group.running
@@ -267,8 +268,8 @@ function newGeneration({ nodes }: Evidence, group: Group): Finding[] {
 }
 
 /**
- * Finds nodes that have not reconciled all decisions. Skips those without a replicator, and those on which a collection
- * has a problem: both are reported elsewhere.
+ * Finds nodes that have not reconciled all decisions. Skips nodes without a replicator, and nodes on which a collection
+ * has a problem: both cases are reported elsewhere.
  */
 function behind({ nodes, limits }: Evidence, { running }: Group): Finding[] {
   const newest = newestMember(nodes)?.index ?? 0;

@@ -58,7 +58,8 @@ export function edgeFindings({ nodes, edges, limits }: Evidence): Finding[] {
   return edges.flatMap((edge) => {
     const ends = { edge, from: byName.get(edge.from)!, to: byName.get(edge.to)!, limits };
     const paused = failing.has(edge) || edge.state === 'paused' ? pauses(ends) : [];
-    // A table that was changed by hand or is behind has its own problem. The pauses that it causes are not reported.
+    // A table that was changed by hand, or lacks a change of its definition, is reported as a problem of its own. So
+    // the pauses that it causes are left out.
     const causing = [...(ends.to.details?.changedTables ?? []), ...(ends.to.details?.behind ?? [])];
     const ownPauses = paused.filter(
       (one) => !causing.some(({ collection }) => collection === one.collection),
@@ -90,7 +91,7 @@ function stuck(ends: Ends): OfEdge {
     to.details?.watched.find(
       ({ origin, target, state }) => origin === from.number && target === to.number && state === edge.state,
     )?.sinceMs;
-  // Reading the WAL needs rights on the origin. Everything else happens on the target.
+  // An error about WAL senders or replication rights comes from the origin. Any other error comes from the target.
   const failedOn = /WAL[ _]?sender|replication (role|slots)/i.test(what) ? from.name : to.name;
   const known = explain(edge.problem ?? '', failedOn) ?? ofItsNodes(ends);
   switch (edge.state) {

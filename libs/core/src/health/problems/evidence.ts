@@ -1,4 +1,6 @@
-/** Everything from which problems are found. Times are in ms since 1970, by the clock of the database. Pure. */
+/**
+ * The input from which the health check finds problems. Times are in ms since 1970, by the clock of the database. Pure.
+ */
 import type { MemberStatus } from '../../cluster/topology/door.ts';
 import type { Consistency } from '../../platform/config/choices.ts';
 import type { NodeDetails, PlacedFacts } from '../status/report.ts';
@@ -8,15 +10,15 @@ import type { NamedSchema } from './schema-problems.ts';
 export interface ExaminedNode extends NodeReport {
   readonly member?: MemberStatus | null;
   readonly details?: NodeDetails | undefined;
-  /** The collections of the node. They are read only while the cluster has a problem. */
+  /** The node's collections with their shard maps. They are fetched only while the cluster has a problem. */
   readonly placed?: readonly PlacedFacts[] | undefined;
-  /** Why this process must not use the database: a version, a setting or a right. */
+  /** Why this process must not use the database: a wrong version, a wrong setting or a missing privilege. */
   readonly unfit?: string | undefined;
   /** When this process lost contact with the node. */
   readonly lostAtMs?: number | undefined;
   /** Whether the node has answered this process before. */
   readonly hasAnswered?: boolean;
-  /** Since when statements of this process fail there because the disk is full. */
+  /** Since when statements of this process fail on the node because its disk is full. */
   readonly diskFullSinceMs?: number | undefined;
   /** The time of the oldest decision with which the node is not reconciled yet. */
   readonly undoneSinceMs?: number | undefined;
@@ -42,6 +44,6 @@ export interface Evidence {
   readonly schemas?: readonly NamedSchema[];
 }
 
-/** The member that has the newest topology. */
+/** The Raft member that has the newest topology. */
 export const newestMember = (nodes: readonly ExaminedNode[]): MemberStatus | undefined =>
   nodes.flatMap(({ member }) => member ?? []).toSorted((a, b) => b.index - a.index)[0];

@@ -159,7 +159,9 @@ export class Examiner {
   }
 }
 
-/** The time of the first decision after this index, or of the oldest one in the history if that was trimmed since. */
+/**
+ * The time of the first decision after this log index. If the history was trimmed since, the time of its oldest entry.
+ */
 async function readDecidedAfter(client: pg.Pool, index: number): Promise<number | undefined> {
   const { rows } = await client.query<{ ms: number | null }>(
     `select ${msSql('min(h.at)')} as ms from pgquorum.topology_history h where h.index > $1`,
@@ -173,7 +175,8 @@ async function readDecidedAfter(client: pg.Pool, index: number): Promise<number 
  * pgquorum may have changed the schema. Returns undefined if the database fits.
  */
 async function readUnfit(client: pg.Pool, known: readonly Migration[]): Promise<string | undefined> {
-  // Tests the privilege on slots: a replication connection needs the same one, but would take a WAL sender.
+  // Tests the privilege to use slots instead of opening a replication connection. Both need the same privilege, but the
+  // connection would occupy a WAL sender.
   const { problem } = await readServer(client, { mayReplicate: await mayRun(client, trials.useSlots) });
   if (problem !== null) return problem;
   try {

@@ -45,9 +45,9 @@ export function findProblems(evidence: Evidence): Finding[] {
 }
 
 /**
- * Whether a finding is only an effect of another one, which says what to do. There are three cases. An edge stops
- * because Kafka is unavailable. A node falls behind because the leader does not hear from it. A returning node cannot
- * catch up because an edge into it does not run, or because it is behind the topology.
+ * Whether a finding is only an effect of another finding, whose advice covers both. There are three cases. An edge
+ * stops because Kafka is unavailable. A node falls behind because the leader does not hear from it. A returning node
+ * cannot catch up because an edge into it does not run, or because it is behind the topology.
  */
 function isExplained({ code, node, cause }: Finding, all: readonly Finding[]): boolean {
   const has = (...codes: Finding['code'][]): boolean =>

@@ -2,7 +2,7 @@
 import { describeSession, howToEnd, type HoldingSession } from '../../postgres/lock-holder.ts';
 import type { Explanation, Finding, LockedWork } from './problem.ts';
 
-/** A session that is in the way, and waits for nobody itself. */
+/** A session whose lock may block pgquorum, and that does not wait for a lock itself. */
 export interface LockHolder extends HoldingSession {
   /** Null if the lock is on a row, or is an advisory lock. */
   readonly table: string | null;
@@ -25,8 +25,8 @@ const waiters: Readonly<Record<LockedWork, RegExp>> = {
 };
 
 /**
- * Whether the holder's lock would block the work of the finding. This is needed because our sessions wait only briefly
- * and try again later, so none of them may be waiting at this moment.
+ * Whether the holder's lock would block the work of the finding. `waiter` alone is not enough: pgquorum's sessions wait
+ * only briefly and try again later, so it is possible that none is waiting at this moment.
  */
 function wouldStop(holder: LockHolder, { mayWait, collection }: Finding): boolean {
   switch (mayWait!) {
@@ -65,7 +65,7 @@ export function explainLock(finding: Finding, all: readonly LockHolder[]): Expla
   return {
     cause: 'lock',
     why: `on node ${finding.node}, ${[...holders.slice(0, namedMax).map(describe), ...more].join('; ')}`,
-    // The actions of the explanation that this one replaces would not help.
+    // Clear the actions of the finding's earlier explanation: they do not help against a lock.
     actions: [],
     ...howToEnd(first),
   };

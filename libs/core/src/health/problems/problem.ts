@@ -1,4 +1,4 @@
-/** The answer of health: each problem says what is wrong, since when, why, and the next step. Pure. */
+/** The result of the health check: each problem says what is wrong, since when, why, and the next step. Pure. */
 import { offered, type Action, type Advice } from '../../platform/errors/actions.ts';
 import { type NodeIndexState, type EmbeddingState } from '../../collections/index-state.ts';
 import type { Consistency } from '../../platform/config/choices.ts';
@@ -104,7 +104,7 @@ export interface HealthProblem extends Explanation {
 
 export const healthStatuses = ['healthy', 'degraded', 'unavailable'] as const;
 
-/** How far the archive of changes reaches. */
+/** Up to which time the changes are archived. */
 export interface ArchiveStatus {
   readonly backup: string;
   /** The newest moment that can be restored, and its age. */
@@ -159,14 +159,17 @@ export interface Health {
   readonly archive?: ArchiveStatus | undefined;
   /** Absent if there is none. A transaction in doubt becomes a problem only after some time. */
   readonly transactionsInDoubt?: InDoubtSummary | undefined;
-  /** The tables of attached schemas that are not replicated. Absent if there is none. They are no problem. */
+  /**
+   * The tables of attached schemas that are not replicated. Absent if there is none. Such tables do not count as a
+   * problem.
+   */
   readonly localTables?: readonly LocalTable[] | undefined;
   /** The asynchronous indexes that have waiting rows, a build or a problem. Absent if there is none. */
   readonly vectorIndexes?: readonly (NodeIndexState & { readonly collection: string })[] | undefined;
   /** The nodes with rows that wait for their embedding, or have failed. Absent if there is none. */
   readonly embedding?:
     readonly (EmbeddingState & { readonly node: string; readonly collection: string })[] | undefined;
-  /** Absent unless a process knows a higher version than the cluster has. That is no problem. */
+  /** Set during an upgrade, while a process supports a higher version than the cluster version. Not a problem. */
   readonly upgrade?: Upgrade | undefined;
 }
 
@@ -179,7 +182,10 @@ export interface Finding extends Omit<HealthProblem, 'since' | 'actions'>, Advic
   readonly sinceMs?: number | undefined;
   /** Distinguishes problems that have the same code, nodes and collection. */
   readonly object?: string;
-  /** Set if a lock on `node` may be the cause. If such a lock is found, its holder replaces the explanation. */
+  /**
+   * Set if a lock on `node` may be the cause. If such a lock is found, the explanation is replaced by one that names
+   * the lock's holder.
+   */
   readonly mayWait?: LockedWork | undefined;
 }
 

@@ -75,7 +75,8 @@ export function whyInDoubt(
       ...advise`${known ?? 'remove that cause'}; it is tried again by itself, or at once with ${resolve}`,
     };
   }
-  // A decision needs no particular node. A redo needs all replicas of the shards.
+  // An undecided transaction waits for no particular node. To be redone, a transaction needs all replicas of its
+  // shards.
   const isNeeded = (node: string): boolean => state === 'redoing' || (!lacksDecision && nodes.includes(node));
   const absent = others.find(({ code, node }) => cannotWrite.has(code) && isNeeded(node!));
   if (absent !== undefined) return because(`it waits for node ${absent.node}`, absent);

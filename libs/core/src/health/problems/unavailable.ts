@@ -49,7 +49,8 @@ export function findUnavailable(evidence: Evidence, findings: readonly Finding[]
   ]);
   const noDecisions =
     'leases, locking reads, and changes of collections, nodes and shards fail: the voters cannot decide';
-  // If only replicators are missing, the process that asks for a change votes in their place.
+  // Decisions still work if the leader is missing only because no replicators run: the process that asks for a change
+  // then votes in their place.
   const noLeader = findings.some(({ code, cause }) => code === 'no_leader' && cause !== 'no_replicator');
   const noSchemaNode = findings.some(({ code }) => code === 'no_schema_node');
   return [

@@ -6,11 +6,14 @@ import type { LeasedFacts } from '../status/report.ts';
 import type { Evidence } from './evidence.ts';
 import { explanationOf, type Explanation, type Finding } from './problem.ts';
 
-/** A new writer usually opens its shards within this time. */
+/** A new writer usually begins to accept writes within this time after it got the lease. */
 const openingMs = 2000;
 const namedMax = 8;
 
-/** Returns the shards that take no writes, by collection. `holder` is the node that has the lease of the first one. */
+/**
+ * Returns the shards that take no writes, by collection. `holder` is the node that has the lease of the first such
+ * shard.
+ */
 export function closedShards(evidence: Evidence) {
   const all = evidence.nodes.flatMap(({ name, details }) =>
     (details?.leased ?? []).map((facts) => ({ ...facts, name })),

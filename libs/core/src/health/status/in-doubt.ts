@@ -12,16 +12,16 @@ export interface PartInDoubt {
   readonly state: DoubtState;
   readonly sinceMs: number;
   readonly ageMs: number;
-  /** Left out in the report for status. */
+  /** The collections that the part has locked. Absent in the status report, which must not read the server's locks. */
   readonly collections?: readonly string[];
-  /** Why the last attempt to settle it has failed. */
+  /** Why the last attempt to settle the transaction has failed. */
   readonly problem: string | null;
 }
 
 export interface InDoubtFacts {
   /** The number of transactions. */
   readonly count: number;
-  /** Up to a limit, the oldest first. */
+  /** The oldest parts that are in doubt, up to a limit, the oldest first. */
   readonly oldest: readonly PartInDoubt[];
 }
 

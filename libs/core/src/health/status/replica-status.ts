@@ -22,7 +22,9 @@ const worstFirst: readonly EdgeState[] = [
   'active',
 ];
 
-/** A node lags as much as its slowest edge. Edges from nodes that are down count only if there are no others. */
+/**
+ * A node lags as much as its slowest incoming edge. Edges from down nodes count only if the node has no other edges.
+ */
 export function replicaStatuses(
   reports: readonly NodeReport[],
   allEdges: readonly Edge[],

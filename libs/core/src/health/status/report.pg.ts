@@ -52,7 +52,7 @@ export const inDoubtSql = (partsMax: number, { withCollections = false } = {}): 
     from (select * from doubted order by "sinceMs", id limit ${partsMax}) f) o))
   from doubted a having count(*) > 0)`;
 
-/** The view of the slots is read once, so that both parts of the answer have the same slots. */
+/** Reads pg_replication_slots only once, so that `steady` and `moving` below list the same slots. */
 const head = `with slot as materialized (select s.slot_name, s.active, s.restart_lsn from pg_replication_slots s
   where s.database = current_database())`;
 
@@ -87,7 +87,10 @@ const steady = `${nodeStateSql},
   'limits', (${limitsSql})`;
 
 const baseSql = `floor(${msSql('statement_timestamp()')})`;
-/** SQL: a time as the number of ms before `baseSql`, which needs few digits. */
+/**
+ * SQL: a time as the number of ms before `baseSql`. This needs fewer digits than a timestamp, and keeps the answer
+ * small.
+ */
 const beforeSql = (time: string): string => `${baseSql} - floor(${msSql(time)})`;
 
 /** The fields that change between most readings. $2 is the WAL position of the last heartbeat that the client has. */
@@ -142,8 +145,8 @@ export class FactsReader {
     const [nowMs, heartbeatMs] = [baseMs - now, timeOf(heartbeat)];
     const clocks = view && { atMs: baseMs - view[0], found: view[1] };
     const added = newPulses.map(([at, dots, position]) => [baseMs - at, dots, position] as const);
-    // If the steady part has changed, the answer has all pulses. That covers a WAL position that went back, because
-    // this needs a restart, and a restart changes the steady part.
+    // If the steady part has changed, the answer has all pulses. So old pulses are also dropped if the WAL position
+    // went back: that needs a restart, and a restart changes the steady part.
     const pulses = (this.#pulses = found.hasChanged ? added : [...had, ...added]);
     const progress = edges.map(([origin, log, reached, commit, changes]) => {
       return { origin, log, reached, commitTimeMs: timeOf(commit), changes };
@@ -175,9 +178,9 @@ const placedSql = `select c.name as collection, coalesce(o.revision, 0) as revis
 const lostCountedMax = 5000;
 
 /**
- * `LostWritesFacts`. Reads only the newest conflict records of each collection, up to a limit. These losers do not
- * count as lost: those that the strategy vector-clock keeps; those for a resolver, unless a write has closed their
- * record before the resolver ran; and rows that existed before their table was attached.
+ * `LostWritesFacts`. Reads only the newest conflict records of each collection, up to a limit. Three kinds of losers do
+ * not count as lost writes: losers that the strategy vector-clock keeps; losers that go to a custom resolver, unless a
+ * write has closed their record before the resolver ran; and rows that existed before their table was attached.
  */
 export const lostWritesSql = `select c.name as collection,
     c.definition @> '{"conflicts": {"lostWrites": "accept"}}' as "isAccepted", l.counts,

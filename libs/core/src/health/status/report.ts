@@ -1,6 +1,6 @@
 /**
  * The report of a node: all that status and health know about it. report.pg.ts reads it. Times are in ms since 1970 by
- * the clock of the database. Positions are in bytes. Pure.
+ * the clock of the database. WAL positions are in bytes. Pure.
  */
 import type { ForeignKey } from '../../collections/foreign-keys.ts';
 import type { NotedClash } from '../../replication/door.ts';
@@ -32,7 +32,7 @@ export interface Report {
 /** The section for status, which replicators read all the time. */
 export interface NodeFacts extends NodeState {
   /**
-   * Null if the other nodes have confirmed that this is the database that they remember. Otherwise the reason why not.
+   * Why the node's identity is not confirmed. Null once its peers have confirmed that it is the database they remember.
    */
   readonly identity: string | null;
   readonly flushPosition: string | null;
@@ -91,10 +91,10 @@ export interface NodeFacts extends NodeState {
   readonly orphans?: number;
   /** Null if no transaction is in doubt. */
   readonly inDoubt?: InDoubtFacts | null;
-  /** The limits on what edges read, as this node knows them. Null if they were never set. */
+  /** The bandwidth limits of the edges, as this node knows them. Null if they were never set. */
   readonly limits: StoredLimits | null;
   /**
-   * The clocks of all nodes as measured by the replicator of this node, and when: node number -> [offset, round trip].
+   * The clocks of all nodes, as this node's replicator measured them at `atMs`: node number -> [offset, round trip].
    * Null if they were never measured.
    */
   readonly clocks: {
@@ -103,7 +103,7 @@ export interface NodeFacts extends NodeState {
   } | null;
 }
 
-/** A node reports this about the writers of a leased collection. */
+/** What a node reports about the writers of a leased collection. */
 export interface LeasedFacts {
   readonly collection: string;
   readonly shards: number;
@@ -156,14 +156,14 @@ export interface NodeDetails {
   readonly preparation?: 'begun' | 'done' | null;
   /** The server has no free connection for an ordinary role. */
   readonly isFull?: boolean;
-  /** The edges that were not active in the last event about them. */
+  /** The edges whose last recorded state (pgquorum.watched) is not `active`. */
   readonly watched: readonly {
     readonly origin: number;
     readonly target: number;
     readonly state: string;
     readonly sinceMs: number;
   }[];
-  /** Collections that the node cannot bring up to date. */
+  /** Collections for which the node cannot apply the latest change of the definition or the shard map. */
   readonly behind: readonly {
     readonly collection: string;
     readonly problem: string;
@@ -175,7 +175,9 @@ export interface NodeDetails {
   readonly sequences?: readonly { sequence: string; problem: string | null; sinceMs: number }[];
   /** Whether a schema was attached as a whole, or its changes are replicated. */
   readonly hasWholeSchema?: boolean;
-  /** The collections whose table was altered by hand, so that their counters or groups no longer fit it. */
+  /**
+   * The collections whose table was altered by hand, so that their counters or column groups no longer fit the table.
+   */
   readonly unfitRules?: readonly { collection: string; reason: string }[];
   /** The columns of collections that name large objects, if the database has any. */
   readonly largeObjects?: readonly { collection: string; table: string; column: string }[];
@@ -189,9 +191,9 @@ export interface NodeDetails {
   readonly embedding?: readonly (EmbeddingState & { readonly collection: string })[];
   readonly schemas?: {
     readonly setting: SchemaChanges | null;
-    /** The last schema change that has run here. */
+    /** The last schema change that has run on this node. */
     readonly number: number;
-    /** Null unless a migration has closed this node. */
+    /** Since when a migration keeps this node closed to writes. Null if the node is open. */
     readonly closedSinceMs: number | null;
     /** Whether `pgquorum migrate` runs with this node as the schema node. */
     readonly hasPermit: boolean;
@@ -208,7 +210,7 @@ export interface NodeDetails {
   readonly clashes?: readonly (NotedClash & { readonly count: number })[];
   /** Foreign keys with rows whose parent is gone. */
   readonly orphans?: readonly (ForeignKey & { readonly rows: number; readonly sinceMs: number })[];
-  /** Leaves out the dead letters of clashes. */
+  /** The oldest dead letter that does not come from a clash. */
   readonly oldestDeadLetter: {
     readonly id: string;
     readonly sqlstate: string | null;

@@ -31,7 +31,7 @@ const limits = {
 };
 const nowMs = 1_000_000;
 
-/** With only the first sentence of each problem. */
+/** Computes the health, and reduces each problem to its `what`. */
 function health(nodes: readonly NodeReport[], found: readonly Edge[], given: typeof limits) {
   const evidence = { nodes, edges: found, limits: given };
   const all = healthOf(evidence, new FirstSeen().date(findProblems(evidence), nowMs));

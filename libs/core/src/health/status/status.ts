@@ -65,7 +65,7 @@ export interface Edge {
    */
   readonly kept: number | null;
   /**
-   * Changes of the origin that may be missing here, including parked changes. Counted from the last heartbeat before
+   * How many changes of `from` may be missing on `to`, including parked changes. Counted from the last heartbeat before
    * the last applied change, so the number is slightly too high while writes continue.
    */
   readonly changes: number | null;
@@ -79,9 +79,9 @@ export interface Edge {
 }
 
 /**
- * A node is alive if it can be reached and its replicator writes heartbeats. A heartbeat may be in the future if the
- * clock was set back after it. The leader must also count the node as up. The leader's decision can make a status worse
- * but never better, because it is out of date while there is no leader.
+ * A node is alive if it can be reached and its replicator writes heartbeats. A heartbeat far in the future (the clock
+ * was set back) counts as missing. The leader must also count the node as up. The leader's decision can make a status
+ * worse but never better, because it is out of date while there is no leader.
  */
 export function nodeStatus(report: NodeReport, limits: StatusLimits): NodeStatus {
   const { facts, clockOffsetMs, liveness = 'up' } = report;
@@ -106,7 +106,7 @@ export function withClockOffsets(
 ): NodeReport[] {
   const views = reports.flatMap(({ facts }): ClockView[] => {
     const clocks = facts?.clocks ?? null;
-    // Both times come from the same clock, but it may have been set in between.
+    // Both times come from the node's clock. The difference may still be negative if that clock was set back.
     if (clocks === null || Math.abs(facts!.nowMs - clocks.atMs) > clocksKeptTimes * limits.failureTimeoutMs)
       return [];
     return [
@@ -177,10 +177,11 @@ const heartbeatOverdueMs = 2000;
 
 /**
  * The lag of an edge. It is measured with heartbeats, which pass through the same log as writes, in commit order. A
- * write after the last heartbeat counts only from the next one on, so the result may be too low by one interval.
+ * write after the last heartbeat is noticed only with the next heartbeat, so the result may be too low by one heartbeat
+ * interval.
  *
- * If heartbeats are overdue or missing, the result is the age of the last applied commit. That uses the clock of the
- * origin, because it stamped the commits. If that clock was set back, the commit times are too late. Then the oldest
+ * If heartbeats are overdue or missing, the result is the age of the last applied commit. That age is measured by the
+ * origin's clock, which stamped the commits. If that clock was set back, the commits seem too recent. Then the oldest
  * heartbeat that was not applied yet shows the lag.
  */
 function lagMs(
@@ -296,9 +297,9 @@ const slotIsGone = (from: NodeReport, source: NonNullable<Source>): boolean =>
   slotOf(from, source.slot) === undefined;
 
 /**
- * Returns why a gateway that sees these reports cannot serve. Empty if it can, which needs one node that accepts writes
- * and has missed no changes. The other nodes do not count, because taking every gateway out of service would not repair
- * them.
+ * Returns why a gateway that sees these reports cannot serve. Empty if at least one node accepts writes and has missed
+ * no changes. Problems of the other nodes do not count, because taking every gateway out of service would not repair
+ * these nodes.
  */
 export function notReadyReasons(reports: readonly NodeReport[]): string[] {
   const usable = reports.filter(

@@ -1,4 +1,4 @@
-/** Computes the present rates of writes and of changes from the counters in the status. Pure. */
+/** Computes writes per second and applied changes per second from the counters in the cluster status. Pure. */
 import type { NodeFacts } from '../status/report.ts';
 import type { Edge } from '../status/status.ts';
 import type { Reading } from './samples.ts';
@@ -26,7 +26,7 @@ export function writesPerSecond(facts: NodeFacts | null): number | null {
 export class Flows {
   #earlier: Pick<Reading, 'edges' | 'readAtMs'>[] = [];
 
-  /** The rate is null at the first call, and after a long time without one. */
+  /** Adds the rate to each edge. The rate is null at the first call, and after a long time without a call. */
   of({ edges, readAtMs }: Reading): (Edge & { readonly changesPerSecond: number | null })[] {
     const ageOf = (one: Pick<Reading, 'readAtMs'>): number => readAtMs - one.readAtMs;
     const usable = this.#earlier.filter((one) => ageOf(one) <= baseAgeMs.max);

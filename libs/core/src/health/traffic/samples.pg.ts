@@ -11,8 +11,8 @@ const answerWithinMs = 5000;
 
 /**
  * Stores a sample, and deletes those that are too old or in the future (after a clock was set back). An earlier
- * replicator process may have stored the same period already. The commit is asynchronous, so a crash may lose the last
- * sample.
+ * replicator process may have stored a sample for the same period; that sample is kept. The commit is asynchronous, so
+ * a crash may lose the last sample.
  */
 const storeSql = `with later as materialized (select set_config('synchronous_commit', 'off', true)), forgotten as (
     delete from pgquorum.sample where at_ms < $1::bigint - ${samplesKeptMs} or at_ms > $1::bigint + 3600000
@@ -42,11 +42,14 @@ export interface Traffic {
 interface StoredSeries {
   readonly from: string;
   readonly to: string;
-  /** Step, value, and the number of samples behind it. */
+  /** Each point has the index of its step, its value, and the number of samples in that step. */
   readonly points: readonly (readonly [number, number, number])[];
 }
 
-/** $1 the start, $2 the length of a step, $3 the end. Groups by name, because a node can get a new number. */
+/**
+ * SQL: reads the samples from time $1 until time $3, in steps of $2 ms. Groups by node name, because a node can get a
+ * new node number.
+ */
 const readSql = `select o.name as "from", t.name as "to",
     json_agg(json_build_array(p.step, p.value, p.samples)) as points
   from (
@@ -58,7 +61,8 @@ const readSql = `select o.name as "from", t.name as "to",
   group by o.name, t.name`;
 
 /**
- * Sends one statement to each node. Steps begin at multiples of their length, so all gateways return the same steps.
+ * Reads the samples of the last `rangeMs` from each live node, and merges them. The time steps begin at multiples of
+ * their length, so all gateways return the same steps.
  */
 export async function readTraffic(nodes: Nodes, rangeMs: number, periodMs: number): Promise<Traffic> {
   const stepMs = Math.ceil(rangeMs / pointsMax / periodMs) * periodMs;

@@ -2,7 +2,7 @@ import { expect, test } from '@jest/globals';
 import type { Edge, NodeReport } from '../status/status.ts';
 import { Sampler, type Reading } from './samples.ts';
 
-/** A dot of null means that the node does not answer. Each edge between answering nodes has this lag. */
+/** `dots` has the write counter of each node, or null if it does not answer. All other edges have the lag `lagMs`. */
 function reading(readAtMs: number, dots: readonly (number | null)[], lagMs = 0): Reading {
   const reports = dots.map(
     (dot, at) =>

@@ -1,7 +1,7 @@
 /**
  * Makes the samples of throughput and lag that the nodes keep. A replicator reads the status of its peers anyway
- * (watch.pg.ts), and sums these readings up for each period. So each node also stores the figures of its peers, and the
- * history of a node can be seen while that node is down. Pure.
+ * (watch.pg.ts), and this file combines these readings into one sample for each period. So each node also stores the
+ * figures of its peers, and the history of a node can be seen while that node is down. Pure.
  */
 import type { Edge, NodeReport } from '../status/status.ts';
 
@@ -11,7 +11,10 @@ export const samplesKeptMs = 24 * 3_600_000;
 export const samplePeriodMs = (heartbeatIntervalMs: number): number =>
   Math.max(1000, 10 * heartbeatIntervalMs);
 
-/** The greatest lag of an edge in ms. If `origin` and `target` are the same node, its writes per second. */
+/**
+ * `value` is the greatest lag of the edge from `origin` to `target`, in ms. If both are the same node, `value` is the
+ * writes per second of that node.
+ */
 export interface Figure {
   readonly origin: number;
   readonly target: number;
@@ -31,7 +34,7 @@ export interface Reading {
   readonly readAtMs: number;
 }
 
-/** For how long this node has reported the edge to a target as down. 0 if it has not. */
+/** For how many ms the edge from this node to `target` has been reported as down. 0 if it is not down. */
 export type DownFor = (target: number) => number;
 
 export class Sampler {
@@ -49,7 +52,7 @@ export class Sampler {
     this.#periodMs = periodMs;
   }
 
-  /** Returns the sample of the period before, if this reading is the first one of a period. */
+  /** Adds a reading. If the reading starts a new period, returns the sample of the period that has ended. */
   add(reading: Reading, downFor: DownFor): Sample | null {
     const before = this.#before;
     this.#before = reading;
@@ -79,8 +82,8 @@ export class Sampler {
   }
 
   /**
-   * Counts writes by the node's write counter (`dot`), which SQL writes advance too. Reports are matched by number,
-   * because a node that was restored gets a new one.
+   * Counts writes by the node's write counter (`dot`), which SQL writes advance too. Reports are matched by node
+   * number, not by name: a restored node gets a new number, and its counter may have gone back.
    */
   #addWrites(before: Reading, { reports }: Reading): void {
     for (const { number, facts } of reports) {

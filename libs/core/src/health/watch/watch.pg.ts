@@ -1,9 +1,9 @@
 /**
  * Watches all replicas and edges, and writes an event to one node when a state changes. An event stream reads only one
  * node, so each node gets the events about all nodes: its own replicator writes the events about its peers, and the
- * leader's replicator writes the others. A lock makes sure that only one process does this for a node. But the lock is
+ * leader's replicator writes the others. A lock makes sure that only one process watches for a node. But the lock is
  * not what prevents duplicate events: the transaction that writes an event compares the state with the last reported
- * one. The same readings are used for the samples of throughput and lag.
+ * one. The status readings are also used for the samples of throughput and lag.
  */
 import type pg from 'pg';
 import { guardiansOf } from '../../cluster/topology/door.ts';
@@ -59,10 +59,10 @@ export async function watchReplication(options: WatchOptions, schedule: Schedule
   });
 }
 
-/** Events are rare, so no session stays open for them. */
+/** Options for the connection that writes events. Events are rare, so it is opened anew each time. */
 const connection = { application: 'pgquorum watch', answerWithinMs: 10_000 };
 
-/** The states that were reported last, and for how long they have lasted, by keyOf. */
+/** The last reported state of each replica, edge and lag, and how long it has lasted. Keys come from `keyOf`. */
 type Emitted = ReadonlyMap<string, { readonly state: string; readonly forMs: number }>;
 
 interface Round {

@@ -35,7 +35,7 @@ export interface Watched {
   readonly edges: readonly Edge[];
   readonly numberOf: (name: string) => number;
   readonly lagExceededMs: number;
-  /** The states that were reported last, by keyOf. */
+  /** The last reported state of each replica, edge and lag. Keys come from `keyOf`. */
   readonly emitted: ReadonlyMap<string, string>;
 }
 
@@ -49,7 +49,7 @@ export function observe({ replicas, edges, numberOf, lagExceededMs, emitted }: W
     const { ms, bytes, changes, problem } = edge;
     const facts = { ms, bytes, changes, problem };
     const lag = { kind: 'lag', ...pair } as const;
-    // An exceeded lag is over only when it falls below half of the limit. So a lag that stays near the limit is
+    // The state `exceeded` ends only when the lag falls below half of the limit. So a lag that stays near the limit is
     // reported once.
     const over = emitted.get(keyOf(lag)) === 'exceeded' ? ms !== null && ms < lagExceededMs / 2 : null;
     const exceeded = over === null ? ms !== null && ms > lagExceededMs : !over;
@@ -79,8 +79,8 @@ export function debounced(
 }
 
 /**
- * Returns null if the change needs no event: an edge that was never behind, or that changes from one problem to
- * another.
+ * Returns the event for a transition. There is none (null) if an edge enters a state other than `active`, or if a lag
+ * is within its limit when it is first seen.
  */
 export function eventOf({ kind, origin, target, state, was, facts }: Transition): WatchEvent | null {
   switch (kind) {

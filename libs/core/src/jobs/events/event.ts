@@ -1,8 +1,8 @@
 /**
  * What happens in a cluster, as a stream of events. Each node stores the events that it learns of, in that order, and a
  * stream contains the events of one node. The id of an event has its position on that node and its time. So a stream
- * can be resumed on the same node by the position, and on another node by the time. A new type of event needs a row of
- * that type in pgquorum.event, and its name here. Pure.
+ * can be resumed on the same node by the position, and on another node by the time. To add a type of event, add its
+ * name to `eventTypes`, and insert rows of that type into pgquorum.event. Pure.
  */
 import { invalid, isCount, oneOf } from '../../platform/requests/fields.ts';
 import type { NameOfNode } from '../../model/versioning/version-view.ts';
@@ -44,7 +44,7 @@ export interface EventId extends EventPosition {
 export interface ClusterEvent {
   readonly id: string;
   readonly type: EventType;
-  /** When the node learned of it. */
+  /** When the node learned of the event. */
   readonly at: string;
   readonly node: string;
   readonly body: Readonly<Record<string, unknown>>;

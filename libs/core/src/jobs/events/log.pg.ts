@@ -38,8 +38,9 @@ export async function positionNow(client: Client): Promise<EventPosition> {
 }
 
 /**
- * The position after an event that this node has sent. If the node neither has the event nor has deleted it, the node
- * was reset to an earlier state after it sent the event. Then the time decides, as for an event of another node.
+ * The position at which a stream resumes after an event that this node has sent. If the node neither has the event nor
+ * has deleted it, the node was reset to an earlier state since. The stream then resumes by the event's time
+ * (`positionSince`).
  */
 export async function positionAfter(client: Client, id: EventId): Promise<EventPosition> {
   const { rows } = await client.query<{ held: boolean; known: boolean }>(
@@ -54,7 +55,10 @@ export async function positionAfter(client: Client, id: EventId): Promise<EventP
   return rows[0].known ? { xid: id.xid, arrival: id.arrival } : positionSince(client, id.atMs);
 }
 
-/** The position after an event that another node has sent. Some events are sent again. */
+/**
+ * The position at which a stream resumes after an event that another node has sent at `atMs`. It is `overlapMs` earlier
+ * than that event, so the client gets some events twice.
+ */
 export async function positionSince(client: Client, atMs: number): Promise<EventPosition> {
   const since = new Date(atMs - overlapMs);
   const { rows } = await client.query<{ held: boolean; xid: string | null; arrival: string | null }>(
@@ -77,8 +81,8 @@ export interface EventPage {
 }
 
 /**
- * Returns null if the node has not reached this position: it was reset to an earlier state, from a backup or by
- * failover to a standby that was behind.
+ * Reads the events after the position `after`. Returns null if the node has not reached that position: the node was
+ * reset to an earlier state, from a backup or by failover to a standby that was behind.
  */
 export async function readEvents(
   client: Client,
@@ -103,8 +107,8 @@ export async function readEvents(
   if (!reached) return null;
   const found = events ?? [];
   const last = found.at(-1);
-  // If the page is not full, all events of these types below the horizon have been returned. So the position advances
-  // to the horizon, even without new events.
+  // If the page is not full, all events of these types with a transaction id below `horizon` have been returned. So the
+  // position advances to `horizon`, even without new events.
   const next =
     last !== undefined && found.length === limit ? last : furthest(after, { xid: horizon, arrival: '0' });
   return { events: found, next: { xid: next.xid, arrival: next.arrival } };
@@ -116,8 +120,8 @@ const furthest = (a: EventPosition, b: EventPosition): EventPosition => {
 };
 
 /**
- * Deletes events that are older than `keptMs`, the oldest first, and records up to which event. Returns the number of
- * deleted events.
+ * Deletes events that are older than `keptMs`, the oldest first, and records the position of the last deleted event.
+ * Returns the number of deleted events.
  */
 export async function pruneEvents(client: Client, keptMs: number): Promise<number> {
   for (let gone = 0; ;) {

@@ -1,6 +1,7 @@
 /**
- * Finds the nodes with which a process begins: those of PGQUORUM_NODES, or those that DNS names. This runs once, at the
- * start. The topology has the addresses of all other nodes (startup/survey.pg.ts). This changes no database.
+ * Finds the nodes with which a process begins: those of PGQUORUM_NODES, or those that DNS names. Discovery runs once,
+ * when the process starts, and changes no database. The topology has the addresses of all other nodes
+ * (startup/survey.pg.ts).
  */
 import type pg from 'pg';
 import type { NodeAddress, Settings } from '../../platform/config/settings.ts';
@@ -22,7 +23,7 @@ const serverSql = `select pg_is_in_recovery() as "isStandby",
 
 export const namesNodes = ({ nodes, discovery }: Settings): boolean => (nodes ?? discovery) !== undefined;
 
-/** `say` gets one line for each record that is left out. */
+/** Returns the nodes of PGQUORUM_NODES, or else those in DNS. Calls `say` for each DNS record that is left out. */
 export async function listedNodes(
   settings: Settings,
   say: (line: string) => void,

@@ -1,10 +1,10 @@
 /**
  * Turns the databases that DNS names into the list of nodes that PGQUORUM_NODES would give. Pure.
  *
- * Invariant: DNS only gives addresses. If one of the databases is a node of a cluster, the list has nothing but its
- * nodes, with the name, zone and weight that they have. New databases are listed only to initialize a cluster, and only
- * if all records answer and there are exactly as many as PGQUORUM_DISCOVERY_INITIAL_NODES says. An answer of DNS may be
- * incomplete.
+ * Invariant: DNS only gives addresses. If one of the databases is a node of a cluster, the list has only nodes of that
+ * cluster, with name, zone and weight from the topology. New databases are listed only to initialize a cluster, and
+ * only if all records answer and there are exactly as many as PGQUORUM_DISCOVERY_INITIAL_NODES says. The count is
+ * checked because a DNS answer may be incomplete.
  */
 import { type NodeAddress, nodeNamePattern } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
@@ -112,7 +112,7 @@ function initialNodes(
   { initialNodes: wanted }: Expected,
 ): NodeAddress[] {
   const { length } = databases;
-  // A database that does not answer may be a node of a cluster that exists.
+  // Do not initialize a cluster while a database does not answer: it may be a node of an existing cluster.
   if (unusable.length > 0)
     throw failed(
       'no node of a cluster was found, and to initialize one, all databases must be usable',

@@ -10,7 +10,7 @@ const defaultPort = 5432;
 
 const codeOf = (cause: unknown): string => (cause as { code?: string }).code ?? String(cause);
 
-/** An answer without records is an empty list. Throws `discovery_failed` if there is no answer. */
+/** Returns the records of a DNS query, which may be none. Throws `discovery_failed` if DNS does not answer. */
 async function answerTo<T>(name: string, question: Promise<T[]>): Promise<T[]> {
   try {
     return await question;

@@ -3,8 +3,8 @@
  *
  * This uses a trigger on each version table, because every write of a user also writes a version in the same
  * transaction. Creating the trigger waits for the transactions that have written versions. All later transactions run
- * the trigger, whatever their snapshot is. So when this is committed, everything that users ever wrote there is already
- * in the WAL.
+ * the trigger, whatever their snapshot is. So when the triggers are committed, everything that users ever wrote on the
+ * node is already in the WAL.
  */
 import type pg from 'pg';
 import { listCollections } from '../../collections/catalog.pg.ts';
@@ -21,8 +21,8 @@ const triggerName = 'pgquorum_refuse';
 type Step = (client: pg.Client) => Promise<void>;
 
 /**
- * Throws `table_busy` while a long transaction has written to a table. Users get `why` as the reason. `check` runs
- * first, in the same transaction. May be repeated.
+ * Closes the node to writes of users, who then get an error with the text `why`. Throws `table_busy` while a long
+ * transaction that has written to a table is open. `check` runs first, in the same transaction. May be repeated.
  */
 export async function closeNode(client: pg.Client, node: string, why: string, check?: Step): Promise<void> {
   await alone(client, `node ${node} cannot be closed to writes yet`, async () => {
@@ -46,8 +46,8 @@ export async function closeNode(client: pg.Client, node: string, why: string, ch
 }
 
 /**
- * Opens the node to writes of users again, if `isWanted` says so in the same transaction. Throws `table_busy` while
- * somebody holds a lock on a table. May be repeated.
+ * Opens the node to writes of users again, if `isWanted`, which runs in the same transaction, returns true. Throws
+ * `table_busy` while somebody holds a lock on a table. May be repeated.
  */
 export async function openNode(
   client: pg.Client,

@@ -1,17 +1,17 @@
 /**
  * Checks regularly that the database of a node is the one that its peers remember. Each round asks the node and all
- * peers that can be reached, and judges the answers (identity.ts). If it is the same database, the round confirms the
- * start of its server and sends a new token to the peers. A token is a random value that the node stores too, so a
- * restored database lacks the latest one. If it is not the same database, the node changes its number (renumber.pg.ts).
- * In a large cluster, a confirmed node asks only its guardians, the few nodes that get its tokens
- * (cluster/topology/edges.ts). A node that is prepared for pg_upgrade stays unconfirmed until it is opened again
+ * peers that can be reached, and judges the answers (identity.ts). If it is the same database, the round marks the node
+ * as confirmed until its server restarts, and sends a new token to the peers. A token is a random value that the node
+ * stores too, so a restored database lacks the latest one. If it is not the same database, the node takes a new node
+ * number (renumber.pg.ts). In a large cluster, a confirmed node asks only its guardians, the few nodes that get its
+ * tokens (cluster/topology/edges.ts). A node that is prepared for pg_upgrade stays unconfirmed until it is opened again
  * (upgraded.pg.ts).
  *
  * If a peer is distant and the rounds have found nothing new, cheaper short rounds follow. They send the token along
  * with the status probe that the process makes anyway. A peer stores the token only if its answer in a whole round
  * would be unchanged. Otherwise a whole round follows at once. While nobody writes to the node, each short round goes
- * to half of the peers: an older token stands for the same writes, and one peer with a recent token shows that the node
- * is alive.
+ * to half of the peers: without new writes an older token is as good as a new one, and one peer with a recent token is
+ * enough to show that the node is alive.
  */
 import { createHash } from 'node:crypto';
 import type pg from 'pg';
@@ -45,14 +45,16 @@ import { cannotWrite, readUnwritable, unwritableSql } from '../../postgres/unwri
 export interface IdentityOptions {
   readonly node: ClusterNode;
   readonly peers: readonly ClusterNode[];
-  /** A database that sent a token to the peers within this time counts as alive. */
+  /** Another database that sent a token under this node's name within this time counts as still running. */
   readonly aliveMs: number;
   readonly logger: Logger;
-  /** Returns the session that probes a peer. Short rounds need it, so without it all rounds are whole rounds. */
+  /**
+   * Returns the session that sends status probes to a peer. Without this option there are no short rounds (see the top
+   * of this file).
+   */
   readonly statusOf?: (peer: string) => StatusSession | undefined;
   /**
-   * Called if a node has another number than this process knows. The loops that use that number must
-   * start again.
+   * Called if this process has an outdated node number for some node. The loops that use the old number must restart.
    */
   readonly onRenumbered: () => void;
 }
@@ -65,14 +67,14 @@ interface OwnFacts extends PeerIdentity {
   readonly since: string;
   /** Null unless the node has been prepared for pg_upgrade. */
   readonly preparation: 'closing' | 'waiting' | 'upgraded' | 'cancelled' | null;
-  /** After a failover, the node has not yet applied all that its peers had. */
+  /** True after a failover, until the node has applied all that its peers had written before the failover. */
   readonly awaits: boolean;
-  /** Whether the cached number, which writes use, is up to date. */
+  /** Whether the cached node number (pgquorum.number_cache), which writes use, is up to date. */
   readonly noted: boolean;
-  /** The numbers of the members that the node knows, and the retired numbers. */
+  /** `known`: the node numbers that the node knows, without spare numbers. `left`: the retired node numbers. */
   readonly known: readonly number[];
   readonly left: readonly number[];
-  /** The index of its topology. */
+  /** The log index of the node's topology. */
   readonly index: number;
 }
 
@@ -90,7 +92,7 @@ interface PeerFacts extends PeerIdentity {
   readonly index: number;
 }
 
-/** The result of the last whole round. Short rounds check that it still holds. */
+/** What the node and its peers answered in the last whole round. Short rounds only check that this is unchanged. */
 interface Stable {
   readonly own: string;
   readonly peers: readonly StablePeer[];
@@ -99,10 +101,10 @@ interface Stable {
 
 interface StablePeer {
   readonly name: string;
-  /** The fingerprint of its answer. */
+  /** The hash of the peer's last answer (`fingerprintSql`). */
   readonly fingerprint: string;
   token: string;
-  /** The dot counter of the node when that token was drawn, if it is known. */
+  /** The write counter (pgquorum.dot) of the node when `token` was created. Null if unknown. */
   dot: string | null;
 }
 
@@ -122,7 +124,10 @@ const peerConnection = { application, patience: 'brief', answerWithinMs } as con
 const forgetEveryMs = 10_000;
 /** The pause after the connection to the node or to a peer was lost. */
 const againMs = 200;
-/** This many whole rounds must find nothing new before short rounds begin. Switching back opens connections. */
+/**
+ * This many whole rounds must find nothing new before short rounds begin. After a return to whole rounds, more are
+ * needed (`again`), because each return opens new connections.
+ */
 const calmRounds = { first: 2, again: 20 };
 
 const isNotedSql =
@@ -226,7 +231,7 @@ class IdentityWatch {
   #problem: string | null = null;
   #isDoubted = false;
   #forgotMs = -Infinity;
-  /** The last token, if all peers have it. */
+  /** The last token that was sent. Null unless all guardians have it. */
   #token: string | null = null;
   #stable: Stable | null = null;
   #calm = { rounds: 0, needed: calmRounds.first };
@@ -237,7 +242,10 @@ class IdentityWatch {
     this.#peers = new Sessions(options.peers, peerConnection);
   }
 
-  /** Aborts when the connection to the node is lost. The server may be back in a moment, and must be confirmed then. */
+  /**
+   * Aborts when the connection to the node is lost. The server may be back in a moment, and the next round must then
+   * confirm it without delay.
+   */
   get lost(): AbortSignal {
     return this.#lost.signal;
   }
@@ -337,7 +345,7 @@ class IdentityWatch {
     await this.#peers.close();
   }
 
-  /** Returns false if a whole round is needed. */
+  /** Sends a new token along with the status probes (a short round). Returns false if a whole round is needed. */
   async #shortRound(client: pg.Client, own: OwnFacts): Promise<boolean> {
     const stable = this.#stable;
     if (stable === null) return false;
@@ -362,7 +370,10 @@ class IdentityWatch {
     return true;
   }
 
-  /** Gets a new number from the cluster, if the node's spare number was used. This needs a majority of the voters. */
+  /**
+   * Gets a new node number from the cluster, for a node whose spare number is already used. This needs a majority of
+   * the voters.
+   */
   async #drawNumber(): Promise<number> {
     const { node, peers } = this.#options;
     await using store = new TopologyStore([node, ...peers]);
@@ -372,8 +383,8 @@ class IdentityWatch {
   }
 
   /**
-   * Handles a node that the other nodes have removed. Another number would not make it a member again, whether or not a
-   * new node has its name now.
+   * Handles a node that the other nodes have removed. It does not take a new node number, because that would not make
+   * it a member again. A new node may have its name by now.
    */
   async #removed(client: pg.Client, own: PeerIdentity, peers: readonly PeerFacts[]): Promise<void> {
     const { node, onRenumbered } = this.#options;
@@ -468,19 +479,20 @@ class IdentityWatch {
     await withConnection(node.address, { application: 'pgquorum collections' }, async (client) => {
       await reconcileNode(client, topology, { peers: others, logger });
       await dropPurged({ client, peers, logger, signal });
-      // The resync brings only the request records of this node's peers, but each must be on a majority of all nodes.
+      // Copy the request records from all these nodes. Each record must be on a majority of all nodes, but the resync
+      // brings only the records of direct peers.
       for (const peer of peers) await copyRecords(peer, client, signal);
     });
   }
 
-  /** The node stores a token before it is sent, because it must never lack a token that a peer remembers. */
+  /** Creates a token and stores it on the node before it is sent: the node must have every token that a peer has. */
   async #drawToken(client: pg.Client): Promise<{ token: string; lsn: string; dot: string }> {
     this.#token = null;
     const token = randomId();
     const { rows } = await client.query<{ lsn: string; dot: string }>({
       name: 'sendToken',
-      // The insert position is the end of a record, and is durable together with the token. The flush position may be
-      // in the middle of a record, and a crash would lose that record.
+      // Use the WAL insert position: it is the end of a WAL record, and becomes durable together with the token. The
+      // flush position may be in the middle of a record, and a crash would lose that record.
       text: `with sent as (insert into pgquorum.token (token, mirrored) values ($1, ${mirroredSql}))
         select (pg_current_wal_insert_lsn() - '0/0'::pg_lsn)::bigint::text as lsn, d.last_value as dot
         from pgquorum.dot d`,
@@ -502,8 +514,8 @@ class IdentityWatch {
         });
         sent += remembered.rowCount ?? 0;
       } catch (cause) {
-        // A peer that cannot write, such as a standby, gets a token later. It must not prevent the others from getting
-        // theirs. Its session is replaced, because that may stay read-only.
+        // A peer that cannot write, such as a standby, gets a token later. The other peers must still get this token.
+        // Close the session to the peer, because the session may stay read-only.
         if (!isOutOfService(cause)) throw cause;
         await this.#drop(name);
       }
@@ -629,8 +641,8 @@ async function localOf(
 }
 
 /**
- * Caches the number of the node, so that writes know it without a query. Until then, and after each change of the
- * number, writes query it.
+ * Caches the node number, so that writes know it without a query. While the cache is empty or outdated, each write
+ * queries the number.
  */
 export const noteOwn = (client: pg.Client): Promise<unknown> =>
   client.query(

@@ -3,12 +3,13 @@
  *
  * Invariant: no two writes have the same dot (node number and counter). Counters only grow within one history of a
  * database. A database has lost the end of its history if it was restored from a backup, cloned, or promoted from a
- * standby that was behind. It would draw counters again that other nodes already know from other writes. So it must
- * continue under another number. What a server writes after its start leaves the node only after this check has asked
- * the peers that can be reached.
+ * standby that was behind. Such a database would reuse counters that other nodes already know from other writes. So it
+ * must continue under another node number. What a server writes after its start leaves the node only after this check
+ * has asked the peers that can be reached.
  *
  * Signs of another history:
- * - a peer remembers a token that the database lacks;
+ * - a peer remembers a token that the database lacks (a token is a random value that the node stores, and then sends to
+ *   its peers);
  * - peers have read more of its WAL than there was at the first unconfirmed write;
  * - the timeline has changed;
  * - a peer knows its number as retired.
@@ -19,7 +20,7 @@
 
 export interface LocalIdentity {
   readonly number: number;
-  /** The database was confirmed as the remembered one since the last start of the server. */
+  /** True if, since the last start of the server, the peers have confirmed that this is the database they know. */
   readonly confirmed: boolean;
   readonly timeline: string;
   readonly timelineNow: string;
@@ -47,17 +48,20 @@ export interface Memory {
   /** How far the peer has read the WAL of the node. */
   readonly readLsn: bigint | null;
   readonly retired: boolean;
-  /** Whether the peer gets the node's tokens now. What any other node remembers may be older than a backup. */
+  /**
+   * Whether the peer currently gets the node's tokens. The token of any other peer may be older than a backup, and
+   * would then not reveal a restore.
+   */
   readonly isGuardian: boolean;
 }
 
 export type Verdict =
   | { readonly kind: 'same' }
-  /** No guardian that has a token can be asked. */
+  /** The check cannot decide, because no guardian (a peer that gets the node's tokens) with a token answers. */
   | { readonly kind: 'unknown' }
   /** Another database has recently reported to the peers that it is this node. */
   | { readonly kind: 'other-alive'; readonly reason: string }
-  /** `isComplete`: the database has all that its peers know of it. */
+  /** The database has another history. `isComplete`: it has lost no write that its peers know of. */
   | { readonly kind: 'changed'; readonly reason: string; readonly isComplete?: true };
 
 export function judge(
@@ -79,8 +83,9 @@ export function judge(
     const reason = lacking(local, memory);
     if (reason !== null) return { kind: 'changed', reason };
   }
-  // A token that this database has deleted proves nothing: a node that has become a guardian again may have kept it. If
-  // all guardians answer and none has a newer token, no newer token was ever sent to them.
+  // An unconfirmed database needs one guardian whose token it still has. A token that it has deleted proves nothing: a
+  // node may have kept it from an earlier time as a guardian. It is also enough if all guardians answer: none of them
+  // has a newer token, so no newer token was ever sent to them.
   const guardians = memories.filter(({ isGuardian }) => isGuardian);
   const canTell = guardians.some(
     ({ remembered }) => local.confirmed || (remembered !== null && local.tokens.has(remembered.token)),
@@ -119,7 +124,7 @@ function lacking(local: LocalIdentity, { peer, remembered, readLsn, retired }: M
     : null;
 }
 
-/** The values of `identity` that mean only "not confirmed yet", and not that the database is another one. */
+/** The texts of an identity problem that mean only "not confirmed yet", and not that the database is another one. */
 export const unconfirmed = {
   restarted:
     'its server was restarted, and the other nodes have not yet confirmed that it still has the same database',

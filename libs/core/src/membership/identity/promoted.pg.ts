@@ -6,7 +6,8 @@
  *   with two it is unknown which one a commit waited for.
  * - On its primary, the readers of failover slots waited for a standby, and no peer has read beyond the point at which
  *   the timeline forked. So every position of a peer means the same in the new history.
- * - It has no unconfirmed writes under the old number, which would have to get new dots (version ids).
+ * - The standby has no writes under the old node number from a server start that the peers never confirmed. Such writes
+ *   would have to get new dots (version ids).
  * - All peers answer.
  *
  * The slots are not checked here. A reader that finds its slot missing, or too far ahead, begins a resync as always.
@@ -19,7 +20,10 @@ import { withConnection } from '../../postgres/connect.pg.ts';
 import { standbysSql } from '../../postgres/expressions.ts';
 import { hasReachedSql, reachedSql } from '../../replication/apply/reached.ts';
 
-/** SQL: the value of pgquorum.token.mirrored. Before Postgres 17, synchronized_standby_slots does not exist. */
+/**
+ * SQL: whether commits and the readers of failover slots wait for the server's only standby. The result is stored in
+ * pgquorum.token.mirrored. Before Postgres 17, synchronized_standby_slots does not exist.
+ */
 export const mirroredSql = `current_setting('synchronous_standby_names') <> ''
   and coalesce(current_setting('synchronized_standby_slots', true), '') <> ''
   and (${standbysSql} ->> 'count')::integer <= 1`;
@@ -54,7 +58,8 @@ interface PeerPositions {
 
 /**
  * Returns why a resync is needed. Otherwise returns null, and the peers have adopted the spare number without a resync.
- * If the node then fails to take that number, it finds its old one retired, and is resynced like a restored node.
+ * If the node then fails to switch to the spare number, it finds its old number retired, and is resynced like a
+ * restored node.
  */
 export async function continueAfterPromotion(promoted: Promoted): Promise<string | null> {
   const { client, own } = promoted;
@@ -79,7 +84,7 @@ export async function continueAfterPromotion(promoted: Promoted): Promise<string
   return null;
 }
 
-/** Returns the position at which the server has left the timeline that the node knows. */
+/** Returns the LSN at which the current timeline forked from the one stored in pgquorum.node, or null if it did not. */
 async function forkOf({ address, own }: Promoted): Promise<bigint | null> {
   const [before, now] = [parseInt(own.timeline, 16), parseInt(own.timeline_now, 16)];
   if (now < before) return null;
@@ -91,7 +96,10 @@ async function forkOf({ address, own }: Promoted): Promise<bigint | null> {
   return lsn === undefined ? null : lsnFromText(lsn);
 }
 
-/** Lets the node count for reads again, once it has applied all that its peers had written until the failover. */
+/**
+ * Clears pgquorum.source.awaited, so that the node counts for reads again, once it has applied all that its peers had
+ * written until the failover.
+ */
 export async function forgetAwaited(client: pg.Client): Promise<void> {
   await client.query(`update pgquorum.source s set awaited = null where ${hasReachedSql('s', 's.awaited')}`);
 }

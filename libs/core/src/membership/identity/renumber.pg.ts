@@ -1,20 +1,22 @@
 /**
- * Gives a node another number, because its history is not the one that the other nodes remember.
+ * Gives a node a new node number, because its database has another history than the other nodes remember, for example
+ * after a restore.
  *
  * Invariants and their reasons:
- * - Only one history uses a number. The spare number was never used for writes. A number that any node has seen in use
- *   is not taken. If there is no unused spare number, the cluster decides on a new one.
- * - Edges wait for the confirmation of the server. So its unconfirmed writes under the old number have not left the
- *   node, and can get dots of the new number. Before that, this waits for transactions that drew the old number. All
- *   other writes keep their dots, because other nodes have them: writes of a confirmed server, and writes that reached
- *   a standby before its promotion. The counters show which writes are unconfirmed.
+ * - Only one history uses a node number. The node takes its spare number, which was never used for writes. A number
+ *   that any node has seen in use is not taken. If there is no unused spare number, the cluster decides on a new one.
+ * - After a server start, edges read nothing until the peers have confirmed the database. So the unconfirmed writes,
+ *   made since that start, have not left the node, and can get dots of the new number. The renumbering first waits for
+ *   open transactions that use the old number. All other writes keep their dots, because other nodes have them: writes
+ *   of a confirmed server, and writes that reached a standby before its promotion. The counters show which writes are
+ *   unconfirmed.
  * - The clocks of the unconfirmed writes also contain the old number. These entries are removed, because it is no
  *   longer known which writes they refer to. Then a version that such a write replaced becomes a conflict record and is
  *   not lost.
  * - All edges into the node begin with a resync, so that the node gets back from the others what it has lost. Only a
  *   promoted standby that has lost nothing needs none (promoted.pg.ts).
  *
- * Each step may be repeated. `former` is set until all steps are done.
+ * Each step may be repeated. pgquorum.node.former holds the old number until all steps are done.
  */
 import type pg from 'pg';
 import { beginResyncWithin, confirmedSql } from '../../changelog/door.pg.ts';
@@ -35,9 +37,9 @@ export interface RenumberingOptions {
   /** All numbers of this node that its peers know. */
   readonly former: readonly number[];
   readonly reason: string;
-  /** The database has lost no commit that another node has. */
+  /** True if the database has lost no commit that another node has. */
   readonly isComplete?: boolean;
-  /** The positions in all change logs stay valid, so no resync follows. */
+  /** True if the positions in all change logs stay valid, so no resync follows. */
   readonly continues?: boolean;
 }
 
@@ -76,8 +78,8 @@ export async function startRenumbering(
       'insert into pgquorum.heartbeat (number, at) values ($1, clock_timestamp()) on conflict do nothing',
       [number],
     );
-    // Mark the numbers that the peers know as retired numbers of this node. The writes that it has lost come back under
-    // them, and must count as its own.
+    // Store all numbers under which the peers know this node as its retired numbers. The resync brings back its lost
+    // writes under these numbers, and they must count as the node's own writes.
     await client.query(
       `insert into pgquorum.member (number, name, zone, spare, retired) select distinct u.number, $2, $3, false, true
         from unnest($1::smallint[]) u(number)
@@ -105,7 +107,8 @@ export async function finishRenumbering(
   adoptFromPeers: () => Promise<void>,
 ): Promise<void> {
   // Older snapshots still show the former number, and `waitForRunningTransactions` does not wait for transactions that
-  // have not written yet. So fill the cache first: writes read the new number from there.
+  // have not written yet. So fill the cache first: writes read the new node number from the cache, whatever their
+  // snapshot is.
   await client.query('select pgquorum.fill_number_cache()');
   await waitForTransactions(client, signal);
   const { continues } = (await client.query<{ continues: boolean }>('select continues from pgquorum.node'))

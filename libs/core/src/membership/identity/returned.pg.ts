@@ -3,7 +3,8 @@
  * removed. From then on, the node accepts no writes of users, because nobody would replicate them. Processes that reach
  * only this node learn that it is not a member. A node that left normally has no schema any more, and is not touched.
  *
- * This checks the address in the settings, and the address that the members used when the node was declared lost.
+ * Two addresses of the node are polled: the one in the settings, and the one that the members used when the node was
+ * declared lost.
  *
  * A new node may have the name and the address of one that has left, and this process may not have heard of it yet. So
  * a removed node is recognized by the number in its database. For a lost node the name is enough, because that name is
@@ -68,9 +69,9 @@ const lostPlaces = ({ nodes }: NodeTopology, members: readonly Place[]): Place[]
   );
 
 /**
- * Closes a removed node that has come back. The first statement stops all replication from the node. Closing it to
- * writes may have to wait for a long transaction. The reason is stored in the transaction that closes the node, so once
- * the reason is visible, no write is accepted. May be repeated.
+ * Closes a removed node that has come back. The first statement stops all replication from the node. Closing the node
+ * to writes may have to wait for a long transaction. The reason is stored in the transaction that closes the node, so
+ * once the reason is visible, no write is accepted. May be repeated.
  */
 export async function closeReturned(client: pg.Client, name: string): Promise<void> {
   await client.query('update pgquorum.node set started = null where started is not null');

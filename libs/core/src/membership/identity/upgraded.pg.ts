@@ -1,10 +1,10 @@
 /**
  * Opens a node again that was prepared for pg_upgrade (membership/pg-upgrade/prepare.pg.ts). The identity check calls
- * this when it finds another server, or the preparation was cancelled.
+ * this when it finds the upgraded server, or when the preparation was cancelled.
  *
  * pg_upgrade keeps rows, sequences, transaction ids and the oids of tables, and the WAL continues at a later position.
- * It changes the timeline and all other oids. So this creates the slots again, and moves each reader from the position
- * at which its old slot was drained to the beginning of the new one.
+ * But pg_upgrade changes the timeline and all other oids. So this file creates the slots again, and moves each reader
+ * from the position at which its old slot was drained to the beginning of the new one.
  *
  * Invariant: a reader is moved only if nothing was written between these positions. The node refuses writes, and its
  * unchanged counters prove that none happened. A reader that is not moved finds its slot missing, and begins a resync.
@@ -60,7 +60,10 @@ interface Prepared {
   readonly writes: string;
 }
 
-/** Opens the node, and confirms the start of its server. So call this only for the database that the peers remember. */
+/**
+ * Opens the node to writes, and marks its identity as confirmed. So call this only after the identity check has found
+ * that this is the database that the peers remember.
+ */
 export async function reopen(options: ReopenOptions): Promise<void> {
   const { node, peers, logger, signal } = options;
   const lock = await NodeLock.take(node.address, 'reopen', signal);
@@ -107,7 +110,7 @@ const notePartitionsSql = `update pgquorum.collection c set partitions = now.par
 
 /**
  * SQL: rewrites the conflict records that have changed since the drain, so that the new slots send them. Closing a
- * conflict draws no counter, so `writesSql` does not show such a change.
+ * conflict does not advance the write counter, so `writesSql` does not show such a change.
  */
 const republishSql = `update pgquorum.conflict c set applied = false
   where not c.applied and age(c.xmin) between 0 and age($1::xid8::xid)`;
@@ -137,8 +140,8 @@ async function moveReader(
     logger.warn({ err: cause }, 'a peer cannot store its new position, and needs a resync');
     return null;
   };
-  // Do not check the position of the Kafka feed, which is stored late. The peers have all changes, so the feed has sent
-  // them.
+  // A peer must have reached the drained position. The Kafka feed (`capture`) is not checked, because it stores its
+  // position late. The peers have all changes, so the feed has sent them.
   const found = await reader
     .query<{ slot: string; log: string }>(
       `select s.slot, s.log from pgquorum.source s join pgquorum.progress p using (origin, log)
@@ -151,7 +154,8 @@ async function moveReader(
   const onWaiting = (problem: string): void => logger.warn(problem);
   const made = await recreateSlot(client, slot, { node: node.address, signal, onWaiting });
   signal.throwIfAborted();
-  // A transaction with an old snapshot may have written while the slot was being created.
+  // Read the write counters again: a transaction with an old snapshot may have written while the slot was being
+  // created.
   const { rows } = await client.query<Prepared>(`select ${writesSql} as writes from pgquorum.node n`);
   // Raise `synced`. An edge may have just found its old position lost, and would begin a resync if `synced` were
   // unchanged.

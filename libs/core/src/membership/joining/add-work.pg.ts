@@ -5,8 +5,8 @@
  * replicator that serves the node copies the data.
  *
  * Each step may be repeated. Until the checkpoint is stored, the registration runs again and finds what already exists.
- * A cancelled job registers no node any more. A node that the job has already registered stays, until an operator
- * removes it.
+ * Once the job is cancelled, it can no longer register the node. A node that the job has already registered stays,
+ * until an operator removes it.
  */
 import type pg from 'pg';
 import type { NodeAddress } from '../../platform/config/settings.ts';

@@ -23,8 +23,8 @@ export interface SchemasOptions {
 }
 
 /**
- * Returns what must be done first, or creates the objects and returns null. Without `mayCreate` it only checks. Returns
- * null too if no schema is attached.
+ * Creates the objects on the joining database and returns null, or returns the problems that prevent this. If
+ * `mayCreate` is false, only returns the problems, which may be none. Returns null too if no schema is attached.
  */
 export async function createAttachedSchemas(
   { joiner, nodes, pgBin, signal }: SchemasOptions,
@@ -38,7 +38,7 @@ export async function createAttachedSchemas(
   ]);
   const collections = await listCollections(await sessions.on(model.name));
   const marked = collections.filter(({ definition }) => definition.attached?.withSchema);
-  // A schema that a migration has created may have no table yet.
+  // Include the schemas whose schema changes are replicated: a migration may have created one that has no table yet.
   const replicates = schemaChangesOf(await readTopology(await sessions.on(model.name)))?.schemas ?? [];
   const schemas = [...new Set([...marked.map(({ table }) => table.schema), ...replicates])];
   if (schemas.length === 0) return null;

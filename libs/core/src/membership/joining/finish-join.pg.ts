@@ -1,14 +1,14 @@
 /**
  * Watches a node that joins, and finishes the join. When the node has copied the data of all its peers, its vector
  * indexes are built, which is much faster than adding row by row to an index. When the node also has what was written
- * in the meantime, it becomes a node like the others. After a kill, this continues with what is missing. If there are
- * several processes, only one builds.
+ * in the meantime, it becomes a node like the others. If the process is killed, the next one does the remaining steps.
+ * Of several processes, only one builds the indexes.
  *
  * The indexes are built concurrently, although that takes longer. A plain build locks the table, so the node could not
  * apply changes for all that time, and the other nodes would have to keep them.
  *
- * The purge horizons are copied last. Below a horizon, an absent key counts as purged. That would be wrong while the
- * node is still copying its data.
+ * The purge horizons are copied last. Below a horizon, an absent key counts as purged. That conclusion would be wrong
+ * while the node is still copying its data.
  */
 import type pg from 'pg';
 import { copyRecords } from '../../changelog/door.pg.ts';
@@ -116,7 +116,7 @@ async function finishAlone(
       }
     await makeAdditions({ others, logger }, client);
     await awaitVectorIndexes(client, signal);
-    // If another node is down, this node gets the rest of its changes when it is back, as all others do.
+    // Skip a node that is down. The joining node gets its remaining changes when it is back, as all other nodes do.
     await Promise.all(
       others.map((other) =>
         takeRest(other, node, signal).catch((cause: unknown) => {
@@ -173,8 +173,8 @@ async function awaitVectorIndexes(client: pg.Client, signal: AbortSignal): Promi
  */
 async function endJoining(client: pg.Client, name: string): Promise<pg.QueryResult<{ number: number }>> {
   return transaction(client, async () => {
-    // Lock the row first. A transaction that starts a new copy (retire.pg.ts) also locks it, so the next statement sees
-    // the new copy.
+    // Lock the row first. A transaction that makes this node copy its data again (retire.pg.ts) locks it too. So the
+    // next statement sees that new copy, and does not end the join.
     await client.query('select from pgquorum.node for update');
     const done = await client.query<{ number: number }>(
       `update pgquorum.node n set joining_since = null where n.joining_since is not null and not ${copyingSql}
@@ -238,8 +238,9 @@ async function vectorIndexes(
 }
 
 /**
- * Creates what users have added on other nodes to the tables of pgquorum, and the vector indexes of attached tables. If
- * something cannot be created here, this is logged, and the join continues.
+ * Creates on the joining node the objects, such as indexes, that users have added to pgquorum's tables on other nodes.
+ * Also creates the vector indexes of attached tables. If an object cannot be created, the error is logged, and the join
+ * continues.
  */
 async function makeAdditions(
   { others, logger }: Pick<FinishJoinOptions, 'others' | 'logger'>,

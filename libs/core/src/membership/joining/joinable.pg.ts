@@ -30,7 +30,10 @@ import { countNodesEver, createAttachedSchemas, type SchemasOptions } from './at
 export interface JoinableOptions extends SchemasOptions {
   readonly needs: PreflightNeeds;
   readonly allow: { readonly sequences: boolean };
-  /** An earlier attempt has registered the node. Any process may be creating its tables now, so skip the trial. */
+  /**
+   * True if an earlier attempt has registered the node. Any process may be creating its tables now, so they are not
+   * created on trial (`trialProblems`).
+   */
   readonly isRegistered?: boolean;
 }
 
@@ -121,8 +124,8 @@ function trialProblems(
 }
 
 /**
- * Returns a problem if the database belongs to another node. If a registration was interrupted, it already belongs to
- * the joining node, which is no problem.
+ * Returns a problem if the database belongs to another node. It may belong to the joining node itself, after an
+ * interrupted registration.
  */
 async function otherNode(client: pg.Client, { joiner, needs }: JoinableOptions): Promise<string | null> {
   const known = await client.query<{ known: boolean }>(
@@ -153,7 +156,7 @@ const inspectAll = ({ name, client }: Place, collections: readonly CollectionRow
     awaitAll(collections.map(({ table }) => inspectTable(client, name, tableNameOf(table)))),
   );
 
-/** The last of `inspected` is the joining node, and `client` is a session there. */
+/** Checks one table on the joining node. That node is the last of `inspected`, and `client` is connected to it. */
 async function tableProblems(
   { table, definition }: CollectionRow,
   inspected: readonly NodeTable[],

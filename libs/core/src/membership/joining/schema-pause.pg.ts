@@ -1,7 +1,8 @@
 /**
- * A joining node gets the schema of one moment, and takes over the history of schema changes a little later. So no
- * schema change may run while it joins. pgquorum.check_statement refuses schema changes while the topology has a
- * joining node. Until the node is registered, the advisory lock that this file takes has the same effect.
+ * Pauses schema changes during a join. A joining node gets a copy of the schema first, and the history of schema
+ * changes a little later. So no schema change may run while it joins. pgquorum.check_statement refuses schema changes
+ * while the topology has a joining node. Until the node is registered, the advisory lock that this file takes has the
+ * same effect.
  */
 import type pg from 'pg';
 import { newestTopology, readTopology } from '../../cluster/control/door.pg.ts';
@@ -22,7 +23,10 @@ export interface SchemaPauseOptions {
 const connection = { application: 'pgquorum joining', answerWithinMs: 30_000 };
 const polling = { everyMs: 200, withinMs: 300_000 };
 
-/** `register` checks the database and makes it a node. It begins when all nodes have the last schema change. */
+/**
+ * Blocks schema changes, waits until all nodes have run the last one, and then calls `register`, which checks the
+ * database and makes it a node.
+ */
 export async function withoutSchemaChanges<T>(
   { joiner, nodes, signal }: SchemaPauseOptions,
   register: () => Promise<T>,

@@ -18,7 +18,7 @@ export async function leaveTables(client: pg.Client, cluster: string, node: stri
   await dropSlots(client, `^${slotPrefix(cluster)}`);
 }
 
-/** `before` runs first, in the same transaction. */
+/** Drops the publications and the schema pgquorum. `before` runs first, in the same transaction. */
 export async function dropOwnSchema(
   client: pg.Client,
   node: string,

@@ -8,8 +8,8 @@ import type { ClusterNode } from '../../postgres/cluster-node.ts';
 const reachWithinMs = 5000;
 
 /**
- * What answers at the address of a node: nothing, the node itself, or something else. In the last case `sign` names the
- * answer, and an operator may declare the node lost in spite of it.
+ * What answers at the address of a node: nothing, the node itself, or something else. In the last case `sign` is an
+ * SQLSTATE or `other_database`, and an operator may still declare the node lost.
  */
 type Answer =
   | { readonly kind: 'silence' }
@@ -54,8 +54,8 @@ async function answerOf({ name, address }: Pick<ClusterNode, 'name' | 'address'>
 
 /**
  * Refuses to declare a node lost while something answers at its address. Such an answer may mean that the node is gone
- * (its database was dropped), or that it is alive (all its connections are in use). An operator decides by naming the
- * sign in `despite`.
+ * (its database was dropped), or that it is alive (all its connections are in use). To declare the node lost anyway, an
+ * operator passes the `sign` of the answer as `despite`.
  */
 export async function refuseAnswering(
   node: Pick<ClusterNode, 'name' | 'address'>,

@@ -2,32 +2,32 @@
  * The job `remove-replica` removes a node. Either the node leaves and hands over its data, or an operator has declared
  * it lost. Each step may be repeated. The checkpoint contains the next step.
  *
- * A node leaves. Invariant: its numbers are retired only when every other node has applied everything that was ever
- * written there, and the replicas of each shard have all that the node had of it. The steps are:
+ * A node leaves. Invariant: its node numbers are retired only when every other node has applied everything that was
+ * ever written there, and the replicas of each shard have all that the node had of it. The steps are:
  * - Its shards move to other nodes.
  * - Its removal is decided. Gateways stop using it, and it gives up its vote.
  * - It hands over the leases of its shards, when the transactions on them have ended (shards/writers).
  * - The others apply its log while it still accepts writes.
  * - It is closed to writes, and every other node applies its log to the end.
- * - What it still has of shards that other nodes hold is deleted there. A key is deleted only when all replicas have
- *   it.
+ * - Its remaining rows of shards that other nodes hold are deleted from it. A key is deleted only when all replicas
+ *   have it.
  * - Everything is compared, and differences are repaired.
  *
  * A node is lost. Changes that only some nodes had received from it will never be sent again. So the others compare
  * their data and merge whole states in both directions, as soon as no changes of the lost node are parked any more.
- * They first redo its parts of committed transactions, and with Kafka they read its topic to the end. The edges of
- * the lost node end before the comparison, so that it cannot come back halfway. Other nodes get copies of the shards
- * that it held.
+ * They first redo its parts of committed transactions, and with Kafka they read its topic to the end. The edges of the
+ * lost node are closed before the comparison, so that the node cannot send changes during it. Other nodes get copies of
+ * the shards that it held.
  *
  * A node that joins or leaves may wait for the lost node. So a lost node is removed even while another node joins or
  * leaves. Invariant: the members that count for a majority change by one node at a time, and the lost node goes first
  * (model/consistency.ts). A leaving node keeps its numbers while another node is marked as lost. A joining node cannot
- * finish joining during that time. It copies again from all remaining nodes, because no single node may have all the
- * surviving writes of the lost node. It does so twice: when the numbers are retired, and after the remaining nodes have
- * compared their data.
+ * finish joining during that time. The joining node copies again from all remaining nodes, because no single node may
+ * have all the surviving writes of the lost node. It does so twice: when the numbers are retired, and after the
+ * remaining nodes have compared their data.
  *
- * Until the numbers are retired, a cancelled job undoes what it did. After that, the job cannot be cancelled. If
- * there are several jobs for one node, the last one that marked the node continues, and the others end.
+ * Until the numbers are retired, a cancelled job undoes what it did. After that, the job cannot be cancelled. If there
+ * are several jobs for one node, the last job that marked the node for removal continues, and the others end.
  *
  * In both cases the numbers are then retired on all nodes. After that, the slots and rows that concern the node are
  * deleted, and on a node that left also the schema. The address of the node stays in the topology until the end. The
@@ -148,7 +148,8 @@ class Removal implements AsyncDisposable {
   readonly #given: RemoveArguments;
   readonly #nodes: readonly ClusterNode[];
   /**
-   * Moves the shards off a node that leaves. Keeps its lease until the removal is decided, so that no shard moves back.
+   * Moves the shards off a node that leaves. Keeps the lease for moving shards until the removal is decided, so that no
+   * shard moves back.
    */
   readonly #mover: Mover;
   #topics: readonly string[] = [];
@@ -205,7 +206,7 @@ class Removal implements AsyncDisposable {
     }
   }
 
-  /** Undefined if the node is not a member any more. */
+  /** The node that is being removed. Undefined if it is not a member any more. */
   get #leaver(): ClusterNode | undefined {
     return this.#nodes.find(({ name }) => name === this.#given.node);
   }
@@ -217,9 +218,9 @@ class Removal implements AsyncDisposable {
   }
 
   /**
-   * Returns the nodes that stay: all others except those that are declared lost too. These are marked as lost, or they
-   * cannot be reached and their removal as lost was requested. Otherwise two lost nodes would wait for each other,
-   * because each must be marked on all nodes that stay.
+   * Returns the nodes that stay: all others except those that are declared lost too. A node counts as lost if it is
+   * marked as lost, or if it cannot be reached and its removal as lost was requested. Without the second case, the
+   * removals of two lost nodes would wait for each other, because each node must be marked on all nodes that stay.
    */
   async #survivors(): Promise<ClusterNode[]> {
     return (await this.#staying()).map(({ node }) => node);
@@ -246,8 +247,8 @@ class Removal implements AsyncDisposable {
   }
 
   /**
-   * Moves the shards away while the node is still a full member. If only this node holds a shard, it must accept writes
-   * during the move.
+   * Moves the shards away while the node is still a full member. The node may be the only holder of a shard, and must
+   * then accept writes during the move.
    */
   async #moveShards(): Promise<void> {
     this.#known(); // throws if it is not a member

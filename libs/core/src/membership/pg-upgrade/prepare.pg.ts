@@ -1,10 +1,11 @@
 /**
  * Prepares a node for pg_upgrade. That program drops logical slots up to Postgres 16, and from 17 on it refuses those
- * with unread WAL. A heartbeat always leaves some. So the node goes through the upgrade without slots:
+ * with unread WAL. Heartbeats always leave some unread WAL. So the node goes through the upgrade without slots:
  *
- * 1. It is closed to writes, and counts as read-only.
+ * 1. The node is closed to writes, and counts as read-only.
  * 2. All peers apply what it has written.
- * 3. Its identity is marked as unconfirmed, so that no edge reads from it, and none takes the missing slot for a loss.
+ * 3. Its identity is marked as unconfirmed, so that no edge reads from it, and no edge begins a resync because its slot
+ *    is missing.
  * 4. Its slots are dropped.
  *
  * Its replicator opens it again (membership/identity/upgraded.pg.ts). Each step may be repeated.
@@ -32,7 +33,7 @@ export interface PrepareOptions {
   readonly cluster: string;
   /** The name of the node to prepare. */
   readonly node: string;
-  /** The limit for each wait. */
+  /** The timeout for each step that waits, such as for open transactions or for the peers to catch up. */
   readonly waitMs: number;
   /** Called when a step begins. */
   readonly onStep?: (step: string) => void;
@@ -75,7 +76,7 @@ export async function prepareForPgUpgrade(options: PrepareOptions): Promise<Prep
   return { node: options.node, obstacles: obstacles.rows.map(({ text }) => text) };
 }
 
-/** Returns false if the node was not prepared. Otherwise returns when it accepts writes again. */
+/** Cancels the preparation, and waits until the node accepts writes again. Returns false if it was not prepared. */
 export async function cancelPgUpgrade(options: PrepareOptions): Promise<boolean> {
   await using sessions = new Sessions(await findNodes(options), connection);
   const client = await sessions.on(options.node);
@@ -108,7 +109,10 @@ const readPreparation = async (client: pg.Client): Promise<Preparation | null> =
   (await client.query<{ found: Preparation | null }>('select n.pg_upgrade as found from pgquorum.node n'))
     .rows[0]!.found;
 
-/** Steps 1 to 3 at the top of this file. If one fails, the node is opened again. */
+/**
+ * Closes the node, drains its changes and marks it as unconfirmed (steps 1 to 3 above). If a step fails, the node is
+ * opened again.
+ */
 async function closeAndDrain(
   own: Open,
   peers: readonly Open[],
@@ -116,8 +120,8 @@ async function closeAndDrain(
   options: PrepareOptions,
 ): Promise<void> {
   const { client } = own;
-  // Wait before closing the node, so that writers are not refused while a backlog is applied, if the peers do not read,
-  // or if a transaction never ends.
+  // Wait for open transactions and for the peers while the node still accepts writes. Otherwise writers would be
+  // refused for long if the peers have a backlog or do not read, or if a transaction never ends.
   options.onStep?.('waiting for open transactions, and for the other nodes to catch up');
   await waitForWriters(own, options);
   await reconcilePublication(client);
@@ -163,8 +167,7 @@ async function whileClosed(
       `select ${writesSql} as writes, pg_snapshot_xmin(pg_current_snapshot())::text as xid,
         array(select r.name from pgquorum.repartitioned() r) as repartitioned from pgquorum.node n`,
     );
-    // Wait again: a transaction with an old snapshot does not see that the node is closed, and may have drawn a counter
-    // since.
+    // Wait again: a transaction with an old snapshot does not see that the node is closed, and may have written since.
     await waitForWriters(own, options);
     await inside(rows[0]!);
   } catch (cause) {

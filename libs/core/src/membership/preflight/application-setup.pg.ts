@@ -8,7 +8,7 @@ import { quoteName, quoteText } from '../../postgres/identifier.ts';
 import { hasScriptSql, schemaChangeScript } from '../../schema/changes/script.ts';
 import { stopOnError } from './setup-script.ts';
 
-/** Whether the script has run in the database, for this role. */
+/** Whether the script of `withApplication` has already run in the database, for the application's `role`. */
 export const servesApplication = (node: NodeAddress, role: string): Promise<boolean> =>
   withConnection(node, { application: 'pgquorum init' }, async (client) => {
     const sql = `select where pgquorum_ddl.role_of('as_migration_role') = $1
@@ -18,7 +18,10 @@ export const servesApplication = (node: NodeAddress, role: string): Promise<bool
     );
   });
 
-/** `script` ends in the database of the node. The result has no empty line, so that it is easy to cut out. */
+/**
+ * Appends the SQL for the application's `role` to the psql `script`, which must end connected to the node's database.
+ * The result has no empty line, so that it is easy to cut out of the output.
+ */
 export function withApplication(script: string | null, node: NodeAddress, role: string): string {
   const { PGUSER: ownRole = '', PGDATABASE = '' } = libpqVariables(node);
   return `${script ?? `${stopOnError}\n\\connect ${quoteName(PGDATABASE)}`}

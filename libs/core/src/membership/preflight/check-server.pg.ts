@@ -14,7 +14,8 @@ const connection = { application: 'pgquorum preflight', answerWithinMs: 10_000 }
 
 /** Throws `preflight_failed` with instructions how to fix the problem. */
 export async function checkServer(client: pg.Client, node: NodeAddress): Promise<void> {
-  // Only a missing right counts here. Other failures may be temporary, and the health report shows them for each edge.
+  // Try a replication connection, but fail only if the role lacks the right. Other failures may be temporary, and the
+  // health report shows them for each edge.
   const mayReplicate = (await tryReplication(node, connection))?.lacksRight !== true;
   const { problem, hasExtension } = await readServer(client, { mayReplicate });
   if (problem !== null) throw new PgquorumError('preflight_failed', `node ${node.name}: ${problem}`);

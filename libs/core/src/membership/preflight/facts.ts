@@ -12,7 +12,7 @@ export type Severity =
   | 'advice';
 
 export interface Fix {
-  /** Run them in this order, each one separately. */
+  /** Run the statements in this order, each one separately. */
   readonly statements: readonly string[];
   /**
    * `administrator` is the role that a provider gives out instead of a superuser. `owner` is the owner of the database,
@@ -46,7 +46,7 @@ export interface CollectionFact {
   /** pg_class.relreplident. */
   readonly identity: string;
   readonly owned: boolean;
-  /** The estimate of the server. */
+  /** The number of rows, as the server estimates it (pg_class.reltuples). */
   readonly rows: number;
   /** How often the whole table was read since the last reset of the statistics. */
   readonly scans: number;
@@ -72,7 +72,10 @@ export interface DoubtFact {
 /** The physical standbys that are connected to a server. */
 export interface StandbyFacts {
   readonly count: number;
-  /** How many read a slot, how many of these have hot_standby_feedback, and how many synchronize failover slots. */
+  /**
+   * How many standbys read a slot, how many of these have hot_standby_feedback, and how many synchronize failover
+   * slots.
+   */
   readonly withSlot: number;
   readonly withFeedback: number;
   readonly synchronizing: number;
@@ -98,11 +101,11 @@ export interface ServerFacts {
   readonly role: {
     readonly name: string;
     readonly superuser: boolean;
-    /** The roles that were granted to it, and are superusers or can become one. */
+    /** The roles that were granted to this role, and are superusers or can become one. */
     readonly waysToSuperuser?: readonly string[];
     readonly connectionLimit: number;
   };
-  /** The results of statements that the role has tried. */
+  /** What the role may do. Preflight finds this out by trying statements. */
   readonly may: {
     readonly replicate: boolean;
     readonly createInDatabase: boolean;
@@ -128,7 +131,7 @@ export interface ServerFacts {
     /** One of the HNSW indexes outside the schema pgquorum. */
     readonly hnswIndex?: string | null;
   };
-  /** The schema of the extension, if it is created. */
+  /** The schema of the extension vector. Null if the extension is not created. */
   readonly vectorSchema: string | null;
   /** The slots of the whole server. `ours` belong to this cluster, and count as available to it. */
   readonly slots: { readonly used: number; readonly ours: number };
@@ -140,19 +143,19 @@ export interface ServerFacts {
     /** Whether one of these origins may tag writes in this database. */
     readonly areForeign: boolean;
   };
-  /** Connections that do not belong to pgquorum. */
+  /** The number of open client connections that do not belong to pgquorum. */
   readonly connections: number;
   readonly initialized: {
     readonly cluster: string;
     readonly name: string;
     readonly log: string;
-    /** The number of nodes whose changes it reads. */
+    /** The number of nodes whose changes this node reads. */
     readonly peers: number;
     /** The greatest replication factor. `all` if some collection needs all nodes, and null if there is none yet. */
     readonly factor: number | 'all' | null;
   } | null;
   readonly collections: readonly CollectionFact[];
-  /** Oldest first. */
+  /** The transactions in doubt, oldest first. */
   readonly inDoubt: readonly DoubtFact[];
   /** Rights and locks of other roles. */
   readonly others: OthersFacts;
@@ -228,7 +231,7 @@ export interface OthersFacts {
     readonly table: string;
     readonly right: string;
   }[];
-  /** Every role may create objects in the schema public. */
+  /** True if every role may create objects in the schema public. */
   readonly publicMayCreate: boolean;
   /** Sessions of other roles that hold an advisory lock for which a session of pgquorum waits. */
   readonly lockers: readonly { readonly pid: number; readonly role: string }[];

@@ -115,7 +115,10 @@ async function inspect(node: NodeAddress, needs: PreflightNeeds): Promise<Inspec
   }
 }
 
-/** Whether the login failed for lack of a password. With SCRAM the driver reports that, and otherwise the server. */
+/**
+ * Whether the login failed for lack of a password. With SCRAM, the driver reports the missing password. With other
+ * methods, the server rejects the login.
+ */
 const isPasswordMissing = (node: NodeAddress, failure: unknown): boolean =>
   (failure instanceof Error && failure.message.includes('client password must be')) ||
   (isCondition(sqlStateOf(failure), 'invalid_password') && libpqVariables(node)['PGPASSWORD'] === undefined);
@@ -123,7 +126,10 @@ const isPasswordMissing = (node: NodeAddress, failure: unknown): boolean =>
 const driverError = (cause: unknown): unknown =>
   cause instanceof PgquorumError && cause.cause !== undefined ? cause.cause : cause;
 
-/** For network errors this returns only the code, because their text may contain addresses. */
+/**
+ * The message of a server error. For network errors this returns only the error code, because their text may contain
+ * addresses.
+ */
 const messageOf = (failure: unknown): string =>
   sqlStateOf(failure) === null
     ? `no connection (${(failure as { code?: string }).code ?? 'no answer in time'})`
@@ -224,7 +230,8 @@ const tableOf = ({ schema, table }: CollectionFact): string => quoteTable({ sche
 async function readFacts(client: pg.Client, node: NodeAddress, needs: PreflightNeeds): Promise<ServerFacts> {
   const ours = `pgquorum_${needs.cluster.replaceAll('-', '_')}_`;
   const facts = (await client.query<Catalog>(catalogSql, [ours, inspectedSettings])).rows[0]!;
-  // Ask for a read-write transaction. In a read-only one, the trials would fail before the server checks the rights.
+  // Ask for a read-write transaction. In a read-only one, the statements that test the rights would fail before the
+  // server checks the rights.
   const access = facts.inRecovery ? undefined : 'read write';
   const tried = await transactionWith(client, { access }, async () => ({
     may: await tryRights(client, facts),

@@ -131,7 +131,7 @@ test('warns if the server has a pgvector before 0.8.4, and an HNSW index that it
   expect(said(withVector(null, '0.8.1'))).toEqual(['error n1 pgvector', 'warning n1 pgvector_faults']);
   expect(said(withVector('0.8.1', '0.8.1', null))).toEqual([]);
   expect(said(withVector('0.8.10', '0.8.10'))).toEqual([]);
-  // The faults are in the library, which the server has already replaced.
+  // No warning: the bugs are in pgvector's shared library, and the server already has the newer one.
   expect(said(withVector('0.8.1', '0.8.4'))).toEqual(['advice n1 pgvector']);
 });
 

@@ -68,8 +68,8 @@ export function preflightReport(inspections: readonly Inspection[], needs: Prefl
 }
 
 /**
- * The most peers that a node has. While shards move, it replicates with two replica sets, plus the nodes that are left
- * over when the nodes are divided into sets.
+ * The greatest number of peers that a node can have. While shards move, a node replicates with two replica sets, plus
+ * the nodes that are left over when the nodes are divided into sets.
  */
 export const peersWith = (nodes: number, factor: number | 'all'): number =>
   Math.min(nodes, factor === 'all' ? nodes : 2 * factor + (nodes % factor)) - 1;
@@ -97,7 +97,7 @@ function unreached(inspection: Extract<Inspection, { reached: false }>): Finding
   });
 }
 
-/** Checks for problems on the way between this process and the server. */
+/** Checks the connection to the server: whether a pooler is in between, and whether replication is refused. */
 function between(inspection: Reached): Finding[] {
   const found: Finding[] = [];
   if (inspection.pooler !== 'none')
@@ -200,8 +200,8 @@ function databaseRights({ role, may, database, databaseOwner, publicOwner }: Ser
 
 /**
  * Finds tables with vectors that other roles own. The fix grants the owner's role to pgquorum. If the owner can act as
- * a superuser, that would endanger the whole server. If it is a member of pgquorum's role, the grant would be circular.
- * In these cases the fix changes the owner of the tables instead.
+ * a superuser, that would endanger the whole server. If the owner is a member of pgquorum's role, the grant would be
+ * circular. In these cases the fix changes the owner of the tables instead.
  */
 function foreignTables(inspection: Reached): Finding[] {
   const { role, foreignTables: all } = inspection.facts;
@@ -602,7 +602,7 @@ const isOff = (value: string): boolean => value === 'off';
 const isPositive = (value: string): boolean => Number(value) > 0;
 
 const settingRules: readonly Rule[] = [
-  // This rule comes first, because the statements of all others fail while the setting is on.
+  // This rule comes first, because the fixes of all other rules fail while default_transaction_read_only is on.
   wanted(readOnly, {
     severity: 'error',
     bad: (value) => value === 'on',
@@ -745,7 +745,7 @@ const connections: Rule = (inspection, needs, peers) => {
   return found;
 };
 
-/** Each allowed prepared transaction takes a little shared memory. This is enough for two gateways. */
+/** The advised max_prepared_transactions. It is enough for two gateways, and each unit costs a little shared memory. */
 export const preparedTransactionsAdvised = 64;
 
 const prepared: Rule = (inspection, needs) => {
@@ -829,7 +829,10 @@ const server: Rule = (inspection) => {
   return found;
 };
 
-/** Besides the appliers, these need replication origins too: parked changes, a copy, and deliveries of gateways. */
+/**
+ * The number of replication origins that a node needs besides those of its appliers: for applying parked changes, for
+ * copying rows, and for changes that gateways deliver.
+ */
 const otherOrigins = 2 + briefOriginsMax;
 
 /** The slots, origins and connections that each node needs. A test compares docs/operating/footprint.md with this. */
@@ -842,8 +845,8 @@ export const nodeNeeds = (peers: number, needs: PreflightNeeds) => ({
 });
 
 /**
- * Finds the reasons, other than the role's rights, why a node cannot use replication origins. Without them, it sends
- * the rows that it has applied to its peers again.
+ * Finds the reasons, other than the role's rights, why a node cannot use replication origins. Without replication
+ * origins, the node sends the rows that it has applied to its peers again.
  */
 const origins: Rule = (inspection, needs, peers) => {
   const { version, settings, origins: found } = inspection.facts;

@@ -1,5 +1,5 @@
 /**
- * Managed services. Their customers get no superuser, and cannot run `alter system`. Pure.
+ * Adapts preflight to managed Postgres services. Their customers get no superuser, and cannot run `alter system`. Pure.
  *
  * The provider changes only what preflight says, never what pgquorum does: rights are always tried (rights.pg.ts). A
  * service that gives out a real superuser, such as Crunchy Bridge, is an ordinary server. The facts come from the
@@ -9,7 +9,7 @@ import type { Finding, ProviderId } from './facts.ts';
 
 interface Provider {
   readonly name: string;
-  /** SQL that is true on its servers. */
+  /** An SQL condition that is true on the servers of this provider. */
   readonly sign: string;
   /** The role that the provider gives out instead of a superuser. */
   readonly adminRole: string;
@@ -19,7 +19,7 @@ interface Provider {
   readonly logical: string;
   /** How a role gets the right to replicate, if not by `alter role`. */
   readonly replication?: { readonly role: string } | { readonly advice: string };
-  /** The server writes to a storage service, which keeps commits and whole pages. */
+  /** True if a storage service makes commits and pages durable, so that fsync and full_page_writes may be off. */
   readonly hasOwnStorage?: true;
 }
 
@@ -96,7 +96,7 @@ export function howToSet(id: ProviderId, setting: string, value: string): string
   return `on ${name}, ${setting === 'wal_level' ? logical : `set ${setting} to ${value}`} in ${settings}`;
 }
 
-/** `role` is quoted. Returns a statement, or what to do if there is none. */
+/** Returns the statement that lets the role replicate, or advice if no statement can. `role` is already quoted. */
 export function howToReplicate(
   id: ProviderId | null,
   role: string,

@@ -1,8 +1,8 @@
 /**
- * The script for psql with which an administrator prepares a database for pgquorum. If the role can log in, the script
- * has the fixes of preflight. If it cannot, nothing is known about the server, and the script has everything that a
- * plain server needs. So the administrator is asked once, and restarts the server once. On a managed server the
- * administrator is no superuser. The script then does what that role may do, and names the rest.
+ * The script for psql with which an administrator prepares a database for pgquorum. If pgquorum's role can log in, the
+ * script has the fixes of preflight. If it cannot, nothing is known about the server, and the script has everything
+ * that a plain server needs. So the administrator is asked once, and restarts the server once. On a managed server the
+ * administrator is no superuser. The script then does what that role may do, and says what is left to do.
  */
 import { createHash, createHmac, pbkdf2Sync, randomBytes } from 'node:crypto';
 import type { NodeAddress } from '../../platform/config/settings.ts';
@@ -25,7 +25,8 @@ export interface Setup {
 
 /**
  * The script fixes all errors, and the findings of these checks. The fixes of other warnings take something away from
- * other users of the server, such as a timeout or a privilege. Nobody should run those as a part of a longer script.
+ * other users of the server, such as a timeout or a privilege. Nobody should run such fixes as a part of a longer
+ * script.
  */
 const alsoFixed = new Set([
   'max_slot_wal_keep_size',
@@ -50,12 +51,12 @@ const refusedLogins = [
 
 export const stopOnError = '\\set ON_ERROR_STOP on';
 
-/** Warns if the statement is not permitted, so that the script goes on. */
+/** Wraps a statement so that a missing privilege causes only a warning, and the script goes on. */
 const ifPermitted = (statement: string): string =>
   `do ${quoteText(`begin ${statement};
     exception when insufficient_privilege then raise warning using message = sqlerrm; end`)}`;
 
-/** `findings` are those of this node. */
+/** Makes the setup script for one node. `findings` must contain only the findings of that node. */
 export function setupOf(node: NodeAddress, inspection: Inspection, findings: readonly Finding[]): Setup {
   if (!inspection.reached)
     return refusedLogins.some((name) => isCondition(inspection.sqlstate, name))
@@ -68,7 +69,7 @@ export function setupOf(node: NodeAddress, inspection: Inspection, findings: rea
   const restarts = fixable.some(({ fix, severity }) => fix!.restart && severity !== 'advice');
   const fixed = fixable.filter(({ fix }) => restarts || !fix!.restart);
   const lines = fixed.flatMap(({ check, severity, seen, why, fix }) => [
-    // Names in the database may have line breaks, which would end the comment.
+    // Names in the database may have line breaks, which would end the SQL comment, so replace them.
     `-- ${severity === 'error' ? 'Needed' : 'Recommended'}, because ${seen}: ${why}.`.replaceAll(
       /[\r\n]/g,
       ' ',
@@ -145,7 +146,10 @@ grant usage, create on schema public to ${role};
 \\endif`;
 }
 
-/** The form in which Postgres stores a password (RFC 5802). So the script, and the server's log, do not contain it. */
+/**
+ * Hashes a password as Postgres stores it (RFC 5802), so that neither the script nor the server's log contains the
+ * plain password.
+ */
 function scramSecret(password: string): string {
   const [salt, rounds] = [randomBytes(16), 4096];
   const salted = pbkdf2Sync(password.normalize('NFKC'), salt, rounds, 32, 'sha256');

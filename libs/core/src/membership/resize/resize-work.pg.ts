@@ -1,6 +1,7 @@
 /**
  * The job `resize` adds or removes several nodes. They join and leave one after the other, because majorities may
- * change by only one node at a time. But the replica sets change once, so each shard goes straight to where it stays.
+ * change by only one node at a time. But the replica sets change only once, so each shard moves directly to its final
+ * nodes.
  *
  * Each step is the work of another kind of job. A cancelled job rolls back the step that runs. Nodes that have joined
  * stay, and so do shards that have moved.

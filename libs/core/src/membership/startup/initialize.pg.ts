@@ -1,6 +1,6 @@
 /**
  * Sets up databases as nodes: gives each its identity and its topology, and creates the slots from which its peers
- * read. The first nodes initialize the cluster. Later ones are added by a decision of the cluster. This needs all
+ * read. The first nodes initialize the cluster. Later ones are added by a decision of the cluster. The setup needs all
  * nodes. Any number of processes may run it at once, and it finishes what a killed process began.
  *
  * Invariant: the initial nodes have the slots of their first edges before a collection can exist. Later edges follow
@@ -72,9 +72,9 @@ import { until } from '../../platform/loops.ts';
 
 export interface InitOptions extends SurveyOptions {
   readonly signal?: AbortSignal;
-  /** Options for the node that `adding` names. */
+  /** Options for the node that is being added (`SurveyOptions.adding`). */
   readonly added?: AddedBy & {
-    /** Names the attempt, so that it can be cancelled (`cancel-join`). */
+    /** Identifies this attempt to add the node, so that it can be cancelled (`cancel-join`). */
     readonly attempt?: string;
     readonly withoutShards?: WithoutShards | undefined;
     /** Called just before the node is registered. It throws if the node is no longer wanted. */
@@ -87,7 +87,7 @@ export interface InitOptions extends SurveyOptions {
 /** How often the nodes of the cluster may change during an attempt before initialization gives up. */
 const listsMax = 10;
 
-/** Returns all nodes of the cluster. Throws if one of them cannot take part. */
+/** Sets up all nodes of the cluster, and returns them. Throws if one of them cannot take part. */
 export async function initCluster(options: InitOptions): Promise<ClusterNode[]> {
   const nodes = await until(async () => setUp(options, await survey(options)), {
     everyMs: 0,
@@ -99,8 +99,8 @@ export async function initCluster(options: InitOptions): Promise<ClusterNode[]> 
 
 const answerWithinMs = 10_000;
 /**
- * Turns on TCP keepalives. Without them, the server would keep the lock for hours after the machine of the process has
- * died.
+ * Turns on TCP keepalives. Without them, the server would keep the membership lock for hours after the machine of the
+ * process has died.
  */
 const keepAlive = (node: NodeAddress) => ({
   text: keepAliveSql,
@@ -130,7 +130,7 @@ export async function withMembershipLocks<T>(
 
 /**
  * Decides a command that removes a voter. If the remaining nodes all answer and yet cannot decide, even under the
- * locks, the majority is lost. They then begin a new Raft group.
+ * membership locks, the majority is lost. They then begin a new Raft group.
  */
 export async function decideOrRegroup(
   remaining: readonly NodeAddress[],
@@ -167,7 +167,7 @@ function requireCommits(node: NodeAddress): Promise<void> {
 const sameNames = (a: readonly NodeAddress[], b: readonly NodeAddress[]): boolean =>
   a.length === b.length && a.every(({ name }) => b.some((other) => other.name === name));
 
-/** Returns null if the nodes of the cluster have changed since the survey. */
+/** Sets up the nodes that the survey has found. Returns null if the cluster's nodes have changed since the survey. */
 export async function setUp(options: InitOptions, surveyed: Survey): Promise<ClusterNode[] | null> {
   for (const { problem } of surveyed.entries) if (problem !== null) throw problem;
   const addresses = surveyed.entries.map(({ address }) => address);
@@ -236,7 +236,10 @@ async function initFirstNodes(options: InitOptions, places: readonly Place[]): P
   });
 }
 
-/** Adds the listed nodes that are new. If one of them has to wait, the others are set up before this throws. */
+/**
+ * Adds the listed nodes that are new. If a new node cannot be registered now, the registered nodes are still set up
+ * before this throws.
+ */
 async function admit(
   options: InitOptions,
   listed: readonly Place[],
@@ -254,7 +257,7 @@ async function admit(
       const { member } = nodeNamed(topology, name)!;
       await beginTopology(client, topology, { cluster: options.cluster, name, member });
     }
-    // A node may have changed its number, and could not report that to the cluster yet.
+    // Store each node's current node number on all other nodes. The topology may not have a changed number yet.
     for (const { client, name } of places)
       for (const { identity } of places)
         if (identity !== null && identity.name !== name) await adoptNumber(client, identity);
@@ -284,8 +287,8 @@ async function register(
   const members = places.filter(({ isSetUp }) => isSetUp);
   // Update the topology first: a node may have finished joining a moment ago.
   for (const { client } of members) await proposeOwnState(store, client, topology);
-  // Take the lock that joining needs before the new node is registered. Otherwise the node could be registered and then
-  // be unable to join, and every process that starts would wait for it.
+  // Before the new node is registered, take the lock on the collections, which joining needs. Otherwise the node could
+  // be registered and then be unable to join, and every process that starts would wait for it.
   const like = members.find(({ identity }) => !identity!.joining)?.client;
   if (like !== undefined)
     await lockBriefly(like, () => like.query(`select pg_advisory_lock(${locks.collections})`));
@@ -313,7 +316,7 @@ async function register(
   return { topology, refusal: null };
 }
 
-/** Gives the database its number if it has none, and stores the other nodes there. */
+/** Gives the database its node number if it has none, and stores the list of members in it. */
 async function writeIdentity(
   { client, name, address, identity }: Place,
   { cluster, log }: InitOptions,
@@ -358,9 +361,9 @@ async function makeEdges(
 }
 
 /**
- * Creates the sources of the node at index `at`. With the WAL as change log, the node has one slot on every peer. With
- * Kafka, it has one slot on itself, which feeds its topic. An origin that has collections may have rows already, so
- * its edge is left to the replicator, which finds out what must be copied.
+ * Creates the sources (incoming edges) of the node `numbered[at]`. With the WAL as change log, the node has one slot on
+ * every peer. With Kafka, it has one slot on itself, which feeds its topic. An origin that has collections may have
+ * rows already, so its edge is left to the replicator, which finds out what must be copied.
  */
 async function makeSources(
   clients: readonly pg.Client[],
@@ -420,7 +423,7 @@ interface SourceOptions {
   readonly wait: SlotWait;
 }
 
-/** Gives a source that is `creating` its slot and its first position. */
+/** For a source in state `creating`: creates its slot, and stores its first position. */
 async function makeSource(options: SourceOptions): Promise<void> {
   const { target, origin, number, log, slot } = options;
   failpoint('source-announced');

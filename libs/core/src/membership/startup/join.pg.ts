@@ -4,7 +4,8 @@
  *
  * The steps run in this order. Each can be repeated, so after a kill at any point the next start of any process
  * finishes them.
- * 1. The peers get their slots on the node (initialize.pg.ts). In a cluster with replica sets it may have no peer yet.
+ * 1. The peers get their slots on the node (initialize.pg.ts). In a cluster with replica sets, the node may have no
+ *    peer yet.
  * 2. The collections are created as they are on the other nodes, with the columns that users have added, but without
  *    indexes. All this is one transaction.
  * 3. Each edge into the node begins like an edge that has missed everything. It notes a position on the origin, reads
@@ -34,15 +35,15 @@ export interface JoinOptions {
 
 export async function joinNode({ like, ...options }: JoinOptions): Promise<void> {
   const { client, joiner } = options;
-  // Steps 2 and 3 are one transaction. If it has committed, nothing is left to do: every later change of the
-  // collections includes this node.
+  // Creating the collections and beginning the edges is one transaction. If an earlier run has committed it, nothing is
+  // left to do: every later change of the collections includes this node.
   if (await takesCollections(client)) return;
   if (like === undefined)
     throw new PgquorumError(
       'node_misfit',
       `node ${joiner.name} joins an existing cluster, but PGQUORUM_NODES lists no other node of it: list all nodes`,
     );
-  // The transaction on the other node only holds a lock.
+  // The transaction on the existing node (`like`) only holds a lock, so it is rolled back.
   await dryRun(like, () =>
     transaction(client, async () => {
       // The tables of the other node must stay as they are while they are copied.

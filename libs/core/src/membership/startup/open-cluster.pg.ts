@@ -1,6 +1,6 @@
 /**
  * Opens the cluster for a process. Setting up nodes needs all of them. But a process must be able to start while a node
- * is down, and any node that it reaches has the topology with all others.
+ * is down, and any node that it reaches has the topology, which lists all other nodes.
  *
  * A problem at one listed address affects only that address:
  * - A member counts as down, with the reason, if its database is gone, new, or belongs to another node. Each connection
@@ -29,7 +29,7 @@ export interface OpenedCluster {
   readonly removed: readonly NodeAddress[];
 }
 
-/** How long to retry if a node answers when it is asked, but is lost when the work begins. */
+/** How long to retry if a node answers the survey, but cannot be reached during the setup that follows. */
 const flappingMaxMs = 30_000;
 const flappingPauseMs = 100;
 
@@ -90,7 +90,7 @@ function openWithout(found: Survey, failure: unknown, options: InitOptions): Ope
   return { topology, nodes, unreachable, waiting, removed: removedOf(found, options) };
 }
 
-/** Initializing a cluster needs all its nodes. */
+/** The error if no initialized node answers. It explains that initializing a cluster needs all its nodes. */
 function notInitialized(down: readonly UnreachableNode[], failure: unknown): unknown {
   if (!isUnreachable(failure)) return failure;
   const why = down.map(({ name, problem }) => `${name} (${problem})`).join(', ');
@@ -108,7 +108,7 @@ function nodeOf(
   cluster: string,
 ): ClusterNode {
   const { name } = address;
-  // Prefer the number in the node's own database, which has a new number before the topology does.
+  // Prefer the node number in the node's own database: after a renumbering, the topology gets the new number later.
   if (problem === null)
     return { name, number: identity!.number, spare: identity!.spare, address, joining: identity!.joining };
   const { number, spare } = nodeNamed(topology, name) as FoundNode;

@@ -1,5 +1,5 @@
 /**
- * Finds out what is at the addresses of a process, and at the further addresses that the topology has. It brings the
+ * Finds out which database answers at each node address in the settings and in the topology. This survey brings the
  * schema of the cluster's nodes up to date, and changes nothing else. A database of another cluster or of a removed
  * node is not touched, and neither is any database if this program does not know the version of the cluster.
  */
@@ -31,7 +31,10 @@ export interface SurveyOptions {
   readonly nodes: readonly NodeAddress[];
   readonly cluster: string;
   readonly log: LogKind;
-  /** Name of a node that is added while the cluster runs. A removed node may have had this name. */
+  /**
+   * Name of a node that is added while the cluster runs. Its address is kept in the survey, even if a removed node had
+   * the same name.
+   */
   readonly adding?: string;
 }
 
@@ -44,7 +47,7 @@ export interface Identity extends FoundNode {
 
 export interface SurveyEntry {
   readonly address: NodeAddress;
-  /** Why the database at the address cannot be the node now. */
+  /** Why the database at the address cannot be used as this node now. Null if it can. */
   readonly problem: unknown;
   /** Null for a database that was never a node. */
   readonly identity: Identity | null;
@@ -152,8 +155,8 @@ export function judged(entry: SurveyEntry, topology: Topology, { cluster, log }:
         `its change log: ${step}`,
     );
   }
-  // A new database cannot replace that of a node: nobody would send the changes that only the old database had. It is
-  // allowed in a cluster without collections, where there never were any changes.
+  // A new database cannot replace the database of a node: nobody would send the changes that only the old database had.
+  // A replacement is allowed only in a cluster without collections, where there never were any changes.
   const isReplaced =
     identity === null && nodeNamed(topology, name)?.joining === null && topology.collections.size > 0;
   const isRemoved = identity !== null && isRemovedNumber(topology, identity.number);

@@ -29,7 +29,7 @@ export const refusedUnlessForced = refusing<Reason>(ofUninstall);
 export interface Database {
   readonly name: string;
   readonly address: NodeAddress;
-  /** `voter`: it has the schema and is not a node, like a witness. `plain`: it has no schema pgquorum. */
+  /** `voter`: the database has the schema pgquorum but is not a node, like a witness. `plain`: it lacks the schema. */
   readonly kind: 'node' | 'voter' | 'plain';
   readonly isFlagged: boolean;
   readonly topology: Topology;
@@ -38,8 +38,8 @@ export interface Database {
 export interface Databases {
   readonly topology: Topology;
   /**
-   * In the order in which they are uninstalled. The databases in the settings come last, because a repeated uninstall
-   * reads the addresses of the others from their schema.
+   * The databases, in the order in which they are uninstalled. The databases in the settings come last, because a
+   * repeated uninstall reads the addresses of the others from their schema.
    */
   readonly all: readonly Database[];
   /** Databases that stay as they are, each with the reason. */
@@ -50,8 +50,8 @@ export interface FindOptions {
   readonly nodes: readonly NodeAddress[];
   readonly cluster: string;
   /**
-   * Takes the listed databases that answer, and no others. A listed one may be a restored copy of a node, whose
-   * topology has the addresses of the real nodes.
+   * Uninstalls only the databases in `nodes` that answer, and ignores the addresses in their topology. A listed
+   * database may be a restored copy of a node, whose topology has the addresses of the real nodes.
    */
   readonly force?: boolean;
   /** Skips the members that do not answer. */

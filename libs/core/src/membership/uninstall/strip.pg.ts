@@ -1,6 +1,6 @@
 /**
- * Removes pgquorum from one database. What users have written and only our tables hold is moved to plain tables in the
- * same transaction: the losing rows of open conflicts, CRDT fields, and the embedding model of each row.
+ * Removes pgquorum from one database. User data that exists only in pgquorum's own tables is moved to plain tables in
+ * the same transaction: the losing rows of open conflicts, CRDT fields, and the embedding model of each row.
  */
 import type pg from 'pg';
 import type { NodeAddress } from '../../platform/config/settings.ts';
@@ -98,10 +98,13 @@ export async function strip({ name, node, client }: Session<NodeAddress>): Promi
   return kept;
 }
 
-/** Less than the usual deadlock_timeout, so that this transaction gives way, and not that of a user. */
+/** Less than the usual deadlock_timeout, so that in a deadlock the uninstall fails, and not a user's transaction. */
 const tableLockMs = 900;
 
-/** Locks the users' tables first, as users do. Dropping the schema would lock tables and versions in any order. */
+/**
+ * Locks the users' tables before their version tables, in the same order as users' writes. Dropping the schema would
+ * lock them in any order, and could deadlock.
+ */
 async function lockTables(client: pg.Client): Promise<void> {
   const { rows } = await client.query<{ target: string }>(
     'select c.relation::text as target from pgquorum.collection c join pg_class r on r.oid = c.relation order by 1',
@@ -111,8 +114,8 @@ async function lockTables(client: pg.Client): Promise<void> {
 }
 
 /**
- * Gateways and replicators still run, and one of their sessions always uses one of our tables. While `work` runs, this
- * terminates their sessions that block `client`.
+ * While `work` runs, terminates pgquorum's sessions that block `client`. Gateways and replicators still run, and would
+ * otherwise always hold a lock on some table of pgquorum.
  */
 async function withPrecedence(
   client: pg.Client,
@@ -139,7 +142,8 @@ async function withPrecedence(
  * repeated. Returns the origins that this role may not drop.
  */
 export async function sweep(client: pg.Client, cluster: string, node: string): Promise<string[]> {
-  // End pgquorum's other sessions first. One that has still seen the schema may be about to create a slot.
+  // End pgquorum's other sessions first. A session that saw the schema before it was dropped may be about to create a
+  // slot.
   const ended = await client.query<{ pid: number }>(
     `select a.pid, pg_terminate_backend(a.pid) ${ownSessionsSql}`,
   );

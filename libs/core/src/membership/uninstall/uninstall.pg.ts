@@ -4,12 +4,13 @@
  * 1. While users go on writing, the changes are drained and all rows are compared, as for a detach.
  * 2. Every node is closed to writes, and the last changes are drained.
  * 3. Every node gets the flag of an uninstall (postgres/uninstalled.pg.ts).
- * 4. One database after the other loses its schema, and then its slots. It takes writes again.
+ * 4. One database after the other loses its schema, and then its slots. From then on, that database accepts writes
+ *    again.
  *
  * Invariant: a node has the flag only while it is closed, and no schema is dropped before all nodes have the flag. So
  * every write that commits under pgquorum is on all nodes, and a run that finds all flags continues with step 4. Unlike
- * a detach, this closes the nodes by triggers and not by locks. Locks would be released if the process were killed,
- * even when some nodes no longer replicate.
+ * a detach, an uninstall closes the nodes by triggers and not by locks. Locks would be released if the process were
+ * killed, even when some nodes no longer replicate.
  */
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { hasCode, isPgquorumError } from '../../platform/errors/error.ts';
@@ -87,7 +88,7 @@ export async function uninstall(options: UninstallOptions): Promise<UninstallRep
   return exclusively(options, found, async (open) => ({ ...planned, ...(await run.execute(open)) }));
 }
 
-/** Opens the nodes that an interrupted uninstall has closed, as far as they answer. */
+/** Opens the nodes that an interrupted uninstall has closed to writes. Skips nodes that do not answer. */
 export async function cancelUninstall(
   given: Omit<UninstallOptions, 'force' | 'dryRun'>,
 ): Promise<{ readonly opened: readonly string[]; readonly skipped: Databases['skipped'] }> {
@@ -103,7 +104,7 @@ export async function cancelUninstall(
   return { opened, skipped: found.skipped };
 }
 
-/** The parts of the cluster on which the checks rely. */
+/** A text that changes if the nodes, collections or shard maps change. The checks of an uninstall rely on these. */
 const fingerprint = ({ all, topology }: Databases): string =>
   JSON.stringify([
     all.map(({ name, kind, isFlagged }) => [name, kind, isFlagged]),
@@ -162,9 +163,9 @@ class Uninstall {
   readonly #found: Databases;
   readonly #waitMs: number;
   readonly #tables: readonly CollectionTable[];
-  /** An earlier run has closed and drained all nodes. */
+  /** True if an earlier run has already closed and drained all nodes. */
   readonly #isDecided: boolean;
-  /** The last counter that each node had drawn when this run began. */
+  /** The write counter (pgquorum.dot) of each node when this run began. */
   readonly #counters = new Map<string, string>();
 
   constructor(options: UninstallOptions, found: Databases) {
@@ -223,7 +224,10 @@ class Uninstall {
     }
   }
 
-  /** Refuses if applications write on several nodes: their rows would diverge without any error. */
+  /**
+   * Returns the nodes on which applications have written since this run began. Throws if there are several, unless
+   * forced: after the uninstall, their rows would diverge without any error.
+   */
   async #written(nodes: readonly Open[]): Promise<string[]> {
     const written: string[] = [];
     for (const { name, client } of nodes) {
@@ -271,7 +275,7 @@ class Uninstall {
    */
   async #decide(nodes: readonly Open[]): Promise<string[]> {
     try {
-      // Without force, the comparison has already settled the transactions in doubt.
+      // With `force`, settle the transactions in doubt here. Without it, the comparison has already settled them.
       if (this.#options.force === true && nodes.length > 0)
         for (const table of this.#tables)
           await (await Drain.on(nodes, table, ofUninstall)).trySettling(this.#waitMs);
@@ -307,7 +311,8 @@ class Uninstall {
   }
 
   /**
-   * Throws if a session holds a table for long, as pg_dump does. Its node would stay closed until that session ends.
+   * Throws if a session holds a lock on a table for long, as pg_dump does. The schema could not be dropped, so the node
+   * would stay closed to writes until that session ends.
    */
   async #requireNoLongReaders(nodes: readonly Open[]): Promise<void> {
     for (const { name, client } of nodes) {

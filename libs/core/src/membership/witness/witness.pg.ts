@@ -38,7 +38,7 @@ export interface WitnessOptions {
   readonly cluster: string;
   /** The nodes with data. */
   readonly nodes: readonly NodeAddress[];
-  /** Who asks for it, for the history. */
+  /** Who requests the change. It is recorded in the history of the cluster's decisions. */
   readonly by?: string;
 }
 
@@ -47,8 +47,8 @@ const connection = { application: 'pgquorum witness', patience: 'brief', answerW
 const servedAfterwardsMs = 5000;
 
 /**
- * Resolves when the witness votes, unless the cluster has enough voters without it. If a new witness cannot be added,
- * it is taken out of the topology again, and its schema is dropped.
+ * Adds a witness, and waits until it is a voter. Does not wait if the cluster has enough voters without it. If a new
+ * witness cannot be added, it is taken out of the topology again, and its schema is dropped.
  */
 export async function addWitness(witness: NodeAddress, options: WitnessOptions): Promise<Topology> {
   const { cluster, nodes, by } = options;
@@ -106,8 +106,8 @@ async function rollBack(witness: NodeAddress, attempt: string, options: WitnessO
 
 /**
  * For the replicator that serves a witness: brings its schema up to date, and sets it up again if its database is new.
- * That is safe, because its Raft member then asks the other members what it may have promised before. Returns the
- * address of the witness.
+ * That is safe, because its Raft member then asks the other members what it may have promised before its database was
+ * replaced. Returns the address of the witness.
  */
 export async function openWitness(
   { member, name }: Pick<TopologyNode, 'member' | 'name'>,
@@ -213,7 +213,8 @@ async function retire(name: string, { nodes, by }: WitnessOptions): Promise<Topo
   const job = randomId();
   const begin = { kind: 'begin-removal', name, lost: false, job } as const;
   try {
-    // A node that has restarted may be waiting for an answer from the unreachable witness. Let it go on without one.
+    // A node that has restarted may be waiting for an answer from the unreachable witness. Let that node continue
+    // without the answer.
     if (mayRegroup) await store.resume(by);
     await store.propose(begin, by);
   } catch (cause) {

@@ -33,8 +33,8 @@ export interface RowImage {
 }
 
 /**
- * A row in which some columns may be left out. A value that is left out is undefined, and is the same as in the row of
- * the `Base`.
+ * A row in which some columns may be left out. A column that is left out is `undefined` in `values`. It has the same
+ * value as in the version on which the change builds (`Base`).
  */
 export interface RowDelta {
   readonly table: TableImage;
@@ -46,7 +46,8 @@ export interface Base {
   readonly dot: Dot;
   /**
    * Set only for an operation on CRDT fields, which carries no row and changes neither the winning nor the losing
-   * versions. A node that has seen this clock already knows all these versions.
+   * versions. A node that has seen this clock already knows the key's winning and losing versions, so it can apply the
+   * operation.
    */
   readonly seen?: Clock;
 }
@@ -106,11 +107,13 @@ export interface WriteChange {
   readonly version: Version;
   /** The whole row. Null for a tombstone, a delta, and an operation on CRDT fields (delta.ts). */
   readonly row: RowImage | null;
-  /** Takes the place of `row` if columns are left out. The base is then a live row. */
+  /**
+   * Takes the place of `row` if columns are left out. The version in `base` is then a row that exists, not a tombstone.
+   */
   readonly delta?: RowDelta;
   /**
-   * For consumers outside the cluster: a whole row for a delta or an operation. What the change left out was read from
-   * a later state of the row, so no node may store it.
+   * For consumers outside the cluster: a whole row for a delta or an operation. The values that the change left out
+   * were read from a later state of the row, so no node may store this row.
    */
   readonly shown?: RowImage;
   /**
@@ -118,11 +121,14 @@ export interface WriteChange {
    * This field then holds the original change, and nodes apply it instead of the delete.
    */
   readonly original?: WriteChange;
-  /** Null if the key had no version on the origin. Absent if it is unknown, as for whole states. */
+  /**
+   * The version on which this write builds. Null if the key had no version on the origin. Absent if the base is
+   * unknown, as for a change that carries the key's whole state.
+   */
   readonly base?: Base | null;
   /**
-   * Everything that the origin had seen of the key. Null if that equals the version's clock. It can be more for an
-   * operation on CRDT fields, and for a change that carries the key's whole state.
+   * Everything that the origin had seen of the key. Null if that equals the version's clock. It can exceed the
+   * version's clock for an operation on CRDT fields, and for a change that carries the key's whole state.
    */
   readonly seen: Clock | null;
   /** The key's open conflict records, if the change carries the key's whole state. Empty for single writes. */
@@ -130,7 +136,7 @@ export interface WriteChange {
   /**
    * If the change carries the key's whole state: the gateway requests whose writes have been overwritten since. Without
    * them, a node that only received the state would not recognize a retry of such a request, and would keep an open
-   * conflict or do the write again. A state that capture read again from the table has the request of the write that
+   * conflict or do the write again. A state that capture read again from the table lists the request of the write that
    * caused the read. A copied state has all requests that its source remembers. A state that a gateway sends has the
    * latest request. Empty for single writes.
    */
@@ -175,7 +181,7 @@ export interface SchemaChange {
 
 /** A row of pgquorum.request_record. */
 export interface RequestRecord {
-  /** Made from the idempotency key. For the kind `unchanged`, also from the body. */
+  /** The id of the request, derived from its idempotency key, and for the kind `unchanged` also from its body. */
   readonly request: string;
   readonly kind: 'plan' | 'unchanged' | 'attempt' | 'abort' | 'commit';
   readonly name: string;
@@ -185,7 +191,7 @@ export interface RequestRecord {
   readonly atMs: number | null;
 }
 
-/** A request record belongs to no collection. Every node stores it. */
+/** Carries a request record to other nodes. The record belongs to no collection, so every node stores it. */
 export interface RequestChange {
   readonly kind: 'request';
   readonly record: RequestRecord;

@@ -88,16 +88,16 @@ export const mergesSql = (definition: string): string => `${definition} -> 'conf
 /**
  * SQL: whether the collection keeps siblings. Siblings are losing versions that stay open until an API call resolves
  * them, even if the key is written again. A node that never received a sibling cannot detect the conflict itself, so
- * the node that records a sibling publishes it. With merged columns, conflict records stay open after a merge, and a
- * user's write closes them.
+ * the node that records a sibling publishes it. A collection with counters or merged columns counts too: its conflict
+ * records stay open after a merge, until a user's write closes them.
  */
 export const keepsSiblingsSql = (collection: string): string =>
   `exists (select from pgquorum.collection s where s.name = ${collection}
     and (s.definition -> 'conflicts' ->> 'strategy' = 'vector-clock' or ${mergesSql('s.definition')}))`;
 
 /**
- * SQL: whether a conflict record stays open after a later write has seen its loser. This holds for siblings, and for
- * clashes (two rows with the same unique value).
+ * SQL: whether a conflict record stays open after a later write has seen its loser. This holds for siblings (see
+ * `keepsSiblingsSql`), and for clashes (two rows with the same unique value).
  */
 export const outlastsWritesSql = (alias: string): string =>
   `(${alias}.kind = 'clash' or ${keepsSiblingsSql(`${alias}.collection`)})`;

@@ -50,15 +50,18 @@ export interface DeltaTarget {
    * tombstone is gone.
    */
   readonly purged: Clock;
-  /** Whether the shard is being copied to this node. The copy may take hours to reach the key. */
+  /**
+   * Whether the shard is being copied to this node. A missing base is then fetched and not awaited, because the copy
+   * may take hours to reach the key.
+   */
   readonly copying: boolean;
 }
 
 /**
  * - `skip`: the node has seen the change.
- * - `keep`: the node has all that the change left out.
+ * - `keep`: the node can apply the change, because it has all values that the change left out.
  * - `wait`: the node has not seen the base, which may still arrive from another node.
- * - `fetch`: only the whole state from another node can help.
+ * - `fetch`: the node must fetch the key's whole state from another node.
  */
 export type DeltaStep = 'skip' | 'keep' | 'wait' | 'fetch';
 

@@ -21,7 +21,7 @@ test('the next value is at least the wall clock and above what it replaces', () 
       const next = nextHlc(now, previous);
       expect(next >= now).toBe(true);
       if (previous !== null) expect(next > previous).toBe(true);
-      // And not a bit more: a clock that is ahead must not run further ahead than it has to.
+      // The step is minimal: a clock that is ahead must not run further ahead than it has to.
       expect(next === now || next === (previous as bigint) + 1n).toBe(true);
     }),
   );
@@ -44,7 +44,7 @@ test('a chain of writes only grows, however the clocks of their nodes jump', () 
       );
       for (const [at, value] of chain.entries()) {
         if (at > 0) expect(value > chain[at - 1]!).toBe(true);
-        // It runs ahead of the clocks seen so far by the number of writes at most, never by time.
+        // The HLC is ahead of the greatest wall clock so far by at most one tick per write.
         const greatest = hlcFromMs(Math.max(...clocks.slice(0, at + 1))) as bigint;
         expect(value - greatest).toBeLessThanOrEqual(BigInt(at));
       }

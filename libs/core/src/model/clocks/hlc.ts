@@ -13,9 +13,7 @@ export const hlcMs = (hlc: HlcValue): number => Number((hlc as bigint) >> 16n);
 export const nextHlc = (now: HlcValue, previous: HlcValue | null): HlcValue =>
   (previous !== null && previous >= now ? previous + 1n : now) as HlcValue;
 
-/**
- * 48 bits of milliseconds and 16 bits of the logical part. A Postgres bigint has a sign, so one bit less can be used.
- */
+/** The greatest hlc. An hlc has 64 bits, but a Postgres bigint is signed, so only 63 of them can be used. */
 const valueMax = (1n << 63n) - 1n;
 const logicalMask = 0xffffn;
 
@@ -66,12 +64,12 @@ export class Hlc {
     return new Hlc(nextHlc(Hlc.fromMs(wallMs).value, this.value));
   }
 
-  /** The value after receiving another node's value. It is greater than both. */
+  /** The value after receiving another node's value. It is greater than both this value and `other`. */
   receive(other: Hlc, wallMs: number): Hlc {
     return (other.compare(this) > 0 ? other : this).next(wallMs);
   }
 
-  /** Negative, 0 or positive. */
+  /** Negative if this value is less than `other`, 0 if both are equal, and positive otherwise. */
   compare(other: Hlc): number {
     return this.value < other.value ? -1 : this.value > other.value ? 1 : 0;
   }

@@ -73,7 +73,7 @@ test('the dotted form is the event and what came before; events that have not se
 test('pruning retired nodes keeps the order between clocks that include what all replicas have seen', () => {
   fc.assert(
     fc.property(clock, clock, clock, fc.subarray([1, 2, 3, 4]), (stable, x, y, retired) => {
-      // Retired nodes write no more: what all have seen of them is all there is.
+      // Retired nodes no longer write, so no clock has a higher counter for them than `stable`.
       const include = (one: VectorClock) => {
         const merged = { ...stable.merge(one).counters };
         for (const node of retired) merged[node] = stable.get(node);

@@ -114,14 +114,14 @@ export class VectorClock {
   }
 
   /**
-   * Removes the entries of retired nodes, so that clocks do not grow with every node that ever existed. Only entries
-   * within `stable` are removed. `stable` must be the meet of what *all* replicas have seen of the key, including those
-   * that are down.
+   * Removes the entries of retired nodes, so that clocks do not grow with every node that ever existed. An entry is
+   * removed only if `stable` covers it. `stable` must be the `meet` of what *all* replicas have seen of the key,
+   * including those that are down.
    *
-   * This is safe because every later write has seen at least that much of the retired nodes, and these nodes write no
-   * more. Clocks that include `stable` keep their order, if either both are pruned or neither. Older clocks may lose
-   * their order. So no older clock may remain that still has to be compared, for example in an open conflict or in a
-   * message on its way.
+   * Pruning is safe because every later write has seen at least the removed entries, and these nodes write no more.
+   * Clocks that include `stable` keep their order, if either both are pruned or neither. Older clocks may lose their
+   * order. So no older clock may remain that still has to be compared, for example in an open conflict or in a message
+   * on its way.
    */
   prune({
     retired,

@@ -4,9 +4,9 @@
  * table. pgquorum.columns_after writes it, and `afterUpdate` is the same rule in TypeScript. Pure.
  *
  * The state holds no column values. The initial value of a counter is computed as the row's value minus the sums that
- * nodes have added (`Cell`), so a row and its state cannot disagree. A state names the version that it describes. A
- * write that does not update the state leaves one that names an older version. Such a write counts as a write of the
- * whole row, like an insert.
+ * nodes have added (`Cell`), so a row and its state cannot disagree. A state names the version that it describes. If a
+ * write does not update the state, the state still names an older version. Such a write counts as a write of the whole
+ * row, like an insert.
  */
 import { covers, type Clock } from '../clocks/clock.ts';
 import { dotText, type Dot, type HlcValue, type NodeNumber } from '../clocks/dot.ts';
@@ -17,17 +17,17 @@ import { addDecimals } from './decimal.ts';
 export type Stamp = string;
 
 /**
- * A cell has the sum that one node has added to one column, and the counter of the dot of its last addition. After its
- * server starts, a node may have to take a new node number, for example if it was restored. Until that is decided, the
- * node also keeps the earlier cell (`before`). If it takes a new number, it moves the difference to a cell of that
- * number.
+ * A cell holds the sum that one node has added to one counter column. `counter` is the write counter in the dot of the
+ * node's last addition. After its server starts, a node may have to take a new node number, for example if it was
+ * restored. Until that is decided, the node also keeps the earlier cell (`before`). If the node takes a new number, it
+ * moves what it has added since `before` to a cell of the new number.
  */
 export type Cell = readonly [counter: number, sum: string, ...before: (number | string)[]];
 
 export interface ColumnState {
-  /** The dot of the version that this describes. */
+  /** The dot of the version that this state describes. */
   readonly of: string;
-  /** The write of the whole row on which this row is based. */
+  /** The base: the last write of the whole row, such as its insert. Later updates change only single columns. */
   readonly base: Stamp;
   /** Concurrent inserts that have lost against the base. Their increments count too. */
   readonly rivals?: readonly Stamp[];
@@ -35,13 +35,13 @@ export interface ColumnState {
   readonly set: Readonly<Record<string, Stamp>>;
   /** What the nodes have added to counters. The key is `<dot of the base at that time> <node> <column>`. */
   readonly cells: Readonly<Record<string, Cell>>;
-  /** The dot of the last merge on which this row is based. */
+  /** The dot of the last version in this row's history that was made by merging concurrent versions. */
   readonly merged?: string;
-  /** Only in conflict records: the columns whose values have lost. */
+  /** Only in conflict records: the columns whose values have lost against a concurrent write. */
   readonly lost?: readonly string[];
 }
 
-/** The parts of a version that matter here. */
+/** The fields of a version that the functions of this file read. */
 interface Written {
   readonly dot: Dot;
   readonly hlc: HlcValue;
@@ -60,7 +60,7 @@ export function parseCellName(name: string): { origin: NodeNumber; column: strin
   return { origin: Number(origin) as NodeNumber, column: column! };
 }
 
-/** The stored state, whichever version it describes. */
+/** The column state that is stored in `crdt`. It may describe an older version (compare `ownColumns`). */
 export const storedColumns = (crdt: unknown): ColumnState | undefined =>
   (crdt as { readonly columns?: ColumnState } | null)?.columns;
 
@@ -78,7 +78,7 @@ export const isMerge = (version: Written): boolean => ownColumns(version)?.merge
 
 /**
  * Whether the version contains a merge that `clock` does not cover, and may have a value from a write that `clock` does
- * not cover either. Such a version counts as having seen a write, although no user has overwritten that write.
+ * not cover either. The clock of a merged version covers all merged writes, although no user has overwritten them.
  */
 export function hasMergedBeyond(version: Pick<Written, 'dot' | 'crdt'>, clock: Clock): boolean {
   const state = ownColumns(version);

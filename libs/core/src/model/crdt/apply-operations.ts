@@ -22,8 +22,8 @@ export interface ApplyOperations {
   readonly dot: Dot;
   readonly hlc: HlcValue;
   /**
-   * The request's id as a lower-case UUID, to recognize repetitions on other nodes. Null if nobody can repeat the
-   * request.
+   * The request's id as a lower-case UUID, so that the request counts once even if it is repeated on another node. Null
+   * if nobody can repeat the request.
    */
   readonly request: string | null;
 }
@@ -124,7 +124,7 @@ export interface OwnAmount {
   readonly amount: number;
 }
 
-/** Adds an amount to a node's own cell. Null if the result would exceed 2^53 - 1. */
+/** Adds an amount to a node's own total (its cell) in a counter field. Null if the result would exceed 2^53 - 1. */
 export function addToOwn(
   incarnations: Incarnations,
   { incarnation, field, type, node, amount }: OwnAmount,
@@ -162,7 +162,7 @@ function remove(incarnations: Incarnations, field: string, value: Element): Inca
   return next;
 }
 
-/** Returns incarnations in which these parts of one field are replaced. */
+/** Returns a copy of `incarnations` in which `parts` replace the same parts of one field's state. */
 function withField(
   incarnations: Incarnations,
   incarnation: string,

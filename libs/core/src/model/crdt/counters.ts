@@ -7,8 +7,8 @@ import { PgquorumError } from '../../platform/errors/error.ts';
 import type { NodeNumber } from '../clocks/dot.ts';
 
 /*
- * Exact sums of safe integers. A sum beyond 2^53 - 1 is limited to that value. The result is the same on every node and
- * does not depend on the order.
+ * Exact sums of safe integers. A sum beyond 2^53 - 1 is clamped to that value. The result does not depend on the order
+ * of the terms, so it is the same on every node.
  */
 
 const counterMax = Number.MAX_SAFE_INTEGER;
@@ -37,7 +37,7 @@ function exactSum(parts: readonly number[]): number | bigint {
   return size <= counterMax ? total : parts.reduce((sum, part) => sum + BigInt(part), 0n);
 }
 
-/** Node -> the total that it has counted. */
+/** Node number -> the total that this node has added to the counter. */
 export type Cells = { readonly [node: string]: number };
 
 export const noCells: Cells = Object.freeze({});
@@ -79,7 +79,10 @@ export class GCounter {
   readonly node: NodeNumber;
   readonly cells: Cells;
 
-  /** Each node must count under its own number. A node that lost its state must take a new number. */
+  /**
+   * Each node must use its own node number. A node that lost its state must take a new number, or a merge would lose
+   * its new counts.
+   */
   constructor(node: number, cells: Cells = noCells) {
     this.node = node as NodeNumber;
     this.cells = cells;
@@ -137,7 +140,7 @@ export function addToPair(pairs: Pairs, node: number, amount: number): Pairs | n
   return pair.every(Number.isSafeInteger) ? { ...pairs, [node]: pair } : null;
 }
 
-/** The numbers whose sum is the value. */
+/** The numbers whose sum is the counter's value. */
 export const pairParts = (pairs: Pairs): number[] =>
   Object.values(pairs).flatMap(([plus, minus]) => [plus, -minus]);
 
@@ -150,7 +153,10 @@ export class PNCounter {
   readonly node: NodeNumber;
   readonly pairs: Pairs;
 
-  /** Each node must count under its own number. A node that lost its state must take a new number. */
+  /**
+   * Each node must use its own node number. A node that lost its state must take a new number, or a merge would lose
+   * its new counts.
+   */
   constructor(node: number, pairs: Pairs = noPairs) {
     this.node = node as NodeNumber;
     this.pairs = pairs;

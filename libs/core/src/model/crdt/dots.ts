@@ -3,15 +3,16 @@
  * as long as it has a dot. There is at most one dot for each origin: origin -> counter. Pure.
  *
  * If an origin adds the same entry again, the new dot replaces its earlier one, so the greatest counter is enough.
- * There are no tombstones. If one side of a merge has seen a dot but does not have it, the dot was removed. A dot that
- * the other side has not seen survives. So if an addition and a removal are concurrent, the addition wins.
+ * There are no tombstones. If one side of a merge has seen a dot but does not have it, that side has removed the dot.
+ * If it has not seen the dot, the dot survives the merge. So if an addition and a removal are concurrent, the addition
+ * wins.
  */
 import type { Clock } from '../clocks/clock.ts';
 import { unlessEmpty } from './entries.ts';
 
 export type Dots = { readonly [origin: string]: number };
 
-/** What each side of a merge has seen of the key. */
+/** For each side of a merge, the clock of all writes and operations that it has seen for the row's key. */
 export interface SeenBy {
   readonly a: Clock;
   readonly b: Clock;

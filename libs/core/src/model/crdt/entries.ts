@@ -1,11 +1,14 @@
 /**
  * The maps of CRDT states, which are merged entry by entry. Most entries of two states are equal, so nothing is copied
- * before a difference is found. If the other map adds nothing, the result is the first map itself, so that callers can
- * compare identities. Pure.
+ * before a difference is found. If the second map adds nothing, the result is the first map itself, so that callers can
+ * detect this with `===`. Pure.
  */
 
 export type Entries<T> = { readonly [key: string]: T };
-/** At least one argument is defined. Returns undefined if the entry is gone, and `a` itself if it does not change. */
+/**
+ * Merges one entry, which at least one side has. Returns undefined if the entry is gone, and `a` itself if it does not
+ * change.
+ */
 export type MergeEntry<T> = (a: T | undefined, b: T | undefined) => T | undefined;
 
 /** Returns undefined if no entry is left. */

@@ -1,10 +1,10 @@
 /**
- * The state of one CRDT field. Each node stores what it adds under its own number, so merging the states of several
- * nodes loses nothing. The rules of each type are in separate files. Pure.
+ * The state of one CRDT field. Each node stores what it adds under its own node number, so merging the states of
+ * several nodes loses nothing. The rules of each type are in separate files. Pure.
  *
  * The state has a part for each type that the field ever had. Only the part of the declared type is read. So if a field
- * is declared again with another type, it starts from nothing, and nodes that learn of this at different times still
- * agree.
+ * is declared again with another type, the field starts empty, and nodes that learn the new type at different times
+ * still agree.
  *
  * Empty values (a set without elements, a field without parts) are left out, so that equal states are equal JSON.
  */
@@ -32,7 +32,7 @@ export type FieldStates = { readonly [field: string]: FieldState };
 const either = <T>(a: T | undefined, b: T | undefined, merge: (a: T, b: T) => T): T | undefined =>
   a === undefined ? b : b === undefined ? a : merge(a, b);
 
-/** Returns undefined if nothing is left. */
+/** Returns undefined if the merged state is empty. */
 function mergeFieldStates(a: FieldState = none, b: FieldState = none, seen: SeenBy): FieldState | undefined {
   const g = either(a.g, b.g, mergeCells);
   const p = either(a.p, b.p, mergePairs);

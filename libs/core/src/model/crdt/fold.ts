@@ -1,10 +1,11 @@
 /**
- * Folding: when nobody can repeat a request any more, its increments move from the map of requests into the cell of one
- * node. Pure.
+ * Folding: when nobody can repeat a request any more, its increments move from the map of requests (`Incarnation.k`)
+ * into one node's total (its cell) in the counter. Pure.
  *
- * Other nodes learn of this through a normal merge. They still have the request's entry. The folded state has seen the
- * dots of that entry but no longer has it, so the merge removes the entry and takes the greater cell. Only the node
- * with the lowest number among those that executed the request folds it, so that this happens once.
+ * Other nodes, which still have the request's entry, learn of the folding through a normal merge. The folded state has
+ * seen the dots of that entry but no longer has the entry, so the merge removes the entry and takes the greater cell.
+ * Of the nodes that executed a request, only the one with the lowest node number folds it, so that the request is
+ * folded only once.
  */
 import type { NodeNumber } from '../clocks/dot.ts';
 import { addToOwn } from './apply-operations.ts';
@@ -22,8 +23,9 @@ export interface Fold {
   readonly fields: CrdtFields;
   readonly me: NodeNumber;
   /**
-   * Returns true if every replica has seen these dots, and will refuse the request if it comes again (pgquorum.request
-   * remembers it, or it is too old to be accepted). A request that is folded before then may be counted twice.
+   * Returns true if every replica has seen the dots in `at`, and will refuse the request if it comes again
+   * (pgquorum.request remembers it, or it is too old to be accepted). A request that is folded before then may be
+   * counted twice.
    */
   readonly stable: (request: string, at: Dots) => boolean;
 }

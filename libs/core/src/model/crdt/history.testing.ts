@@ -75,7 +75,7 @@ export const requestOperations = (n: number): Operations =>
 export class CrdtHistory {
   readonly states: NodeState[];
   readonly events: Event[] = [];
-  /** Requests that were folded: as in the product, they are refused from then on. */
+  /** Requests that were folded into the total of a counter. As in the product, their repeats are refused. */
   readonly folded = new Set<string>();
   readonly current: NodeState[];
 

@@ -10,7 +10,7 @@ import { mergeEntries } from './entries.ts';
 import { mergeFields, type FieldStates } from './field.ts';
 
 export interface Incarnation {
-  /** Origin -> counter of its last operation in this incarnation. */
+  /** Node number -> the write counter of that node's last operation in this incarnation. */
   readonly ops?: Clock;
   readonly f?: FieldStates;
   readonly k?: KeyedRequests;
@@ -20,7 +20,7 @@ export interface Incarnation {
 export type KeyedRequests = { readonly [request: string]: Keyed };
 
 export interface Keyed {
-  /** The operations that executed the request. */
+  /** The dots of the operations that executed the request, one for each node that executed it. */
   readonly at: Dots;
   /** Field -> the amount to add, negative for a decrement. It is the same on every node that executed the request. */
   readonly d: Amounts;
@@ -45,8 +45,8 @@ export function mergeIncarnations(a: Incarnation, b: Incarnation, seen: SeenBy):
 }
 
 /**
- * If one side has seen an entry but does not have it any more, that side has added its amounts to a counter's cell
- * (fold.ts).
+ * Merges the entry of one request. If one side has seen the entry but no longer has it, that side has moved the amounts
+ * into the counters (fold.ts), so the entry is dropped.
  */
 function mergeKeyed(a: Keyed | undefined, b: Keyed | undefined, seen: SeenBy): Keyed | undefined {
   const at = mergeDots(a?.at, b?.at, seen);

@@ -1,6 +1,6 @@
 /**
- * Registers: the value with the greatest (hlc, origin, counter) wins. A new value is always greater than the one that
- * it replaces, even if the clock is wrong. Pure.
+ * Last-write-wins registers: the value with the greatest (hlc, origin, counter) wins. A new value is always greater
+ * than the one that it replaces, even if the clock is wrong. Pure.
  */
 import { hlcFromMs, nextHlc } from '../clocks/hlc.ts';
 import type { Dot, HlcValue, NodeNumber } from '../clocks/dot.ts';
@@ -23,7 +23,7 @@ export interface SetRegister {
   readonly dot: Dot;
 }
 
-/** `current` is the greatest register that the node has seen. */
+/** Makes a register that wins over `current`, which is the greatest register that the node has seen. */
 export const setRegister = (current: Register | null, { value, hlc, dot }: SetRegister): Register => [
   value,
   nextHlc(hlc, current === null ? null : (BigInt(current[1]) as HlcValue)).toString(),

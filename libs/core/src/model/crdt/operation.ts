@@ -72,8 +72,8 @@ export function operationProblem(field: string, operation: unknown, fields: Crdt
 
 /**
  * Checks the values that a request wants to assign to CRDT fields, and returns the first problem or null. The values
- * have the form that a read returns. Whether a field can still reach its value depends on its state, so that is not
- * checked here.
+ * have the form that a read returns. This does not check whether operations can bring a field to the wanted value,
+ * because that depends on the field's current state.
  */
 export function valuesProblem(values: unknown, fields: CrdtFields): CrdtProblem | null {
   if (!isObject(values) || isRawNumber(values))

@@ -87,7 +87,10 @@ export class OrSet {
   readonly #elements: Elements;
   readonly #seen: Clock;
 
-  /** Each node must write under its own number. A node that lost its state must take a new number. */
+  /**
+   * Each node must use its own node number. A node that lost its state must take a new number, or it would use the same
+   * dots again.
+   */
   constructor(node: number, state: { readonly elements: Elements; readonly seen: Clock } = emptySet) {
     this.node = node as NodeNumber;
     this.#elements = state.elements;

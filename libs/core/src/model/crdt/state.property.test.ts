@@ -1,6 +1,6 @@
 /**
- * The laws of merging CRDT states under their causal context, on states that nodes reach, and what they show against a
- * naive model.
+ * Checks the laws of merging CRDT states with their causal context, on states that nodes can reach. Also compares the
+ * values of these states with a naive model.
  */
 import { describe, expect, test } from '@jest/globals';
 import fc from 'fast-check';
@@ -54,7 +54,7 @@ const step: fc.Arbitrary<CrdtStep> = fc.oneof(
   { weight: 12, arbitrary: fc.record({ kind: fc.constant('merge' as const), from: node, to: node }) },
   { weight: 4, arbitrary: fc.record({ kind: fc.constant('fold' as const), node }) },
 );
-/** Each tells its neighbour, twice around: then all know all. */
+/** Each node sends its state to the next one, twice around the ring. Afterwards all nodes have seen everything. */
 const spread: readonly CrdtStep[] = Array.from({ length: 2 * nodes }, (_, at) => ({
   kind: 'merge',
   from: at % nodes,
@@ -104,7 +104,7 @@ describe('on states that nodes reach', () => {
         const both = merge(a, b);
         expectSame(merge(both, a), both);
         expectSame(merge(both, b), both);
-        // Callers tell by identity that nothing was new.
+        // A merge that adds nothing must return the same object, because callers detect that case by identity.
         for (const one of [a, b])
           expect(merge(both, { ...one, crdt: structuredClone(one.crdt) }).crdt).toBe(both.crdt);
         const all = merge(both, c);
@@ -125,7 +125,7 @@ describe('on states that nodes reach', () => {
       }),
       { numRuns: histories(1000) },
     );
-    // Or this would show little.
+    // The test proves little unless enough histories have folded requests, and several incarnations of the row.
     expect(folds).toBeGreaterThan(histories(120));
     expect(shared).toBeGreaterThan(histories(120));
   });

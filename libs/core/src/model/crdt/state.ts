@@ -5,9 +5,9 @@
  * its name. It contains all operations on the CRDT fields since then.
  *
  * Operations get their dots from the same sequence as writes of rows. So the key's clock `seen` is also the causal
- * context of this state: if one side of a merge has seen an incarnation, an addition or a request but does not have it,
- * that side has removed it. This only works if a state is always sent and merged as a whole, together with a `seen`
- * that covers all its dots.
+ * context of this state: if one side of a merge has seen an incarnation, an addition or a request but no longer
+ * contains it, that side has removed the item. This only works if a state is always sent and merged as a whole,
+ * together with a `seen` that covers all its dots.
  *
  * A key has several incarnations after nodes have inserted it concurrently. All of them count until an insert that has
  * seen them replaces them. A deleted row keeps its incarnations, so that concurrent operations are not lost if the
@@ -29,13 +29,13 @@ export type Incarnations = { readonly [dot: string]: Incarnation };
  */
 export type CrdtState = Incarnations | null;
 
-/** A state and its causal context. */
+/** A CRDT state, and the clock of all dots that the state has seen (its causal context). */
 export interface SeenCrdt {
   readonly crdt: CrdtState;
   readonly seen: Clock;
 }
 
-/** The name of an incarnation that began before the collection had CRDT fields. Every node has seen this dot. */
+/** The name of an incarnation that began before the collection had CRDT fields. Every clock covers this dot. */
 const firstDot = '0.0';
 const firstIncarnation: Incarnations = Object.freeze({ [firstDot]: emptyIncarnation });
 
@@ -49,7 +49,8 @@ export const stateOf = (incarnations: Incarnations): CrdtState => {
 };
 
 /**
- * The state after an insert without an existing row. It replaces all earlier incarnations that the inserting node has.
+ * The state after an insert of a key that has no live row: one empty incarnation. It replaces all earlier incarnations
+ * that the inserting node has.
  */
 export const newIncarnation = (insert: Dot): CrdtState => ({ [dotText(insert)]: emptyIncarnation });
 
@@ -71,7 +72,7 @@ export function mergeCrdt(a: SeenCrdt, b: SeenCrdt): CrdtState {
   );
 }
 
-/** If one side does not have an incarnation, the incarnation survives only if that side has not seen its insert. */
+/** An incarnation that only one side has survives only if the other side has not seen the insert that began it. */
 function mergeAll(ours: Incarnations, theirs: Incarnations, seen: SeenBy): Incarnations | undefined {
   const merged: Record<string, Incarnation> = {};
   let same = true;
@@ -108,8 +109,8 @@ export function currentIncarnation(incarnations: Incarnations): string {
 }
 
 /**
- * For each origin, the last operation, if `clock` does not cover it. If `clock` belongs to a delete, the row was
- * deleted without knowledge of these operations. That is a conflict, which must be recorded.
+ * Returns the dot of each origin's last operation, if `clock` does not cover that dot. If `clock` belongs to a delete,
+ * the row was deleted without knowledge of these operations. That is a conflict, which must be recorded.
  */
 export function uncovered(state: CrdtState, clock: Clock): Dot[] {
   const last = new Map<number, number>();

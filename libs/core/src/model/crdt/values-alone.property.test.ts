@@ -1,4 +1,4 @@
-/** GCounter, PNCounter, LwwRegister and OrSet for use alone: lattices, with the values that their users expect. */
+/** GCounter, PNCounter, LwwRegister and OrSet as standalone classes: the laws of merging, and the expected values. */
 import { describe, expect, test } from '@jest/globals';
 import fc from 'fast-check';
 import { GCounter, PNCounter } from './counters.ts';
@@ -13,7 +13,7 @@ interface Mergeable<T> {
   toJSON(): unknown;
 }
 
-/** What nodes come to that do something, or merge what another one has, in any order. */
+/** Random histories in which each node applies operations, or merges the value of another node, in any order. */
 function histories<T extends Mergeable<T>, D>(
   create: (node: number) => T,
   doing: fc.Arbitrary<D>,
@@ -94,7 +94,7 @@ describe('GCounter', () => {
       );
     const full = new GCounter(1).increment(Number.MAX_SAFE_INTEGER);
     expect(() => full.increment()).toThrow(expect.objectContaining({ code: 'invalid_request' }));
-    // What two nodes counted without knowing of each other stops there.
+    // If concurrent increments of two nodes exceed the maximum, the merged value is capped.
     expect(full.merge(new GCounter(2).increment(7)).value).toBe(Number.MAX_SAFE_INTEGER);
   });
 });
@@ -173,7 +173,7 @@ describe('OrSet', () => {
         expect(after.values).toEqual(
           add ? new OrSet(9).merge(before).add(value).values : before.values.filter((one) => one !== value),
         );
-        // Nobody who merges it brings a removed element back, or loses an added one.
+        // Merging with the earlier state neither brings a removed element back nor loses an added one.
         expect(before.merge(after).has(value)).toBe(add);
       }),
     );

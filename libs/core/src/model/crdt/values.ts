@@ -1,7 +1,4 @@
-/**
- * The values that users see: one for each declared CRDT field. Pure. SQL functions with the same names compute the
- * same.
- */
+/** The values that users see: one for each declared CRDT field. Pure. SQL functions compute the same values. */
 import { unreachable } from '../../platform/errors/error.ts';
 import type { CrdtFields, CrdtType } from './field.ts';
 import { mergeAmounts, type Amounts } from './incarnation.ts';

@@ -1,11 +1,11 @@
 /**
  * Jump consistent hashing (Lamping and Veach, 2014, https://arxiv.org/abs/1406.2294). A key jumps forward through
- * numbered buckets, and stays in the last one that it reaches. This needs no memory, and the shares are as even as
- * chance allows. Pure and deterministic.
+ * numbered buckets, and stays in the last one that it reaches. This needs no memory, and the keys are spread as evenly
+ * as by a random choice. Pure and deterministic.
  *
- * The order of the nodes matters: it is the order in which they joined. A node that joins at the end only takes shards
- * for itself. If a node in the middle leaves, all later nodes move up, and many shards move. So this suits clusters
- * that only grow. The ring and rendezvous hashing suit clusters that change.
+ * The order of the nodes matters: it is the order in which they joined. When a node joins at the end, shards move only
+ * to that node. If a node in the middle leaves, all later nodes move up, and many shards move. So jump hashing suits
+ * clusters that only grow. The ring and rendezvous hashing suit clusters that change.
  *
  * A weight is a number of buckets: a node of weight 1 has ten. Changing the weight of a node also moves shards of all
  * later nodes.
@@ -21,7 +21,7 @@ const bucketsOfWeightOne = 10;
 const attemptsPerNode = 20;
 
 export class JumpHash implements Placement {
-  /** In the order in which they were given. */
+  /** Names of the nodes, in the order in which the constructor got them. */
   readonly nodes: readonly string[];
   /** For each bucket, the index of its node in `nodes`. */
   readonly #owners: readonly number[];

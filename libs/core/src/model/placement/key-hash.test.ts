@@ -1,4 +1,4 @@
-/** The golden values never change, or every key of every user moves. */
+/** The golden hashes must never change. Otherwise existing keys would belong to other shards. */
 import { expect, test } from '@jest/globals';
 import fc from 'fast-check';
 import { goldenKeyHashes } from './golden-key-hashes.testing.ts';
@@ -25,7 +25,7 @@ test('every key has a shard within range, and one shard takes all', () => {
 test('keys spread over the shards', () => {
   const counts = new Array<number>(64).fill(0);
   for (let at = 0; at < 64_000; at += 1) counts[shardOf(`key-${at}`, { shards: 64 })]! += 1;
-  // 1000 each with a standard deviation of 32.
+  // Each shard expects 1000 keys, with a standard deviation of 32.
   expect(Math.min(...counts)).toBeGreaterThan(850);
   expect(Math.max(...counts)).toBeLessThan(1150);
 });

@@ -1,7 +1,7 @@
 /**
  * The hash of a key: the first 32 bits of the sha256 of the key's canonical text. SQL computes the same
- * (`pgquorum.key_hash`), and tests compare both with fixed values. Never change this: every key of every user would
- * move to another shard.
+ * (`pgquorum.key_hash`), and tests compare both with fixed values. Never change this hash: every key of every user
+ * would move to another shard.
  */
 import { hash } from 'node:crypto';
 

@@ -17,7 +17,7 @@ export interface RangePartitioning {
 
 export interface Partitioned {
   readonly shards: number;
-  /** Undefined: by hash. */
+  /** Undefined if the keys are partitioned by hash. */
   readonly partitioning?: RangePartitioning | undefined;
 }
 

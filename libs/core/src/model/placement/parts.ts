@@ -49,7 +49,7 @@ export function nodeParts(nodes: readonly WeightedNode[], replicas: number): Map
   );
 }
 
-/** Divides by weight, within the limits of each claim. */
+/** Divides `total` among the claims by weight. Each claim gets at least its `min` and at most its `max`. */
 function divide(total: number, claims: readonly Claim[]): number[] {
   const at = (rate: number): number[] =>
     claims.map(({ weight, min, max }) => Math.min(max, Math.max(min, rate * weight)));

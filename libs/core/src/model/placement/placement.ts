@@ -1,4 +1,6 @@
-/** What all kinds of placement have in common: the nodes, their checks, and the interface. Pure. */
+/**
+ * What all algorithms that place shards on nodes have in common: the interface, and the validation of the nodes. Pure.
+ */
 
 export interface PlacementNode {
   readonly name: string;
@@ -7,8 +9,8 @@ export interface PlacementNode {
 }
 
 /**
- * Gives each key an order of nodes. The same nodes must give the same order on every machine and forever, because a
- * change would move shards.
+ * Ranks the nodes by preference for each key. The same nodes must give the same order on every machine and forever,
+ * because a change would move shards.
  */
 export interface Placement {
   readonly nodes: readonly string[];

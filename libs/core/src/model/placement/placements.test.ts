@@ -102,7 +102,7 @@ describe('rendezvous', () => {
 });
 
 describe('jump', () => {
-  // Computed by the paper's code in C.
+  // The expected values come from the C code in the paper on jump consistent hashing.
   test.each([
     [0n, 1, 0],
     [10_863_919_174_838_991n, 11, 6],

@@ -2,9 +2,9 @@
  * Rendezvous hashing (highest random weight). For each key, every node gets a score, and the nodes with the highest
  * scores hold the key. Pure and deterministic: the order of the nodes does not matter.
  *
- * Compared with the ring, the shares are as even as chance allows, follow the weights exactly, and need no stored
- * points. But each lookup computes one hash per node. A node that joins only takes shards for itself. A node that
- * leaves only gives up its own shards. A changed weight only moves shards of that node.
+ * Unlike the hash ring (ring.ts), this spreads keys as evenly as a random choice, follows the weights exactly, and
+ * needs no stored points. But each lookup computes one hash per node. When a node joins, leaves or gets another weight,
+ * shards move only to or from that node.
  *
  * The score is -weight / ln(u), where u is the hash as a number between 0 and 1. With this formula, a node wins with a
  * probability in proportion to its weight.

@@ -22,7 +22,7 @@ test('the first stays first, each zone is used once before any is used twice, be
         const most = Math.max(
           ...zones.map((other) => chosen.filter((node) => zoneOf(node) === other).length),
         );
-        // A zone with fewer replicas than another has no more nodes to give.
+        // A zone may have two replicas fewer than another zone only if all its nodes are used.
         if (used.length + 1 < most) expect(used).toHaveLength(here.length);
       }
     }),

@@ -34,7 +34,7 @@ export interface PlacementOptions {
   readonly kind: PlacementKind;
 }
 
-/** `nodes` must be in the order in which they joined. */
+/** `nodes` must be in the order in which they joined, because jump hashing depends on that order. */
 export function makePlacement(nodes: readonly PlacementNode[], { kind }: PlacementOptions): Placement {
   switch (kind) {
     case 'ketama':

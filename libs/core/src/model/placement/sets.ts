@@ -3,9 +3,9 @@
  * the few others of its set, however large the cluster is. Pure and deterministic: the Raft state machine calls it.
  *
  * A set has as many nodes as the replication factor. Nodes that are left over make some sets larger, and each shard of
- * such a set is on some of its nodes. A set that has lost a node keeps the vacant place and its weight. Its shards
- * borrow a node of the next set until a new node takes the place. So no other shard moves while the cluster is
- * degraded.
+ * such a set is on some of its nodes. A set that has lost a node has a vacant place, but keeps its weight. Until a new
+ * node takes that place, the set's shards put the missing replica on a node of the next set. So no other shard moves
+ * while the cluster is degraded.
  *
  * Spreading over zones has priority: the number of sets is limited so that each set can be spread over the zones as
  * evenly as the whole cluster.
@@ -13,7 +13,7 @@
 import { nodeParts, sum, zoneLevel, type WeightedNode } from './parts.ts';
 
 export interface ReplicaSet {
-  /** Consistent hashing knows the set by this name. */
+  /** Consistent hashing uses this name to assign shards to the set. */
   readonly name: string;
   /** Names of nodes, the oldest first. */
   readonly nodes: readonly string[];
@@ -21,7 +21,7 @@ export interface ReplicaSet {
   readonly weight: number;
 }
 
-/** The set whose nodes fill the vacant places of this one. */
+/** The set whose nodes hold the missing replicas while `set` has too few nodes. */
 export const lenderOf = (sets: readonly ReplicaSet[], set: ReplicaSet): ReplicaSet =>
   sets[(sets.indexOf(set) + 1) % sets.length]!;
 
@@ -31,7 +31,10 @@ interface Draft {
   nodes: WeightedNode[];
 }
 
-/** Changes the sets in `before` as little as possible. `nodes` are the nodes that take shards, the oldest first. */
+/**
+ * Divides the nodes into sets, and changes the existing sets (`before`) as little as possible. `nodes` are the nodes
+ * that take shards, the oldest first.
+ */
 export function arrangeSets(
   before: readonly ReplicaSet[],
   nodes: readonly WeightedNode[],
@@ -69,8 +72,8 @@ export function arrangeSets(
 type Vacancies = (set: readonly WeightedNode[]) => number;
 
 /**
- * `complete` is the number of sets that the nodes can fill completely. `vacancies` counts the vacant places of a set. A
- * node fills a place only if the set still needs a node of its zone.
+ * `complete` is the number of sets that the nodes can fill completely. `vacancies` counts how many nodes a set lacks. A
+ * node counts for a set only if the set still needs a node of its zone.
  */
 function spreadOf(
   nodes: readonly WeightedNode[],

@@ -1,9 +1,12 @@
-/** Finds the smallest set of nodes that together hold all shards. Searches use it to ask for each shard once. Pure. */
+/**
+ * Finds the smallest set of nodes that together hold all shards. A search queries these nodes, so that it reads each
+ * shard once. Pure.
+ */
 import type { ShardNumber } from '../versioning/version.ts';
 import type { ShardMap } from './entry.ts';
 
 export interface Cover {
-  /** Node -> the shards for which it is asked. Each shard is asked of one node. */
+  /** Node name -> the shards to read from that node. Each shard is read from only one node. */
   readonly nodes: ReadonlyMap<string, readonly ShardNumber[]>;
   /** Shards without a replica among the given nodes. */
   readonly missing: readonly ShardNumber[];
@@ -16,7 +19,7 @@ export interface Cover {
 const exactMax = 10;
 
 /**
- * `order` contains the nodes that may be asked, the preferred ones first. Nodes in `last` are only asked for shards
+ * `order` contains the nodes that may be queried, the preferred ones first. Nodes in `last` are only used for shards
  * that no other node in `order` holds.
  */
 export function coverShards(
@@ -48,7 +51,10 @@ interface Held {
   readonly by: readonly string[];
 }
 
-/** Of several smallest sets, returns the first by the order of the nodes. */
+/**
+ * The smallest set of nodes that holds all `wanted` shards. If there are several, prefers nodes that come earlier in
+ * `nodes`.
+ */
 function smallest(wanted: readonly Held[], nodes: readonly string[]): readonly string[] {
   for (let size = 1; size <= nodes.length; size += 1)
     for (const set of subsets(nodes, size))

@@ -2,27 +2,27 @@
  * The shard map of a collection whose shards are not all on every node. For each shard, it names the replicas in order
  * of preference. Pure.
  *
- * The Raft log decides the entries (shards/moves/change.ts). The cleaner (replication/purging/cleaner.pg.ts)
- * deletes states of shards that a node does not hold.
+ * The Raft log decides the entries (shards/moves/change.ts). The cleaner (replication/purging/cleaner.pg.ts) deletes
+ * the states of keys (rows and versions) in shards that a node does not hold.
  *
  * Every node has a copy of the whole map (pgquorum.shard_map), and a row with its own role for each shard
- * (pgquorum.shard_role). A copy may be behind the log at any time. The rules hold nevertheless:
+ * (pgquorum.shard_role). A node's copy may lag behind the Raft log at any time. The following rules still hold:
  * - The epoch of a changed entry is its index in the Raft log, so the epoch only grows.
- * - Every change is in the log of its origin, and every holder of the shard reads that log. A node skips a change only
- *   in a transaction that holds a shared lock on its role `none`. So once the role `joining` is committed, the node
- *   applies every change. All changes that it skipped lie before the positions that its edges (its incoming replication
- *   streams) had at that commit. An edge that opens after that commit records what it has missed
- *   (replication/resync/prepare-edge.ts).
- * - A state is deleted from a node only when every replica in the shard's entry (`replicas` and `next`) has seen the
- *   whole state, and all have the same epoch (cleaner.pg.ts). So everything that was ever committed is on all replicas
- *   of some entry, or still on the node where it was written.
+ * - Every change is in the change log of its origin, and every holder of the shard reads that log. A node skips a
+ *   change only in a transaction that holds a shared lock on the node's role row, while the role is `none`. So once the
+ *   role `joining` is committed, the node applies every change. All changes that it skipped lie before the positions
+ *   that its edges (its incoming replication streams) had at that commit. An edge that opens after that commit records
+ *   what it has missed (replication/resync/prepare-edge.ts).
+ * - A key's state is deleted from a node only when every replica in the shard's entry (`replicas` and `next`) has seen
+ *   the whole state, and all have the same epoch (cleaner.pg.ts). So everything that was ever committed is on all
+ *   replicas of some entry, or still on the node where it was written.
  *
  * What could break these rules, and how it is handled:
- * - A node that was away writes under an old map. This is a write like any other, and it is in the node's log. If the
- * node has a newer entry than the gateway, it refuses the gateway's write because of the epoch. The roles of other
- * nodes do not matter for this. When the node is back, it reconciles its shards with the newer entries.
- * - The map names a node as a replica that never copied the shard, because it was restored from a backup. It becomes
- * `joining`, copies the shard, and only then becomes `replica`.
+ * - A node that was away writes under an old map. This is a write like any other, and it is in the node's change log.
+ *   If the node has a newer entry than the gateway, it refuses the gateway's write because of the epoch. The roles of
+ *   other nodes do not matter for this. When the node is back, it reconciles its shards with the newer entries.
+ * - The map names a node as a replica that never copied the shard, because it was restored from a backup. The node
+ *   becomes `joining`, copies the shard, and only then becomes `replica`.
  */
 import type { ShardNumber } from '../versioning/version.ts';
 
@@ -35,8 +35,8 @@ export interface ShardEntry {
   /** The replicas after the current move. Null if the shard does not move. */
   readonly next: readonly string[] | null;
   /**
-   * Only in the topology: nodes that have held the shard, and may have writes that the replicas lack. They keep
-   * replicating with the replicas until a Raft decision releases them (shards/moves/holders.ts).
+   * Only in the topology: nodes that have held the shard, and may have writes that the replicas lack. These nodes keep
+   * exchanging changes with the replicas until a Raft decision releases them (shards/moves/holders.ts).
    */
   readonly former?: readonly string[];
   /** Set when a move ends: `node` has copied the shard under `epoch`, and the copy was verified. */
@@ -63,7 +63,7 @@ export const holdersOf = ({ replicas, next }: Pick<ShardEntry, 'replicas' | 'nex
   ...new Set([...replicas, ...(next ?? [])]),
 ];
 
-/** Like `holdersOf`, with the former holders that are not released yet. */
+/** Like `holdersOf`, but also with the nodes that held the shard earlier and still replicate it (`former`). */
 export const everyHolder = (entry: ShardEntry): string[] => [...holdersOf(entry), ...(entry.former ?? [])];
 
 /** Sets the former holders. Nodes that hold the shard now are left out. */
@@ -89,8 +89,9 @@ export function newest(maps: readonly ShardMap[]): ShardMap {
 }
 
 /**
- * The new role of a node that receives an entry. It gets the role `replica` only if it has that role already, or if it
- * has copied the shard and has been receiving its changes ever since.
+ * The role of a node for a shard, after the node has received a new entry of the shard map. The node gets the role
+ * `replica` only if it has that role already, or if it has copied the shard and has been receiving its changes ever
+ * since.
  */
 export function roleAfter(
   node: string,

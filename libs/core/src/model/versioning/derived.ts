@@ -3,11 +3,11 @@
  * write of a user lose, or conflict with such a write. Its source is the user's version from which it was computed. In
  * conflicts, the derived write is treated like its source:
  *
- * - It comes right after its source in the version order. Every other write that has seen the source is greater,
- *   because it adds `writeStep` to the hlc.
- * - It has seen only what its source had seen, so the key's open conflicts stay open. But a clock always covers all
- *   earlier writes of its own node. So a node must not make a derived write while one of its own writes is an open
- *   loser.
+ * - The derived write comes right after its source in the version order. Every other write that has seen the source is
+ *   greater, because that write adds `writeStep` to the hlc.
+ * - The derived write has seen only what its source had seen, so the key's open conflicts stay open. But a clock always
+ *   covers all earlier writes of its own node. So a node must not make a derived write while one of its own writes is
+ *   the loser of an open conflict on the key.
  * - A write that has seen the source replaces the derived write too (merge.ts).
  *
  * The request id of a derived write names its source. The update trigger has the same rule (collections/trigger.ts),
@@ -22,7 +22,7 @@ export const writeStep = 16;
 /** The lowest possible hlc of a write that has seen a version with this hlc. */
 export const hlcAfter = (hlc: HlcValue): HlcValue => (hlc + BigInt(writeStep)) as HlcValue;
 
-/** The UUID version of these ids. No standard uses it. */
+/** The UUID version digit in the request ids of derived writes. No standard uses this version. */
 const derivedVersion = 'e';
 
 const hex = (value: number, digits: number): string =>
@@ -38,7 +38,7 @@ function requestOf(source: Dot, counter: number): string {
   return digits.replace(/^(.{8})(.{4})(.{4})(.{4})/, '$1-$2-$3-$4-');
 }
 
-/** The dot of the source. Null if the write is not derived. */
+/** The dot of the user's version from which a derived write was computed. Null if the write is not derived. */
 export function sourceOf({ request, dot }: Pick<Version, 'request' | 'dot'>): Dot | null {
   if (request?.[14] !== derivedVersion) return null;
   const digits = request.replaceAll('-', '');
@@ -49,7 +49,7 @@ export function sourceOf({ request, dot }: Pick<Version, 'request' | 'dot'>): Do
 
 export const isDerived = (version: Pick<Version, 'request' | 'dot'>): boolean => sourceOf(version) !== null;
 
-/** The derived write with this dot that replaces `before`. */
+/** Makes the version of a derived write that replaces the version `before`. `dot` identifies the new write. */
 export const derivedAfter = (before: Version, dot: Dot): Version => ({
   ...before,
   hlc: (before.hlc + 1n) as HlcValue,

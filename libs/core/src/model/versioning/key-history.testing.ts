@@ -56,7 +56,7 @@ export interface History {
   readonly states: readonly KeyState<Row>[];
   /** Every write, in the order of commit. */
   readonly writes: readonly Stamped<Row>[];
-  /** Every operation on CRDT fields, with what the row was when it was executed. */
+  /** Every operation on CRDT fields, with the row on which it was executed. */
   readonly operations: readonly {
     readonly dot: Dot;
     readonly operations: Operations;

@@ -75,8 +75,8 @@ test('an insert of an absent key with incarnations has seen all that was purged,
     seen: { 1: 7, 2: 5 },
     winner: { version: { clock: { 1: 7, 2: 5 }, crdt: { '1.7': {} } } },
   });
-  // Its tombstone tells what was seen, where it still stands; nothing is to tell where none was ever purged, or where
-  // rows have no incarnations.
+  // The insert does not take the clock of the purge horizon in three cases: the key still has a tombstone, nothing was
+  // ever purged, or rows have no incarnations.
   const gone = writeLocally(
     absent,
     write({ node: 3 as NodeNumber, incarnations: 'new', deleted: true }),

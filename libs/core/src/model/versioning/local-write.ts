@@ -1,7 +1,7 @@
 /**
- * What a write that is committed on this node does to the state of its key. This is the rule of the triggers
- * (collections/trigger.ts) in TypeScript. The simulation and the property tests use it to write, and an integration
- * test compares the triggers with it. Pure.
+ * Computes the state of a key after a local write. This file implements the rule of the triggers
+ * (collections/trigger.ts) in TypeScript. The simulation and the property tests use it to make writes, and an
+ * integration test compares it with the triggers. Pure.
  *
  * Invariant: the new version has seen everything that this node had seen of the key, and is greater than all of it in
  * the version order, even if the wall clock is wrong. So it replaces the winner and every open loser, on this node and
@@ -23,7 +23,7 @@ import { derivedAfter, hlcAfter } from './derived.ts';
 export interface LocalWrite<R> {
   readonly node: NodeNumber;
   readonly now: HlcValue;
-  /** The counter from the node's sequence. */
+  /** The write counter that was taken from the node's sequence. */
   readonly drawn: number;
   readonly deleted: boolean;
   readonly row: R;
@@ -31,20 +31,23 @@ export interface LocalWrite<R> {
   /** The rank of the embedding model that the write names. If null, the key keeps its rank. */
   readonly rank?: number | null;
   /**
-   * Set if the collection has CRDT fields. `new`: an insert over a tombstone begins a new incarnation. `kept`: it
-   * restores the deleted row with its incarnations.
+   * Set if the collection has CRDT fields. `new`: an insert over a tombstone begins a new incarnation. `kept`: the
+   * insert restores the deleted row with its incarnations.
    */
   readonly incarnations?: 'new' | 'kept';
   /**
    * The purge horizon of the key's shard on this node. The tombstone of an absent key may have been purged, so a write
-   * to that key must be greater than the horizon.
+   * to that key must get at least the horizon's hlc, to be greater than that tombstone.
    */
   readonly purgeHorizon: PurgeHorizon;
 }
 
 export interface LocallyWritten<R> {
   readonly state: KeyState<R> & { readonly winner: NonNullable<KeyState<R>['winner']> };
-  /** Dots of the losers that were open. Their records advance to `superseded`, and this is published. */
+  /**
+   * Dots of the losers that were open before this write. Their conflict records become `superseded`, and other nodes
+   * receive that change.
+   */
   readonly superseded: readonly Dot[];
   /**
    * The node's sequence must reach this value before it is used again. The value is greater than `drawn` if the
@@ -85,8 +88,9 @@ export function writeLocally<R>(state: KeyState<R>, write: LocalWrite<R>): Local
  * node may have merged incarnations of this key and purged them. The insert must replace those incarnations too,
  * because a node that had not purged them yet may send one of them later.
  *
- * Rows without CRDT fields do not need this. Only collections that every node holds in full have CRDT fields: where a
- * shard was moved away, an absent key would say nothing about what the node has seen.
+ * Rows without CRDT fields do not need the purge horizon in their clock. Only collections that every node holds in full
+ * have CRDT fields, because after a shard has moved away from a node, an absent key would say nothing about what the
+ * node has seen.
  */
 function seenBefore<R>({ winner, seen }: KeyState<R>, write: LocalWrite<R>): Clock {
   const { incarnations, deleted, purgeHorizon } = write;
@@ -102,8 +106,8 @@ function crdtAfter<R>(old: Version | null, { deleted, incarnations }: LocalWrite
 }
 
 /**
- * A derived write (derived.ts). Returns null if there is no row, or if another node must make the write, because this
- * node has an open loser of its own.
+ * Makes a derived write (derived.ts). Returns null if there is no row, or if a write of this node is the loser of an
+ * open conflict. In the second case, another node must make the derived write.
  */
 export function deriveLocally<R>(
   state: KeyState<R>,

@@ -3,9 +3,9 @@
  * has seen all these versions. So a version still names exactly one row, and the nodes converge as they do for any
  * writes. Restores merge their dumps with the same function. The function never reads the values of columns. Pure.
  *
- * Every node that receives the versions merges them, so merged versions are concurrent too. Merging still terminates,
- * because a merge is written only if one version contains a user's write that the other does not contain. The code
- * calls such writes "news". A merge itself adds no news.
+ * Every node that receives the versions merges them, so the results on different nodes are concurrent too. Merging
+ * still terminates, because a merge is written only if one version contains a user's write that the other does not
+ * contain. The code calls such writes "news". A merge itself adds no news.
  */
 import { covers, join, type Clock } from '../clocks/clock.ts';
 import { sameDot, type Dot } from '../clocks/dot.ts';
@@ -31,7 +31,9 @@ export interface MergeRules {
    * write.
    */
   readonly mergesRows: boolean;
-  /** The column that the user has named as the time of the last write. See `isTime`. */
+  /**
+   * The column in which the application stores the time of a row's last write, if the user has named one. See `isTime`.
+   */
   readonly updatedAt: string | null;
 }
 
@@ -45,16 +47,18 @@ export interface Merge {
   /** By counter column: the amount to add to the value that is taken from `sources`. */
   readonly amounts: ReadonlyMap<string, string>;
   readonly state: Omit<ColumnState, 'of'>;
-  /** By the index of the version: the columns that it has lost, or null if it has lost as a whole. */
+  /** Index of a version -> the columns in which that version has lost, or null if its whole row has lost. */
   readonly conflicts: ReadonlyMap<number, readonly string[] | null>;
 }
 
-/** One version, or several that are merged already. */
+/** One side of a merge: a single version, or the result of merging several versions. */
 type Side = Pick<Version, 'rank' | 'epoch' | 'deleted' | 'clock'> & Pick<Merge, 'from' | 'sources' | 'state'>;
 
 type Lose = (version: number, columns: readonly string[] | null) => void;
 
-/** `versions` are concurrent, and the greatest is the first. `columns` are those of the table, without its key. */
+/**
+ * `versions` are concurrent, and the greatest comes first. `columns` lists the table's columns without its key columns.
+ */
 export function mergeColumns(
   versions: readonly Version[],
   columns: readonly string[],
@@ -85,7 +89,7 @@ export function mergeColumns(
   return { isNew: merged !== first, from, sources, state, amounts: amountsOf(merged, versions), conflicts };
 }
 
-/** The version in the form in which its conflict record stores it. */
+/** A losing version as its conflict record stores it: with the list of the columns in which it has lost. */
 export const asLoser = (version: Version, lost: readonly string[] | null): Version =>
   lost === null ? version : { ...version, crdt: withColumns(version.crdt, { ...columnsOf(version), lost }) };
 
@@ -109,7 +113,7 @@ function areRelated(a: Side, b: Side, { counters }: MergeRules): boolean {
   return counters.length > 0 && isKnownOrNew(a, b) && isKnownOrNew(b, a);
 }
 
-/** The writes of users that `side` has, and `clock` does not cover. */
+/** The dots of the users' writes that `side` contains and that `clock` does not cover. */
 function newsOf(side: Side, clock: Clock): Dot[] {
   const { set, cells } = side.state;
   const dots: Dot[] = [
@@ -195,7 +199,9 @@ const timeName = /^((last_?)?(updated|modified)_?(at|on)|last_?(updated|modified
 const isTime = (column: string, { updatedAt }: MergeRules): boolean =>
   column === updatedAt || timeName.test(column);
 
-/** Each column is in exactly one of the returned groups. */
+/**
+ * Groups the columns that must be taken from the same version. Each column is in exactly one of the returned groups.
+ */
 function groupsOf(columns: readonly string[], rules: MergeRules): (readonly string[])[] {
   const groups = [...rules.groups, rules.mergesRows ? columns.filter((one) => !isTime(one, rules)) : []];
   let joined = columns.map((column) => [column]);
@@ -207,8 +213,8 @@ function groupsOf(columns: readonly string[], rules: MergeRules): (readonly stri
 }
 
 /**
- * Only one node writes each cell, so a later state of a cell includes the earlier one. Returns `ours` if nothing is
- * added.
+ * Merges the per-node sums (cells) of counter columns. Only one node writes each cell, so a later state of a cell
+ * includes the earlier one. Returns `ours` if nothing is added.
  */
 function mergeCells(ours: ColumnState['cells'], theirs: ColumnState['cells']): ColumnState['cells'] {
   const later = Object.entries(theirs).filter(([name, [counter]]) => counter > (ours[name]?.[0] ?? 0));
@@ -216,8 +222,8 @@ function mergeCells(ours: ColumnState['cells'], theirs: ColumnState['cells']): C
 }
 
 /**
- * The value of a counter in its source version includes only the cells of that version. Returns, by column, the
- * increments that the other versions add.
+ * The value of a counter column is taken from one version, and includes only the increments that this version knows.
+ * Returns, by column, the sum of the increments that only the other versions know.
  */
 function amountsOf(merged: Side, versions: readonly Version[]): Map<string, string> {
   const amounts = new Map<string, string>();

@@ -1,8 +1,8 @@
 /**
- * The laws of the merge. They are claimed for reachable states: those that nodes get into by writing (local-write.ts)
- * and by merging what others wrote. With requests in play they are claimed when all facts about requests are known
- * (merge.ts says why), so the laws compare states under the full set. For states that only keep the invariants of
- * merge.ts, however they came about, the last tests show that the invariants stay.
+ * The laws of the merge. They hold for reachable states: those that nodes get into by writing (local-write.ts) and by
+ * merging what others wrote. With repeated requests they hold only when all writes of these requests are known (see
+ * merge.ts), so the tests merge with the full set of requests. The last tests use arbitrary states that only satisfy
+ * the invariants of merge.ts, and check that a merge preserves the invariants.
  */
 import { describe, expect, test } from '@jest/globals';
 import fc from 'fast-check';
@@ -79,7 +79,7 @@ const shown = (state: KeyState<Row>) => ({
   winner: state.winner === null ? null : [dotText(state.winner.version.dot), state.winner.row],
   crdt: state.winner?.version.crdt ?? null,
   seen: state.seen,
-  // With an operation goes the row that stood where it was found to be undone, and that may differ.
+  // The row of an undone operation is not compared. It comes from the node that found the conflict, so it may differ.
   losers: Object.fromEntries(
     state.losers.map((one) => [
       dotText(one.version.dot),
@@ -136,7 +136,7 @@ describe.each([
   ['with repeated requests', requestSteps],
   ['with operations on CRDT fields', operationSteps],
 ])('on reachable states %s', (_name, steps) => {
-  /** Three states of one history, deltas among them, as they are once all requests are known. */
+  /** Three states or deltas of one history, each as it is once all requests are known. */
   const triple = fc.tuple(steps, pick, pick, pick).map(([list, ...picks]) => {
     const history = play(nodes, list);
     const all = [...history.states, ...history.published];
@@ -198,7 +198,7 @@ describe.each([
         const history = play(nodes, list);
         for (const state of history.states) {
           expectInvariants(state);
-          // A dot within `seen` was merged, or something greater that has seen it was.
+          // If `seen` covers a write, the winner is that write or a greater one.
           for (const write of history.writes)
             if (covers(state.seen, write.version.dot))
               expect(compareVersions(state.winner!.version, write.version)).toBeGreaterThanOrEqual(0);
@@ -244,7 +244,7 @@ describe.each([
           ),
           fold(history.writes, history.requests),
         );
-        // Without a memory of requests the same row stands, and as much has been seen.
+        // Without remembered requests, the winner and `seen` are the same.
         const forgetful = fold(
           shuffled.map(({ write }) => write),
           noRequests,
@@ -272,7 +272,7 @@ describe('derived writes', () => {
         const open = writes.filter(isOpen).toSorted((a, b) => compareVersions(b.version, a.version));
         const end = endOf(published);
         expect(rowsOf(end).toSorted()).toEqual(open.map(({ row }) => row).toSorted());
-        // Among writes of the same millisecond, none is the later one.
+        // Any write of the latest millisecond may win, so only the milliseconds are compared.
         const winner = open.find(({ row }) => row === end.winner?.row);
         expect(winner && hlcMs(winner.version.hlc)).toBe(open[0] && hlcMs(open[0].version.hlc));
       }),
@@ -315,8 +315,8 @@ test('one writer never has a conflict, even when others merge its writes in any 
 
 describe('on states that merely keep the invariants', () => {
   /**
-   * A universe of versions with unrelated clocks: no system need be able to produce it. The row and clock follow from
-   * the dot, as they do everywhere.
+   * Random versions with unrelated clocks, which a real cluster may never produce. As in a real cluster, the dot of a
+   * version determines its row and its clock.
    */
   const universeOf = (request: fc.Arbitrary<number | null>) =>
     fc
@@ -352,7 +352,7 @@ describe('on states that merely keep the invariants', () => {
         }),
       );
 
-  /** Greedily takes versions that do not cover one another, adds what they have seen and a bit more. */
+  /** Builds a state from versions that do not cover one another. Its `seen` covers their clocks and `extra`. */
   const stateOf = (
     versions: readonly Stamped<Row>[],
     choice: readonly number[],
@@ -392,7 +392,7 @@ describe('on states that merely keep the invariants', () => {
         requests: requestsOf(versions.map((one) => one.version)),
       }));
 
-  /** Two such states may each say that what the other holds is gone. That stops the node. */
+  /** Two arbitrary states may each claim that the versions of the other are gone. The merge then throws an error. */
   const attempt = (merge: () => KeyState<Row>): KeyState<Row> | 'contradiction' => {
     try {
       return merge();

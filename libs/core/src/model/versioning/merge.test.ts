@@ -46,7 +46,7 @@ function* permutations<T>(items: readonly T[]): Generator<T[]> {
     for (const rest of permutations([...items.slice(0, at), ...items.slice(at + 1)])) yield [item, ...rest];
 }
 
-/** As a node does it: what it has heard of requests grows with the writes that arrive. */
+/** Merges the writes one by one. Like a node, it knows only the requests of the writes that have arrived so far. */
 function deliver(writes: readonly Stamped<string>[]): KeyState<string> {
   let state: KeyState<string> = absentState;
   writes.forEach((one, at) => {

@@ -2,10 +2,10 @@
  * Merges the states of one key. Pure.
  *
  * A state has a winner, a clock of everything that was seen, and the open losers: concurrent writes that lost, and that
- * no later version has seen. It is a dotted version vector set: if `seen` covers a dot that no version of the state
- * has, this side knows that the version is gone. So a version survives a merge if the other side has it too, or has not
- * seen it. There are two exceptions: the write of a repeated request and a derived write (derived.ts) may be dropped
- * even then.
+ * no later version has seen. The state is a dotted version vector set: if `seen` covers a dot that no version of the
+ * state has, the version with that dot was replaced. So a version survives a merge if the other side has it too, or has
+ * not seen it. There are two exceptions: the write of a repeated request and a derived write (derived.ts) may be
+ * dropped even then.
  *
  * This makes merging commutative, associative and idempotent (merge.property.test.ts), so every order and repetition
  * of delivery leads to the same state.
@@ -13,7 +13,8 @@
  * The state of the CRDT fields is `version.crdt` of the winner. It is merged by its own rules (crdt/state.ts),
  * whichever row wins. `seen` is its causal context.
  *
- * The merge never reads rows. The caller decides what `R` is, for example a reference to the row of a version.
+ * The merge never reads rows. The caller chooses the type `R` of a row, for example a reference to the row of a
+ * version.
  *
  * Invariants:
  * - `seen` covers the clock of every version in the state.
@@ -47,7 +48,7 @@ export const absentState: KeyState<never> = Object.freeze({
   losers: Object.freeze([]) as readonly never[],
 });
 
-/** A change from a log, as a state: `seen` is the clock of the write, and there are no losers. */
+/** Converts a change from a change log to a state: `seen` is the clock of the write, and there are no losers. */
 export const deltaState = <R>(write: Stamped<R>): KeyState<R> => ({
   winner: write,
   seen: write.version.clock,
@@ -63,8 +64,8 @@ export interface RequestWrite {
 }
 
 /**
- * One write of a request, with the id of the request. It stands for a write that a key's state has seen but no longer
- * contains.
+ * One write of a request, with the id of the request. This record is kept for a write that a key's state has seen but
+ * no longer contains.
  */
 export interface RememberedRequest extends RequestWrite {
   readonly request: string;
@@ -79,8 +80,8 @@ export interface RememberedRequest extends RequestWrite {
  *
  * Suppose that a request was written twice, and a third write has seen only one of the two. The third write is then
  * concurrent with the other one, and leaves a conflict record. It is not safe to treat it as if it had seen both. If
- * two requests were each repeated on the node of the other, each request would then count as having seen the other.
- * Nodes that learn this in different orders would drop different rows.
+ * each of two requests is repeated on the coordinator of the other request, each would then count as having seen the
+ * other. Nodes that learn this in different orders would drop different rows.
  */
 export type KnownRequests = ReadonlyMap<string, readonly RequestWrite[]>;
 export const noRequests: KnownRequests = new Map();
@@ -124,7 +125,10 @@ export function mergeStates<R>(
   );
 }
 
-/** Whether this is a derived write, and a greater write has seen its source. */
+/**
+ * Whether `version` is a derived write (derived.ts), and a greater write has seen the version from which it was
+ * computed.
+ */
 function isOutdated<R>(version: Version, open: readonly Stamped<R>[]): boolean {
   const source = sourceOf(version);
   return (
@@ -139,7 +143,10 @@ function mergeFields<R>(a: KeyState<R>, b: KeyState<R>): CrdtState {
   return mergeCrdt({ crdt: fieldsOf(a), seen: a.seen }, { crdt: fieldsOf(b), seen: b.seen });
 }
 
-/** The winner gets the merged CRDT fields. It keeps its own state of the columns, which describes its own row. */
+/**
+ * The winner gets the merged CRDT fields. But it keeps its own column state (columns/state.ts), because that state
+ * describes the winner's row.
+ */
 const withFields = (own: CrdtState, fields: CrdtState): CrdtState =>
   withoutColumns(own) === fields ? own : withColumns(fields, storedColumns(own));
 
@@ -155,7 +162,7 @@ const isWrite = <R>({ version }: Stamped<R>): boolean => !isOperation(version);
 
 /**
  * Whether a loser stands for an operation on CRDT fields, not for a write of the row. Such a loser has the CRDT state
- * that the operation left, in which its own dot is the last operation of its origin.
+ * from after the operation, and that state lists the loser's dot as the last operation of its origin.
  */
 export const isOperation = (version: Version): boolean => incarnationOf(version) !== undefined;
 
@@ -168,12 +175,12 @@ function incarnationOf({ crdt, dot }: Version): string | undefined {
 
 /**
  * Finds operations on CRDT fields whose row was deleted by someone who had not seen them. The row may have been
- * inserted again since. Operations are not versions of the row, so without a record they would disappear without a
- * trace. The last operation of each origin becomes a loser, with the row on which it was executed.
+ * inserted again since. Operations are not versions of the row, so without a conflict record they would disappear
+ * without a trace. The last operation of each origin becomes a loser, with the row on which it was executed.
  *
  * Unlike a lost write, such a loser is open only as long as no write has seen the operation, and no live row contains
- * it. A side of the merge whose CRDT fields contain the operation has no loser for it. The row of the loser may differ
- * between nodes: it is the row that existed where the conflict was found.
+ * it. So a side of the merge whose live row contains the operation has no loser for that operation. The row of the
+ * loser may differ between nodes: it is the row that existed where the conflict was found.
  */
 function undoneOperations<R>(a: KeyState<R>, b: KeyState<R>, merged: Merged<R>): Stamped<R>[] {
   const found = new Map<string, Stamped<R>>();
@@ -204,9 +211,9 @@ function undoneOperations<R>(a: KeyState<R>, b: KeyState<R>, merged: Merged<R>):
 }
 
 /**
- * Whether an operation needs no conflict record: either a write has seen the operation, which is final, or a live row
- * contains it at the moment. A write that was dropped as the repetition of a request counts too, because its clock is
- * remembered with that request.
+ * Whether an operation needs no conflict record: either a write has seen the operation, which stays true forever, or a
+ * live row contains the operation at the moment. A write that was dropped as the repetition of a request counts too,
+ * because its clock is remembered with that request.
  */
 function needsNoRecord<R>(operation: Version, merged: Merged<R>): boolean {
   if (merged.writes.some(({ version }) => hasSeen(version, operation.dot))) return true;
@@ -274,8 +281,8 @@ export function conflictKind(winner: Version, loser: Version): ConflictKind {
 }
 
 /**
- * Whether both writes had seen a row of the key. For rows with CRDT fields, the clocks alone cannot tell: their inserts
- * have also seen everything that was purged, of any key.
+ * Whether both writes had seen a row of the key. For rows with CRDT fields, overlapping clocks do not prove this: the
+ * clock of such an insert also includes the purge horizon, which covers writes to other keys.
  */
 function haveCommonPast(a: Version, b: Version): boolean {
   if (!hasFields(a.crdt) || !hasFields(b.crdt)) return Object.keys(a.clock).some((node) => node in b.clock);

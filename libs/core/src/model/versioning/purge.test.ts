@@ -1,4 +1,4 @@
-/** Purging against a model that forgets nothing: every write knows all that its node had seen, purged or not. */
+/** Compares purging with a model that forgets nothing: a write knows all that its node had seen, even if purged. */
 import { describe, expect, test } from '@jest/globals';
 import fc from 'fast-check';
 import { covers, includes, type Clock } from '../clocks/clock.ts';
@@ -22,8 +22,8 @@ type Step =
   | { readonly kind: 'write'; readonly node: number; readonly deleted: boolean; readonly nowMs: number }
   | { readonly kind: 'deliver'; readonly from: number; readonly to: number; readonly back: number }
   /**
-   * Everything arrives first, or not; then a round ends if it can, or one more node raises its horizon, or deletes what
-   * it may.
+   * One step of purging: a round ends if it can, or one more node raises its horizon, or the node purges its tombstone.
+   * With `synced`, all changes are delivered first.
    */
   | { readonly kind: 'purge'; readonly node: number; readonly synced: boolean; readonly down: boolean };
 
@@ -64,7 +64,7 @@ const steps: fc.Arbitrary<Step[]> = fc.array(
 
 interface Place {
   state: KeyState<Row>;
-  /** Rows of all writes that this node has had, and what they had seen: what was purged is not forgotten here. */
+  /** The model: the rows of all writes that this node has received, and of those that they had seen. Never purged. */
   readonly known: Set<Row>;
   readonly log: { readonly change: KeyState<Row>; readonly history: ReadonlySet<Row> }[];
   readonly position: number[];
@@ -137,7 +137,7 @@ function play(list: readonly Step[]) {
         const [from, to] = [places[step.from]!, places[step.to]!];
         if (from === to) break;
         const at = to.position[step.from]!;
-        // Now and then something comes again that was delivered before.
+        // Sometimes an earlier change is delivered again.
         const repeated = step.back > 0 && at >= step.back;
         const change = from.log[repeated ? at - step.back : at];
         if (change === undefined) break;
@@ -181,13 +181,13 @@ function play(list: readonly Step[]) {
     }
   }
   everything();
-  // Whoever follows the one that raised it on some nodes does so on all.
+  // If the horizon was raised on only some nodes, the next purge would raise it on all. Do that now.
   for (const place of places)
     if (raising !== null) place.horizon = raiseHorizon(place.horizon, raising, [place.state]);
   return { places, purges };
 }
 
-/** A tombstone that counts no more may be gone on some nodes and stand on others. */
+/** The winner of a node. Ignores a tombstone below the horizon, because only some nodes may have purged it yet. */
 const standing = ({ state, horizon }: Pick<Place, 'state' | 'horizon'>) =>
   isPurged(state, horizon) ? null : state.winner;
 const rowsOf = (losers: KeyState<Row>['losers']): Row[] => losers.map(({ row }) => row).sort();

@@ -10,8 +10,8 @@
  * 2. every write that not all holders have merged was made by a node that had merged all that the clock covers.
  *
  * Rule 1 means: if a version arrives that the horizon covers, but the key's clock `seen` does not, then the version was
- * merged here before, lost to a tombstone, and was purged with it. It is not applied, because that would bring a
- * deleted row back. Its row is kept as a conflict record of the kind `returned`, which an API call can restore.
+ * merged here before, lost to a tombstone, and was purged with it. The version is not applied, because that would bring
+ * a deleted row back. Its row is kept as a conflict record of the kind `returned`, which an API call can restore.
  *
  * Rule 2 means: no write that is concurrent with the tombstone can still arrive. Such a write would conflict with the
  * tombstone on one node, and find no tombstone on another.
@@ -22,14 +22,15 @@
  *
  * The rounds of `nextRound` ensure both rules. The rules would break if a holder is left out (even one that is down,
  * joining, leaving or not cleaned), if changes that were set aside (parked changes, dead letters) count as merged, or
- * if a holder has forgotten what it had merged. So a node that was restored, or that copies its data from others, takes
- * over their horizon only when it has all their data. States that are copied to it are merged without `admit`.
+ * if a holder has forgotten what it had merged. So a node that was restored, or that copies its data from others,
+ * adopts the horizon of the other nodes only when it has all their data. States that are copied to such a node are
+ * merged without `admit`.
  */
 import { covers, includes, join, type Clock } from '../clocks/clock.ts';
 import { versionsOf, type KeyState, type Stamped } from './merge.ts';
 import type { HlcValue, NodeNumber } from '../clocks/dot.ts';
 
-/** The horizon of one shard on one node. It only grows. */
+/** The purge horizon of one shard on one node. It only grows. */
 export interface PurgeHorizon {
   readonly clock: Clock;
   /**
@@ -41,7 +42,9 @@ export interface PurgeHorizon {
 
 export const noHorizon: PurgeHorizon = Object.freeze({ clock: Object.freeze({}), hlc: 0n as HlcValue });
 
-/** Whether the key counts as absent. */
+/**
+ * Whether the key counts as absent: it has only a tombstone, and the purge horizon covers all that the key has seen.
+ */
 export const isPurged = (
   { winner, seen, losers }: KeyState<unknown>,
   { clock }: Pick<PurgeHorizon, 'clock'>,
@@ -62,7 +65,7 @@ export function raiseHorizon(
   return { clock: join(horizon.clock, clock), hlc };
 }
 
-/** The answer of one holder of the shard. */
+/** What one node that holds the shard reports in a purge round. */
 export interface HolderReport {
   /**
    * For each origin, the counter up to which this holder has merged every write to the shard. Parked changes and dead
@@ -70,8 +73,8 @@ export interface HolderReport {
    */
   readonly merged: Clock;
   /**
-   * The counter that this node itself has reached, read after `merged`. Later writes of this node get greater counters,
-   * and no transaction with a smaller one is still open.
+   * The write counter that the reporting node has reached, read after `merged`. Later writes of this node get greater
+   * counters, and no transaction with a smaller one is still open.
    */
   readonly counter: number;
 }
@@ -83,15 +86,15 @@ export interface PurgeRounds {
    */
   readonly asked: Clock;
   readonly askedAtMs: number;
-  /** What all holders have merged. Null in the first round. */
+  /** The write counters of the previous round, up to which all holders have merged. Null in the first round. */
   readonly done: Clock | null;
 }
 
 /**
- * Advances the rounds. A round ends when every holder has merged the counters that were read at its beginning
- * (`asked`). Then the horizon can be raised on all holders to the counters of the previous round (`done`). This is safe
- * because all holders have merged the writes up to `asked`, and each later write was made by a holder that had already
- * merged `done`.
+ * Advances the purge rounds of a shard. A round ends when every holder has merged the counters that were read at its
+ * beginning (`asked`). Then the horizon can be raised on all holders to the counters of the previous round (`done`).
+ * This is safe because all holders have merged the writes up to `asked`, and each later write was made by a holder that
+ * had already merged `done`.
  *
  * `reports` contains every holder, with undefined for one that did not answer. If the set of holders has changed, the
  * rounds start again. A round takes at least `graceMs`, so tombstones are kept for at least that time.
@@ -125,15 +128,19 @@ export interface Admitted<R> {
   readonly local: KeyState<R>;
   /** The states that may be merged. */
   readonly states: readonly KeyState<R>[];
-  /** Rows that were purged, for records of the kind `returned`. Tombstones are left out, since they have no row. */
+  /**
+   * Arriving rows whose versions were already purged. They become conflict records of the kind `returned`. Tombstones
+   * are left out, since they have no row.
+   */
   readonly returned: readonly Stamped<R>[];
 }
 
 /**
- * Decides which of the states that arrive for a key may be merged. They come from a log, or from a node that was away.
- * Every version that the horizon covers was merged here before. Either the key's clock `seen` still covers it, or the
- * key was purged since. In the second case the version must not count as new, even if the key has been written again.
- * Do not use this for states that are copied to a new node: that node has merged nothing yet.
+ * Decides which of the states that arrive for a key may be merged. The states come from a change log, or from a node
+ * that was away. This node has already merged every version that the purge horizon covers. Either the key's clock
+ * `seen` still covers it, or the key was purged since. In the second case the version must not count as new, even if
+ * the key has been written again. Do not use this for states that are copied to a new node: that node has merged
+ * nothing yet.
  */
 export function admit<R>(
   local: KeyState<R>,
@@ -151,7 +158,7 @@ export function admit<R>(
       seen = join(seen, state.seen);
     } else if (covers(seen, dot)) {
       // The key has seen this version. Ignore the state if the key is purged, or if all its dots are known. Otherwise
-      // it contains a new operation on CRDT fields, and must be merged.
+      // the state contains a new operation on CRDT fields, and must be merged.
       if (purged || includes(join(horizon.clock, seen), state.seen)) continue;
       states.push(state);
       seen = join(seen, state.seen);

@@ -13,5 +13,5 @@ export function keyedRequestId(bytes: Uint8Array): string {
   return [hex.slice(0, 8), hex.slice(8, 12), third, hex.slice(16, 20), hex.slice(20)].join('-');
 }
 
-/** Whether somebody may repeat the request long after it was done. */
+/** Whether the request has an idempotency key, so that a client may repeat it long after it was done. */
 export const isKeyedRequest = (id: string): boolean => id[14] === keyedVersion;

@@ -1,16 +1,16 @@
 /**
  * A version as the API shows it. 64-bit numbers are texts. The origin is shown by the name of the node, but the clock
- * uses numbers, because a node may have had several numbers. Pure.
+ * uses node numbers, because a node may have had several of them. Pure.
  */
 import type { Clock } from '../clocks/clock.ts';
 import { dotText, type Dot, type NodeNumber } from '../clocks/dot.ts';
 
 export interface VersionView {
-  /** `<number>.<counter>`, as in `ETag` and `If-Match`. */
+  /** `<node number>.<counter>`, as in `ETag` and `If-Match`. */
   readonly text: string;
   readonly origin: string;
   readonly counter: string;
-  /** Null if a repeated request names a write that has been replaced since. */
+  /** Null in the answer to a repeated request whose write has been replaced since: only its dot is still known. */
   readonly hlc: string | null;
   readonly clock: Readonly<Record<string, string>> | null;
 }

@@ -14,11 +14,13 @@ export interface Version {
   /** Everything that the write had seen, including its own dot. */
   readonly clock: Clock;
   readonly deleted: boolean;
-  /** Id of the gateway request that made the write, to recognize repetitions on other coordinators. */
+  /**
+   * Id of the gateway request that made the write, to recognize the request if it is repeated on another coordinator.
+   */
   readonly request: string | null;
   /**
-   * The state of the key's CRDT fields: merged from everything that was seen when this version was written. In a
-   * winner, it also includes later operations.
+   * The state of the key's CRDT fields: merged from everything that was seen when this version was written. In the
+   * key's winning version, the state also includes later operations.
    */
   readonly crdt: CrdtState;
 }
@@ -59,8 +61,8 @@ export function compareVersions(a: Version, b: Version): number {
 }
 
 /**
- * The same order as a text, for systems that compare one column: decimal digits of a fixed length, which every
- * collation sorts alike. The rank may be negative, so 2^31 is added to it.
+ * A text that sorts like `compareVersions`, for systems that compare only one column. It consists of decimal digits and
+ * has a fixed length, which every collation sorts alike. The rank may be negative, so 2^31 is added to it.
  */
 export const versionOrder = ([rank, epoch, hlc, origin, counter]: VersionFields): string =>
   [

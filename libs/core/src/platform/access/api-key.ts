@@ -8,8 +8,8 @@ import { GrantMistake, parseRights, Rights } from './rights.ts';
 
 export interface ApiKey {
   /**
-   * `key:<name>`, or `key:sha256:<beginning of the digest>` for a key without a name. Shown in logs. Each principal has
-   * its own idempotency keys.
+   * `key:<name>`, or `key:sha256:<beginning of the digest>` for a key without a name. This name identifies the caller
+   * in logs. Each principal has its own namespace of idempotency keys.
    */
   readonly principal: string;
   readonly digest: Buffer;
@@ -41,7 +41,10 @@ export function parseApiKey(entry: string): ApiKey {
   };
 }
 
-/** The first mistake in a list of entries, or null. The text never contains a part of an entry. */
+/**
+ * The first mistake in a list of entries, or null. The returned text never quotes an entry, because an entry may be a
+ * secret.
+ */
 export function keysMistake(entries: readonly string[]): string | null {
   const principals = new Set<string>();
   const digests = new Set<string>();

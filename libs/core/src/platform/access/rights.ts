@@ -10,7 +10,7 @@
  */
 import { isObject } from '../requests/fields.ts';
 
-/** The caller's name if no key is needed. */
+/** The name of every caller if the gateway requires no authentication. */
 export const anonymous = 'anonymous';
 
 /** These capabilities can be limited to some collections. */
@@ -40,7 +40,7 @@ const isCapability = (text: string): text is Capability =>
 const isOfCollections = (capability: Capability): capability is CollectionCapability =>
   (collectionCapabilities as readonly string[]).includes(capability);
 
-/** A caller that acts as a tenant keeps only these capabilities. The others affect all tenants. */
+/** A caller that acts as a tenant keeps only these capabilities. The other capabilities would affect all tenants. */
 const tenantCapabilities: readonly Capability[] = [
   'vectors:read',
   'vectors:write',
@@ -107,7 +107,7 @@ export class Rights {
     return new Rights(grants, tenant);
   }
 
-  /** `*`, and the names and patterns of collections for which there are further rights. */
+  /** `*` for all collections, followed by each collection name or pattern that a grant names. */
   get patterns(): string[] {
     return [...new Set(['*', ...this.#grants.flatMap(({ collections }) => collections!)])];
   }

@@ -1,6 +1,6 @@
 /**
- * Waits until more may be read. The limit is the bandwidth of an edge (the replication from one node to another), or a
- * number of items per second.
+ * Makes a reader wait so that it stays below a rate limit. The limit is the bandwidth of an edge (the replication from
+ * one node to another), or a number of items per second.
  */
 import { monotonicMs, sleep } from '../runtime.ts';
 import type { Limiter } from './limiter.ts';
@@ -8,7 +8,7 @@ import type { Limiter } from './limiter.ts';
 /** The limit may be raised or removed during the wait, so it is checked again after this time. */
 const askAgainMs = 250;
 
-/** Rejects if the signal aborts. */
+/** Waits until the limiter allows the next read. Rejects if the signal aborts. */
 export async function applyBackpressure(limiter: Limiter, signal: AbortSignal): Promise<void> {
   for (let waitMs = limiter.waitMs(); waitMs > 0; waitMs = limiter.waitMs())
     await sleep(Math.min(waitMs, askAgainMs), signal);

@@ -5,7 +5,7 @@
 import type { Limits } from './limits.ts';
 import { TokenBucket } from './token-bucket.ts';
 
-/** A reader of a change log uses this to respect the limit. */
+/** A reader of a change log uses a limiter to stay below the bandwidth limit. */
 export interface Limiter {
   /** Counts bytes that were read. */
   spend(bytes: number): void;
@@ -58,7 +58,7 @@ export class EdgeLimiter implements Limiter {
     const nowMs = this.#clock();
     const waitMs = Math.max(0, ...this.#buckets.map((bucket) => bucket.waitMs(nowMs)));
     const untilMs = nowMs + waitMs;
-    // If the limit was raised, the wait ends earlier than was counted before.
+    // This sum may be negative: if the limit was raised, the wait ends earlier than an earlier call has counted.
     this.#heldMs += untilMs - Math.max(nowMs, this.#heldUntilMs);
     this.#heldUntilMs = untilMs;
     return waitMs;

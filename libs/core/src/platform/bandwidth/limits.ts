@@ -5,9 +5,9 @@
 
 /** Null means no limit. */
 export interface Limits {
-  /** For each edge. */
+  /** The limit for each single edge. */
   readonly bytesPerSecond: number | null;
-  /** For all edges into one node together. */
+  /** The limit for all edges into one node together. */
   readonly totalBytesPerSecond: number | null;
 }
 

@@ -3,7 +3,7 @@ import fc from 'fast-check';
 import { EdgeLimiter, Limiters } from './limiter.ts';
 import { TokenBucket } from './token-bucket.ts';
 
-/** Reads messages as fast as it may; how many bytes in how many ms. */
+/** Reads messages as fast as the bucket allows. Returns the bytes that were read, and the time that this took. */
 function read(bucket: TokenBucket, messages: readonly number[]): { bytes: number; ms: number } {
   let now = 0;
   let bytes = 0;

@@ -1,7 +1,7 @@
 /**
- * Limits bytes per time. A caller may always spend all its bytes at once, even more than the bucket contains. The next
- * caller then waits until the debt is paid back. So messages of any size can pass, and in the long run no more than the
- * rate plus one burst is used. Pure: the caller passes in the time.
+ * A token bucket that limits bytes per second. A caller may always spend all its bytes at once, even more than the
+ * bucket contains. The next caller then waits until the debt is paid back. So messages of any size can pass, and in the
+ * long run no more than the rate plus one burst is used. Pure: the caller passes in the time.
  */
 
 /** The largest burst after a pause: the bytes that the rate allows in this time. */
@@ -9,7 +9,7 @@ const burstMs = 250;
 
 export class TokenBucket {
   #perMs: number | null;
-  /** Negative if more was spent than was available. */
+  /** The bytes in the bucket. Negative if more was spent than was available. */
   #level = 0;
   #atMs: number;
 

@@ -1,6 +1,6 @@
 /**
- * Publishes an event when the limit begins to slow down an edge, and another one when that ends. The event is stored on
- * the target node of the edge.
+ * Publishes an event when the bandwidth limit begins to slow down an edge, and another one when that ends. The event is
+ * stored on the target node of the edge.
  */
 import type pg from 'pg';
 import { monotonicMs } from '../runtime.ts';
@@ -51,7 +51,8 @@ export class BandwidthWatch {
   }
 
   /**
-   * Returns whether the edge is slowed down. Null if the measurements do not agree yet, or if this was reported before.
+   * Returns whether the edge is slowed down. Null if too few measurements in a row have this result, or if an earlier
+   * call has already returned it.
    */
   #sample(key: string, heldMs: number): boolean | null {
     const nowMs = monotonicMs();

@@ -12,7 +12,7 @@ export const placeForm = 'an absolute path or s3://bucket/prefix, without . or .
 /** The name of a bucket becomes part of a host name. This pattern admits no port, user, ARN or access point. */
 const bucketPattern = /^[a-z0-9][a-z0-9.-]{1,61}[a-z0-9]$/;
 
-/** Returns null if the text is not a place. */
+/** Returns null if the text is not a valid address of a backup target. */
 export function parsePlace(text: string): Place | null {
   const inBucket = text.startsWith('s3://');
   if (!inBucket && !text.startsWith('/')) return null;
@@ -26,6 +26,8 @@ export function parsePlace(text: string): Place | null {
 export const placeText = ({ bucket, parts }: Place): string =>
   bucket === null ? `/${parts.join('/')}` : `s3://${[bucket, ...parts].join('/')}`;
 
-/** Compares whole parts, so `/backups-2` is not within `/backups`. */
+/**
+ * Whether `place` is `outer` or lies below it. Compares whole path segments, so `/backups-2` is not within `/backups`.
+ */
 export const isWithin = (place: Place, outer: Place): boolean =>
   place.bucket === outer.bucket && outer.parts.every((part, at) => place.parts[at] === part);

@@ -86,7 +86,7 @@ const rare = entries(
   'dnsServers',
 );
 
-/** The parts of the table that have their own heading. */
+/** The groups of settings that have their own heading in the document. */
 const parts: Readonly<Record<string, object>> = {
   Replication: replicationSettings,
   Backups: backupSettings,

@@ -575,7 +575,7 @@ const isDiscoveryUrl = (url: string): boolean =>
 export const pgSources = ['machine', 'conda', 'docker', 'wheel'] as const;
 export type PgSource = (typeof pgSources)[number];
 
-/** The keys are the names in the code, `env` has the public names. */
+/** Each key is the name of a setting in the code. `env` is its public name, the environment variable. */
 export const settingsTable = {
   nodes: setting(
     'PGQUORUM_NODES',
@@ -881,7 +881,7 @@ type UnsetKey =
   | 'embedders'
   | 'resolversDir';
 
-/** Names with this prefix belong to the tests, not to the product, and are ignored. */
+/** Environment variables with this prefix belong to the tests, so they are not reported as unknown settings. */
 const foreignPrefix = 'PGQUORUM_TEST_';
 
 /**
@@ -977,8 +977,8 @@ const serviceLinkForms: readonly (readonly [suffix: RegExp, value: RegExp])[] = 
  * Kubernetes gives every pod variables for each Service of its namespace. For a Service `pgquorum-http`, their names
  * begin with PGQUORUM_HTTP_, and one of them is PGQUORUM_HTTP_PORT=tcp://10.0.0.7:8080. They are not settings.
  *
- * A variable is left out only if its name and its value have such a form, and if the host and port of its Service are
- * set too. So a mistyped setting remains an error.
+ * A variable is left out only if its name and its value match an entry of `serviceLinkForms`, and if the host and port
+ * of its Service are set too. So a mistyped setting remains an error.
  */
 function withoutServiceLinks(env: Environment): Environment {
   const prefixes = Object.keys(env)

@@ -1,18 +1,21 @@
 /**
- * The steps that health reports and errors can recommend to an operator. Each constructor makes the label, the command
- * and the call of one step from the same arguments, so that they cannot disagree. A test runs each command through the
- * command line, and checks each input against the declaration of its operation. Pure.
+ * The steps that health reports and errors can recommend to an operator. Each constructor makes the label, the shell
+ * command and the API call of one step from the same arguments, so that they cannot disagree. A test runs each command
+ * through the command line, and checks each input against the declaration of its operation. Pure.
  */
 
 export interface Action {
   readonly label: string;
-  /** A line for a POSIX shell. */
+  /** The command line that runs the step in a POSIX shell. */
   readonly command: string;
-  /** The id of the operation that does the same. Absent if no single call does. */
+  /** The id of the API operation that does the same as `command`. Absent if no single API call does that. */
   readonly operation?: string | undefined;
   /** The parameters and the fields of the body of that operation, in one object. */
   readonly input?: Readonly<Record<string, unknown>> | undefined;
-  /** The step can lose data or decisions, so a program must ask the user before it runs the step. */
+  /**
+   * True if the step can lose data or decisions of the cluster. A program must then ask the user before it runs the
+   * step.
+   */
   readonly destroys: boolean;
 }
 

@@ -20,7 +20,9 @@ const httpOf: Readonly<Record<CodeEntry['grpc'], readonly number[]>> = {
   DEADLINE_EXCEEDED: [504],
 };
 
-/** Add a verb if a hint needs it. "See" is none of them, because it only points to another text. */
+/**
+ * The verbs with which a hint may begin an instruction. Add more as needed, but not "see": it only points elsewhere.
+ */
 const verbs = `
   add allow alter append ask begin change check choose commit correct create decide detach divide embed end free give
   install let list look name point put raise read remove repeat report resolve restore retry run search send set start
@@ -30,7 +32,7 @@ const verbs = `
   .split(/\s+/);
 /** A sentence or a clause that begins with a verb. */
 const instruction = new RegExp(`(^|[.,:] (then )?)(${verbs.join('|')}) `, 'i');
-/** The reader has the detail already. */
+/** Matches hints that only refer to the detail of the error, which the reader already has. */
 const evasion =
   /\b(says?|gives?|names)\b[^.]*\bwhat (to do|is supported|differs|(is|stands) in the way)|detail says why/;
 

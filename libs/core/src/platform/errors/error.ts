@@ -33,7 +33,7 @@ export const hasCode = <Code extends ErrorCode>(
 ): error is PgquorumError & { readonly code: Code } =>
   isPgquorumError(error) && (codes as readonly ErrorCode[]).includes(error.code);
 
-/** Whether this is an error of pgquorum after which, by the registry, the same request may succeed. */
+/** Whether this is an error of pgquorum whose entry in codes.ts says that a retry may succeed. */
 export const hasRetryCode = (
   error: unknown,
 ): error is PgquorumError & { readonly entry: { readonly retry: true } } =>

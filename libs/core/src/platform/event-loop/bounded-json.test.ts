@@ -11,7 +11,7 @@ const codeOf = (text: string, options?: Partial<JsonOptions>) =>
     ({ code }: { code: string }) => code,
   );
 
-/** Either makes the text be cut there. */
+/** `space` and `long` are so large that the parser splits the text into pieces there. */
 const space = ' '.repeat(70_000);
 const long = `"${'é\\"['.repeat(15_000)}"`;
 
@@ -46,7 +46,7 @@ test('a text that is parsed in pieces has the same value, or the same refusal, a
       const whole = await Promise.resolve(text)
         .then(parseLossless)
         .then(JSON.stringify, () => 'refused');
-      const isTooLarge = (await codeOf(text)) === 'request_too_large'; // a long name
+      const isTooLarge = (await codeOf(text)) === 'request_too_large'; // a field name was too long
       fc.pre(!isTooLarge);
       expect((await read(text).then(JSON.stringify, () => 'refused')) === whole).toBe(true);
     }),

@@ -54,12 +54,12 @@ export class ValueBudget {
 }
 
 export interface JsonOptions {
-  /** Errors call the text by this name, such as `the body`. */
+  /** How error messages refer to the JSON text, such as `the body`. */
   readonly name: string;
   readonly budget: ValueBudget;
-  /** The text is data, such as metadata. No list in it is an embedding. */
+  /** True if the text is user data, such as metadata, and not a request. Then no list in it counts as an embedding. */
   readonly isData?: boolean;
-  /** Refuses an object that has a name twice. */
+  /** If true, an object that has the same field name twice is refused. */
   readonly hasUniqueNames?: boolean | undefined;
   readonly slice?: TimeSlice;
 }
@@ -97,21 +97,23 @@ for (const byte of Buffer.from('0123456789+-.eE, \t\r\n')) inNumbers[byte] = 1;
 
 type Container = unknown[] | Record<string, unknown>;
 
-/** A list or an object that is open. The whole text counts as a list of one value. */
+/**
+ * A list or an object whose closing bracket the scan has not reached yet. The whole text counts as a list of one value.
+ */
 interface Level {
   readonly isList: boolean;
   readonly start: number;
   readonly mayHaveEmbeddings: boolean;
-  /** Where the members begin that are not parsed yet. */
+  /** The byte offset of the first member that is not parsed yet. */
   from: number;
   /**
    * The members before `from`, parsed. Null while the container is small enough to be parsed as a part of one piece.
    */
   value: Container | null;
-  /** The last member was parsed by itself, so only a comma or the end may follow. */
+  /** True if the last member was parsed separately (`#member`). Then only a comma or the closing bracket may follow. */
   isAfterMember: boolean;
   fields: number;
-  /** Where the last name is, with its quotes. */
+  /** The byte range of the last field name, with its quotes. */
   nameStart: number;
   nameEnd: number;
 }
@@ -133,9 +135,9 @@ class Scan {
   readonly #options: JsonOptions;
   readonly #levels: Level[];
   #at: number;
-  /** Where the last string is. */
+  /** The byte range of the last string that was scanned. */
   #text = { start: 0, end: 0 };
-  /** A string that is longer than a piece, as far as it is parsed. */
+  /** Set while the scan is inside a string that is longer than a piece. `value` is the part that is already parsed. */
   #long: { readonly start: number; value: string } | null = null;
 
   constructor(bytes: Buffer, options: JsonOptions) {
@@ -185,7 +187,7 @@ class Scan {
     const level = this.#levels.at(-1)!;
     if (!level.isList && level.nameEnd <= level.from)
       throw this.#tooLarge(`a name of more than ${nameBytesMax} bytes`);
-    // A long value is parsed by itself, so it is not searched for numbers.
+    // A long string is parsed separately, so `parseLossless` need not search it for long numbers.
     this.#long = { start, value: '' };
     return this.#continueString(start + 1);
   }
@@ -220,7 +222,7 @@ class Scan {
     if (++level.fields > fieldsMax) throw this.#tooLarge(`an object with more than ${fieldsMax} fields`);
   }
 
-  /** Returns where the scan goes on. */
+  /** Handles an opening bracket. Returns the position at which the scan continues. */
   #open(at: number, isList: boolean): number {
     const outer = this.#levels.at(-1)!;
     this.#options.budget.take(1);
@@ -231,7 +233,8 @@ class Scan {
     if (end !== null) return end;
     const depth =
       this.#levels.push(levelAt(at, isList, isNamed ? ways.has(name) : outer.mayHaveEmbeddings)) - 1;
-    // Deep nesting is harmless in a small text, and the checks of its fields give better errors.
+    // Deep nesting is harmless in a small text, and the later validation of the request's fields gives better error
+    // messages.
     if (depth > levelsMax && this.#bytes.length > pieceBytes)
       throw new PgquorumError(
         'invalid_request',
@@ -267,7 +270,7 @@ class Scan {
       this.#member(outer, level.start, at + 1, this.#add(level, this.#decode(level.from, at)));
   }
 
-  /** Parses the members up to a comma or the end. */
+  /** Parses the pending members of `level` up to `at`, which is a comma or the end of the list or object. */
   #cut(level: Level, at: number): Container {
     const text = this.#decode(level.from, at);
     if (!/[^ \t\r\n]/.test(text) !== level.isAfterMember)
@@ -279,7 +282,8 @@ class Scan {
   }
 
   /**
-   * Adds a member that was parsed separately. The members before it are parsed first, with `null` as its placeholder.
+   * Adds a member that was parsed separately. The members before it are parsed first, with `null` in place of the new
+   * member.
    */
   #member(level: Level, start: number, end: number, value: unknown): void {
     if (level.isAfterMember) throw new SyntaxError('a comma is missing');

@@ -1,6 +1,6 @@
 /**
  * Faults that tests inject into a process through its environment. They only work with PGQUORUM_TEST_FAULTS=on, so a
- * forgotten variable does no harm. They are not in the table of settings, because operators do not need them.
+ * forgotten variable does no harm. The variables are not in the table of settings, because operators do not need them.
  */
 import { PgquorumError } from '../errors/error.ts';
 import { setSpeed } from '../runtime.ts';

@@ -58,7 +58,7 @@ const pause = new Int32Array(new SharedArrayBuffer(4));
 
 /**
  * This replaces pino's own stream. At the end of a process, that stream tries forever to write to a closed pipe, so the
- * process never ends. This function waits for a full pipe, but only for a limited time.
+ * process never ends. If the pipe is full, this function waits, but only for a limited time.
  */
 function writeToStdout(line: string): void {
   let rest = Buffer.from(line);

@@ -1,7 +1,7 @@
 /**
- * Counts the changes that this process has applied row by row, so that they may have become visible apart from their
- * transaction or out of order (docs/concepts/guarantees.md). Replication, jobs and requests all apply such changes, so
- * there is one count for the whole process, which its metrics read.
+ * Counts the changes that this process has applied row by row instead of as whole transactions. Such a change may have
+ * become visible without the rest of its transaction, or out of order (docs/concepts/guarantees.md). Replication, jobs
+ * and requests all apply such changes, so there is one count for the whole process, which its metrics read.
  */
 
 export type RowByRowReason =

@@ -23,7 +23,7 @@ test('as many as there are places go in, the others in the order in which they c
   first();
   await settle();
   expect([queue.running, queue.waiting, came]).toEqual([2, 2, [0]]);
-  // Who has just come does not overtake those who wait.
+  // A new request does not overtake the waiting ones.
   const late = queue.enter(here());
   (await waiting[0]!)();
   (await waiting[1]!)();

@@ -9,7 +9,7 @@ import { PgquorumError } from '../errors/error.ts';
 import { Shares, type Claimant } from './shares.ts';
 
 export interface AdmissionLimits {
-  /** Read at each use, so it may be a getter. */
+  /** How many requests may run at once. The value is read at each use, so it may be a getter. */
   readonly runningMax: number;
   readonly waitingMax: number;
   readonly waitMs: number;
@@ -17,7 +17,7 @@ export interface AdmissionLimits {
   readonly share?: number;
 }
 
-/** Releases the place. Further calls have no effect. */
+/** Ends a running request, so that a waiting request can take its place. Further calls have no effect. */
 export type Leave = () => void;
 
 interface Waiting {
@@ -46,12 +46,15 @@ export class AdmissionQueue {
     return this.#waiting.size;
   }
 
-  /** Waits for a place. Throws `overloaded`. If `gone` aborts first, the request stops waiting. */
+  /**
+   * Waits until the request may run. Throws `overloaded` if the queue is full or the wait is too long. If `gone` aborts
+   * first, the request stops waiting.
+   */
   async enter(gone?: AbortSignal, caller?: Claimant): Promise<Leave> {
     return this.enterNow(caller) ?? this.#enqueue(gone, caller);
   }
 
-  /** Returns null if the request has to wait. */
+  /** Like `enter`, but returns null if the request would have to wait. */
   enterNow(caller?: Claimant): Leave | null {
     return this.#places.admits(caller, this.#limits.runningMax) ? this.#placeOf(caller) : null;
   }

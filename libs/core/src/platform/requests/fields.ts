@@ -39,7 +39,7 @@ export function parseWith<T extends z.ZodType>(schema: T, value: unknown): z.inf
   throw invalid(`${where}: ${issue.message}`);
 }
 
-/** The names that other vector databases have for our fields. */
+/** Field name in other vector databases -> our name for that field. Error messages suggest our name. */
 const meantFields = new Map([
   ['vector', 'embedding'],
   ['values', 'embedding'],
@@ -129,7 +129,7 @@ export const timeRule = 'must be a time in RFC 3339 format, such as 2026-01-31T1
 
 export function isTime(value: unknown): value is string {
   const [, year, month, day] = (typeof value === 'string' ? pattern.exec(value) : null) ?? [];
-  // JavaScript converts 30 February to a day in March, and accepts the year 0.
+  // JavaScript converts 30 February to a day in March, and accepts the year 0. Postgres refuses both.
   const date = new Date(`${year}-${month}-${day}T00:00:00Z`);
   return year !== undefined && year !== '0000' && date.getUTCDate() === Number(day);
 }

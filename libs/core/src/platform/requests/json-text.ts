@@ -7,14 +7,14 @@ import { parseLossless } from './lossless-json.ts';
 const json = JSON as unknown as { rawJSON(text: string): object };
 
 /**
- * Stands in for each `JsonText` while the rest of the value is serialized. No other value can look like it:
- * `JSON.stringify` writes a letter as itself, never as its code, and puts a backslash before each quote and backslash
- * of a string.
+ * Stands in for each `JsonText` while the rest of the value is serialized. No other value is serialized like this
+ * placeholder: `JSON.stringify` writes a letter as itself, never as its code, and puts a backslash before each quote
+ * and backslash of a string.
  */
 const place = String.raw`"\u0041"`;
 const placeJson = json.rawJSON(place);
 
-/** The texts of the value that `writeJson` is writing, in their order. */
+/** While `jsonParts` serializes a value: the text of each `JsonText` in that value, in order. Otherwise null. */
 let texts: string[] | null = null;
 
 /** `T` is the type of the parsed value. */
@@ -37,7 +37,7 @@ export class JsonText<T = unknown> {
   }
 }
 
-/** As `JSON.stringify`, but does not parse the texts. */
+/** Like `JSON.stringify`, but copies each `JsonText` into the result without parsing it. */
 export const writeJson = (value: unknown): string => jsonParts(value).join('');
 
 /** Like `writeJson`, but returns the text in parts, so that a large answer need not become one string. */

@@ -1,4 +1,4 @@
-/** Parses the limit and the cursor, which the queries of all lists have. Pure. */
+/** Pagination: the parameters `limit` and `cursor`, which all API calls that return a list accept. Pure. */
 import { checkTime, invalid } from './fields.ts';
 
 export interface PageFields {

@@ -3,7 +3,7 @@
  * and decimals, and huge exponents. Such a number is kept as its text (`JSON.rawJSON`), and `JSON.stringify` writes
  * that text unchanged. A text without such numbers takes little more time than with JSON.parse. Pure.
  *
- * Long decimals in embeddings are ignored. Embeddings contain many of them, and have single precision anyway.
+ * Long decimals in embeddings may be rounded. Embeddings contain many of them, and have single precision anyway.
  */
 interface RawJson {
   readonly rawJSON: string;
@@ -65,7 +65,7 @@ const embedding = /"embedding"\s*:\s*([[{])/g;
 
 /**
  * Whether a long decimal outside of embeddings would lose digits. Doubles print up to 17 digits, so each candidate is
- * checked. Parsing the text again would take long if it contains embeddings.
+ * checked. This scan avoids a second parse, which is slow if the text contains embeddings.
  */
 function namesLongDecimal(text: string): boolean {
   for (let at = 0; at < text.length;) {
@@ -75,7 +75,7 @@ function namesLongDecimal(text: string): boolean {
       // The match may be inside a string. Then the text is parsed again without need, which does no harm.
       if (losesDigits(Number(source), source!)) return true;
     if (found === null) return false;
-    // Neither form of an embedding contains nested values, except for the arrays of a sparse one.
+    // The first matching bracket ends the embedding: a list contains no list, and an object contains no object.
     at = text.indexOf(found[1] === '[' ? ']' : '}', embedding.lastIndex) + 1;
     if (at === 0) return false;
   }

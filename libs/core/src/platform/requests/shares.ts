@@ -1,11 +1,11 @@
 /**
  * Divides a limit, such as the number of running requests, between callers. One unit of the limit is a place. Every
  * limit that callers share uses this rule: a caller may take only a share of the places that other callers have not
- * taken. It gets the last free place only if it has no place yet. So it takes many callers to use up a limit, and a
- * caller without a place is served as long as a place is free. Pure.
+ * taken. A caller gets the last free place only if it holds no place yet. So it takes many callers to use up a limit,
+ * and a caller without a place is served as long as a place is free. Pure.
  *
- * A tenant is one caller, however many keys and tokens it has. An API key that names the tenant in each request could
- * invent any number of tenants. So all tenants of one key together are limited too, to a larger share.
+ * A tenant is one caller, however many API keys and tokens it has. An API key that names the tenant in each request
+ * could invent any number of tenants. So all tenants of one API key together are limited too, to a larger share.
  */
 
 export interface Claimant {
@@ -15,8 +15,8 @@ export interface Claimant {
 }
 
 /**
- * The share for limits that determine throughput. The default share, one half, would slow down a gateway that has only
- * one caller.
+ * The fraction of a limit that one caller may take, for limits that determine throughput. The default share, one half,
+ * would slow down a gateway that has only one caller.
  */
 export const largeShare = 3 / 4;
 
@@ -34,7 +34,7 @@ export class Shares {
     return this.#taken;
   }
 
-  /** Whether the caller may take another one of `max` places. Work of the process itself has no caller. */
+  /** Whether the caller may take another one of `max` places. `caller` is undefined for the process's own work. */
   admits(caller: Claimant | undefined, max: number): boolean {
     const free = max - this.#taken;
     if (free <= 0 || caller === undefined || this.#share >= 1) return free > 0;
@@ -86,7 +86,10 @@ function add(counts: Map<string, number>, name: string, change: number): void {
   else counts.set(name, count);
 }
 
-/** The owner of idempotency keys and transactions. No principal begins with `tenant:`, so owners cannot collide. */
+/**
+ * The name under which a caller owns its idempotency keys and transactions. No principal begins with `tenant:`, so
+ * owners cannot collide.
+ */
 export const ownerOf = (principal: string, tenant: string | null): string =>
   tenant === null ? principal : `tenant:${tenant}/${principal}`;
 

@@ -33,7 +33,10 @@ function send(socket: Socket, type: number, body: Uint8Array): Promise<unknown> 
   });
 }
 
-/** Chunks may end anywhere. If `chunks` throws, the statement fails, and this rejects with that error. */
+/**
+ * A chunk need not end at the end of a row. If `chunks` throws, the statement fails, and this function rejects with
+ * that error.
+ */
 export async function copyIn(
   client: pg.Client,
   text: string,

@@ -19,8 +19,9 @@ class CopyOutStatement extends pg.Query {
 }
 
 /**
- * The server waits while the stream is not read. `onRow` sees each row with its line end, and must not keep it. If the
- * stream is destroyed before the statement has ended, the connection is destroyed too.
+ * The server waits while the stream is not read. `onRow` sees each row with its line end, and must not keep the buffer,
+ * because the driver reuses it. If the stream is destroyed before the statement has ended, the connection is destroyed
+ * too.
  */
 export function copyOut(client: pg.Client, text: string, onRow: (row: Buffer) => void): Readable {
   const socket = socketOf(client);

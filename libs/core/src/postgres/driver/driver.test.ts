@@ -1,6 +1,7 @@
 /**
- * If this fails after an upgrade, compare the changes of the file with this folder. Then run
- * `npm test postgres/ capture/` and bench/driver.bench.ts, and enter the new digest.
+ * The code in this folder relies on internals of these files. If this test fails after an upgrade of the driver, check
+ * that code against the changes of the file. Then run `npm test postgres/ capture/` and bench/driver.bench.ts, and
+ * enter the new digest.
  */
 import { expect, test } from '@jest/globals';
 import { packageDigest } from '#testing/package-digest.ts';

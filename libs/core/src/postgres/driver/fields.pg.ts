@@ -25,7 +25,10 @@ export const announcedPid = (client: pg.Client): number | null =>
 /** The present limit of the pool's connections. */
 export const poolMax = (pool: pg.Pool): number => pool.options.max;
 
-/** Changes only the limit. The pool neither closes a connection nor serves a waiting caller because of this. */
+/**
+ * Changes only the pool's maximum size. The pool neither closes a connection nor serves a waiting caller because of
+ * this.
+ */
 export function resizePool(pool: pg.Pool, by: number): void {
   pool.options.max += by;
 }

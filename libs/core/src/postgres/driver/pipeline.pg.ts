@@ -2,9 +2,9 @@
  * Sends statements in groups, to save system calls.
  *
  * The driver writes each statement separately. After each one it sends a Sync message, which makes the server answer at
- * once. For every statement of a transaction, this costs a system call on both sides, a timer and two wake-ups. Here,
- * all statements that are sent in the same tick of the event loop leave in one write. Within a transaction, only the
- * last of them has a Sync message, so the server answers all of them together. The driver does not notice the
+ * once. For every statement of a transaction, this costs a system call on both sides, a timer and two wake-ups. With
+ * this file, all statements that are sent in the same tick of the event loop leave in one write. Within a transaction,
+ * only the last of them has a Sync message, so the server answers all of them together. The driver does not notice the
  * difference.
  *
  * Only statements between `begin` and the end of the transaction share one answer. Other statements must not share a
@@ -27,7 +27,7 @@ const connections = new WeakMap<object, StatementGroups>();
 class StatementGroups {
   readonly #connection: pg.Connection;
   readonly #sync: () => void;
-  /** How each statement that was sent and has not ended will end, in order. */
+  /** For each statement that was sent and has not ended yet, in order: the message that will end it. */
   readonly #sent: End[] = [];
   #inTransaction = false;
   /** Whether a statement of this tick still needs a Sync message. */
@@ -81,7 +81,8 @@ class StatementGroups {
   }
 
   /**
-   * Delays everything that is sent from now on, until the returned function is called. Then all of it leaves together.
+   * Delays everything that is sent from now on, until the returned function is called. Then all delayed messages are
+   * sent in one write.
    */
   hold(): () => void {
     this.#holds += 1;
@@ -160,13 +161,19 @@ function notRun(): Error {
   return error;
 }
 
-/** Call this for an open connection that was made with `pipeline` and has no running statement. */
+/**
+ * Turns on the grouping of statements. The connection must be open, made with `pipeline`, and have no running
+ * statement.
+ */
 export function groupStatements(client: pg.ClientBase): void {
   const { connection } = client as pg.Client;
   connections.set(connection, new StatementGroups(connection));
 }
 
-/** For classes that write the messages of their statement themselves. */
+/**
+ * Ends the current group of statements. Call this before writing a statement's protocol messages directly to the
+ * socket.
+ */
 export const sendAlone = (connection: object): void => connections.get(connection)?.sendAlone();
 
 const of = (client: Client): StatementGroups | undefined => connections.get((client as pg.Client).connection);
@@ -178,8 +185,8 @@ export const openGroup = (client: Client): void => of(client)?.begin();
 export const closeGroup = (client: Client): void => of(client)?.end();
 
 /**
- * Runs everything that `send` sends as one transaction with one answer, without `begin` and `commit`. For reads, and
- * for settings that only these statements need. After a failure there is nothing to roll back.
+ * Runs everything that `send` sends as one transaction with one answer, without `begin` and `commit`. Use this for
+ * reads, and for settings that must apply only to these statements. After a failure there is nothing to roll back.
  */
 export function inOneAnswer<T>(client: Client, send: () => T): T {
   openGroup(client);

@@ -1,8 +1,9 @@
 /**
- * The streaming replication protocol, by pg-logical-replication. This file avoids the traps of that library:
+ * Speaks the streaming replication protocol, with the library pg-logical-replication. This file avoids the traps of
+ * that library:
  * - It opens connections itself, and listens for their errors too late. So this file gives it an open connection.
- * - Its timer acknowledges what was received, not what is stored durably. The timer is off, and the caller sends every
- *   status.
+ * - Its timer acknowledges what was received, not what is stored durably. So this file turns the timer off, and the
+ *   caller sends every status update.
  * - Its `acknowledge(lsn)` confirms lsn + 1, so a commit that begins at lsn would be skipped. See `SendStatus`.
  * - For every message it converts LSNs to text and creates a promise, which takes longer than reading the message. So
  *   this file reads the messages directly from the connection.
@@ -47,7 +48,7 @@ export async function startReplication(
   service.on('start', () =>
     listener.started((lastByte, wantsReply) => service.acknowledge(lastByte, wantsReply)),
   );
-  // The library's own plugin cannot ask for binary values or for an origin filter.
+  // `start` replaces the library's own pgoutput plugin, which cannot ask for binary values or for an origin filter.
   const start = (): Promise<unknown> => {
     const library = connection.listeners('copyData').at(-1) as (message: CopyData) => void;
     connection.off('copyData', library);
@@ -63,7 +64,7 @@ export async function startReplication(
 /**
  * Stops the server's unrequested keepalives until its WAL passes `lsn` or it gets another status. The server sends a
  * keepalive only while the position that is reported as written is behind its WAL. The flushed position is left
- * invalid, so this status moves no slot, and the server does not count the sender as a synchronous standby.
+ * invalid, so this status moves no slot, and the server does not count this client as a synchronous standby.
  */
 export function muteKeepalives(client: pg.Client, lsn: bigint, wantsReply: boolean): void {
   const status = Buffer.alloc(34);

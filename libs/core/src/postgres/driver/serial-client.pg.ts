@@ -3,8 +3,8 @@
  * coordinate, so their statements pile up when the server is slow. This class queues them, because the driver's own
  * queue is deprecated.
  *
- * If a statement gets no answer within its time, nobody knows whether it was executed, and the server cannot answer
- * later statements before it. So the connection is closed, as the driver does in pipeline mode.
+ * If a statement gets no answer within its time, nobody knows whether it was executed, and all later statements would
+ * wait behind it. So the connection is closed, as the driver does in pipeline mode.
  */
 import pg from 'pg';
 import { destroySocket } from './fields.pg.ts';
@@ -41,7 +41,10 @@ export class SerialClient extends pg.Client {
     if (this.#statements.push(send) === 1) send();
   }
 
-  /** The driver may call back twice: when the time of a statement is over, and when its connection ends. */
+  /**
+   * Wraps `callback` so that it runs only once, and starts the next statement. The driver may call back twice: when a
+   * statement times out, and when its connection ends.
+   */
   #thenNext(callback: Callback): Callback {
     let hasEnded = false;
     return (error, result) => {

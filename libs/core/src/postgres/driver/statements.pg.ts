@@ -3,7 +3,7 @@
  * - `runPrepared`: for each call, the driver copies the properties of a statement one by one, and asks the server to
  *   describe the columns of the result. But the columns of a prepared statement never change: if they did, the server
  *   would refuse to run it. `runPrepared` avoids both the copy and the Describe message.
- * - `runBound`, `runRaw`: the caller writes the bytes of a large message itself, which the driver would copy.
+ * - `runBound`, `runRaw`: the caller writes the bytes of a large message itself, because the driver would copy them.
  * - `runAfterBinding`, `runPortal`: a statement is bound to a named portal now, and runs later.
  */
 import pg from 'pg';
@@ -64,7 +64,7 @@ const nothing = (): void => undefined;
 
 class PreparedStatement extends pg.Query {
   constructor({ name, text, values, rowMode }: Prepared, answer: Answer) {
-    // If the text is a plain string, the driver has no properties to copy.
+    // Passes the text as a string, because the driver would copy the properties of a configuration object one by one.
     super(text, values, answer as () => void);
     const query = this as unknown as DriverQuery;
     query.name = name;

@@ -1,6 +1,6 @@
 /**
  * How large entries are when they are encoded (Protocol Buffers; fields that are not set take no space). All byte
- * limits use these sizes, so that they hold for messages and for the log. Pure.
+ * limits use these sizes, so that the same limits apply to messages and to the log. Pure.
  */
 import type { Entry, Proposal } from './message.ts';
 import type { MembershipChange } from './membership.ts';

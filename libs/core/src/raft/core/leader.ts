@@ -28,7 +28,7 @@ export class Leader {
   #earlyReads: { readonly from: NodeId; readonly request: string }[] = [];
   readonly #reads = new WaitingReads();
   #uncommittedBytes = 0;
-  /** No change of membership is pending after this index. */
+  /** The log has no change of membership after this index. Until this index is applied, a change may be pending. */
   #lastChange: number;
   #successor: NodeId | undefined;
 
@@ -109,14 +109,15 @@ export class Leader {
   leaveJointIfDue(): void {
     const { membership, log } = this.#state;
     if (!membership.leavesJointItself || log.applied < this.#lastChange) return;
-    // This is dropped during a leadership transfer. It is retried after the next applied entry, or by the successor.
+    // The proposal is dropped during a leadership transfer. It is retried after the next applied entry, or by the
+    // successor.
     this.propose([{ kind: 'membership', change: { steps: [], way: 'auto', context: new Uint8Array() } }]);
   }
 
   heartbeat(): void {
     for (const node of this.#others()) {
       const follower = this.#followers.get(node)!;
-      // A follower must not commit entries that it may have received from another leader.
+      // Beyond `matched`, the follower may have entries of another leader, and must not commit those.
       const commit = Math.min(follower.matched, this.#state.log.committed);
       this.#state.send(node, { kind: 'heartbeat', commit, reads: this.#reads.asked });
       follower.sentCommit(commit);
@@ -192,7 +193,7 @@ export class Leader {
     if (!isNew && !(follower.matched === index && follower.mode === 'probe')) return;
     if (follower.mode === 'probe') follower.replicate();
     else if (follower.mode === 'replicate') follower.landed(index);
-    // Any snapshot will do if the follower can continue from the log after it.
+    // Mode `snapshot`: resume replication if our log has the follower's next entry, whichever snapshot it has restored.
     else if (follower.matched + 1 >= log.firstIndex) {
       follower.probe();
       follower.replicate();
@@ -212,7 +213,7 @@ export class Leader {
     const follower = this.#followers.get(from);
     if (follower === undefined) return;
     follower.isActive = true;
-    // The follower has `hint.term` at its hint, so it differs wherever this log has a greater term.
+    // Up to `hint.index`, the follower has no term above `hint.term`. So skip our entries that have a greater term.
     const next = hint.term > 0 ? this.#state.log.lastPossibleMatch(hint).index : hint.index;
     if (!follower.refused(index, next)) return;
     if (follower.mode === 'replicate') follower.probe();

@@ -16,7 +16,10 @@ export interface StoredLog {
   readonly entries: readonly Entry[];
   readonly committed: number;
   readonly applied: number;
-  /** This node may have confirmed entries up to here, and lost them (recovery.ts). */
+  /**
+   * This node may have confirmed entries up to this position, and then lost them, for example in a restore
+   * (recovery.ts).
+   */
   readonly floor?: LogPosition;
 }
 
@@ -102,8 +105,8 @@ export class RaftLog {
 
   /**
    * Returns the last position, at or before `index`, at which this log can agree with another log that has `term`
-   * there. Terms never fall within a log, so positions with a greater term cannot match. The term is 0 if
-   * this log does not know it.
+   * there. Terms never fall within a log, so positions with a greater term cannot match. The returned term is 0 if this
+   * log has no entry at that position.
    */
   lastPossibleMatch({ index, term }: LogPosition): LogPosition {
     for (let at = index; at > 0; at -= 1) {
@@ -169,7 +172,9 @@ export class RaftLog {
     this.#handedOut = Math.min(this.#handedOut, first.index - 1);
   }
 
-  /** Appends what a leader sent, from the first entry on that this log does not have. False if there is a gap. */
+  /**
+   * Appends a leader's entries, and skips those that this log has already. Returns false if this log lacks `previous`.
+   */
   appendAfter(previous: LogPosition, entries: readonly Entry[]): boolean {
     if (!this.has(previous)) return false;
     const unknown = entries.findIndex((entry) => !this.has(entry));
@@ -197,7 +202,7 @@ export class RaftLog {
     this.#base = { index: snapshot.index, term: snapshot.term };
     this.#entries = [];
     this.#committed = snapshot.index;
-    // The snapshot of a new generation may end before the entries that were applied in the old one.
+    // After a recovery that lost entries (a new generation, see message.ts), the snapshot may end before `#applied`.
     this.#applied = Math.min(this.#applied, snapshot.index);
     this.#handedOut = snapshot.index;
     this.#received = snapshot;

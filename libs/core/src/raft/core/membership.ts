@@ -21,7 +21,7 @@ export interface Membership {
 }
 
 export interface MembershipStep {
-  /** `update` changes nothing here. Programs use it to announce a change of what they know of the node. */
+  /** `update` does not change the membership. A program can use it to announce new data about the node. */
   readonly kind: 'voter' | 'learner' | 'remove' | 'update';
   /** A program that decides to skip a step sets this to 0. */
   readonly node: NodeId;
@@ -54,7 +54,7 @@ export type ChangedMembership =
   | {
       readonly kind: 'changed';
       readonly membership: Membership;
-      /** Nodes that were removed on the way, even if a later step added them again. */
+      /** Nodes that a step of the change has removed, even if a later step added them again. */
       readonly removed: ReadonlySet<NodeId>;
     }
   | { readonly kind: 'impossible'; readonly problem: MembershipProblem };

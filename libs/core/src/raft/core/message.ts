@@ -20,8 +20,8 @@ export const termsPerGeneration = 1_000_000;
 export const generationOf = (term: number): number => Math.floor(term / termsPerGeneration);
 
 /**
- * Each new generation raises the indexes that the state machine sees by this number. It is more entries than a group
- * can have lost.
+ * Each new generation raises the indexes that the state machine sees by this number. The number is greater than the
+ * count of entries that a group can have lost.
  */
 export const indexLeap = 1_000_000;
 
@@ -32,7 +32,7 @@ export const indexLeap = 1_000_000;
 export const placeOf = ({ index, term }: LogPosition): number => index + generationOf(term) * indexLeap;
 
 export type Proposal =
-  /** For the state machine. A new leader begins its term with an entry that has no data. */
+  /** A command for the state machine. A new leader begins its term with an entry that has no data. */
   | { readonly kind: 'data'; readonly data: Uint8Array }
   | { readonly kind: 'membership'; readonly change: MembershipChange }
   /** Replaces a change of membership that the leader refused. It informs the proposer, and changes nothing. */
@@ -40,7 +40,7 @@ export type Proposal =
 
 export type Entry = LogPosition & Proposal;
 
-/** A node stores this, so that it never votes twice in a term. */
+/** The state that a node stores durably, so that it never votes twice in a term. */
 export interface HardState {
   readonly term: number;
   readonly vote: NodeId | undefined;
@@ -81,7 +81,7 @@ export type MessageBody =
   | { readonly kind: 'vote'; readonly isPreVote: boolean; readonly isGranted: boolean }
   /** The leader asks the receiver to take over at once. */
   | { readonly kind: 'take-over' }
-  /** A follower forwards this to the leader, which then hands over to `target`. */
+  /** A request to make `target` the leader. A follower forwards it to the present leader, which then hands over. */
   | { readonly kind: 'transfer'; readonly target: NodeId }
   | { readonly kind: 'propose'; readonly proposals: readonly Proposal[] }
   | { readonly kind: 'read'; readonly request: string }

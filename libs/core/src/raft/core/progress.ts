@@ -21,7 +21,7 @@ export class Progress {
   #mode: 'probe' | 'replicate' | 'snapshot' = 'probe';
   #matched = 0;
   #next: number;
-  /** The greatest commit index that is on its way. */
+  /** The greatest commit index that was sent to the follower. */
   #sentCommit = 0;
   /** The index of the snapshot that is on its way. */
   #snapshot = 0;
@@ -119,7 +119,7 @@ export class Progress {
     return index > this.#sentCommit && this.#sentCommit < this.#next - 1;
   }
 
-  /** False if the answer is older than what is known. */
+  /** Records that the follower's log matches up to `index`. Returns false if that was known already. */
   appended(index: number): boolean {
     if (index <= this.#matched) return false;
     this.#matched = index;
@@ -141,7 +141,7 @@ export class Progress {
       if (index <= this.#matched) return false;
       this.#next = this.#matched + 1;
     } else {
-      // In this mode only the last message can be answered.
+      // While probing, only the answer to the last message counts. Answers to earlier messages are out of date.
       if (this.#next - 1 !== index) return false;
       this.#next = Math.max(Math.min(index, hint + 1), this.#matched + 1);
       this.#isWaiting = false;

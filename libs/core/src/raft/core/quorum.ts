@@ -1,6 +1,6 @@
 /**
- * Majorities. While the membership changes there are two sets of voters, and a decision needs a majority of each. An
- * empty set agrees with everything, so a group that is not changing has an empty second set. Pure.
+ * Majorities. While the membership changes there are two sets of voters, and a decision needs a majority of each. While
+ * the membership is not changing, the second set is empty. An empty set counts as agreeing with every decision. Pure.
  */
 
 export type VoterSets = readonly (readonly NodeId[])[];

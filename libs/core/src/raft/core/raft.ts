@@ -2,8 +2,8 @@
  * One node of a Raft group, with the semantics of etcd's Raft library. It only computes: it has no clock, no network,
  * no disk and no randomness of its own.
  *
- * The program calls `tick`, `step`, `propose` and so on, then asks `ready` what follows from it. It must do this in
- * order:
+ * The program calls `tick`, `step`, `propose` and so on, then calls `ready` to get the resulting work. The program must
+ * do that work in this order:
  * 1. write `snapshot`, `hardState` and `entries`, durably if there is a snapshot or `mustSync`;
  * 2. send `messages`. They may get lost, arrive twice and in any order;
  * 3. restore the snapshot, or apply the `committed` entries. For a change of membership it calls `applyMembership`;
@@ -83,7 +83,10 @@ export interface RaftOptions {
   readonly chooseElectionTicks: (electionTicks: number) => number;
 }
 
-/** The result of a call. `dropped` proposals may be tried again. Answers of a `stranger` are ignored. */
+/**
+ * The result of a call. `dropped` proposals may be tried again. `stranger`: the message was an answer from a node
+ * outside the group, and was ignored.
+ */
 export type Outcome = 'done' | 'dropped' | 'stranger';
 
 export class Raft {
@@ -172,7 +175,7 @@ export class Raft {
         this.#follow(this.#state.term, undefined);
         return;
       }
-      // The successor has not taken over in this time.
+      // Give up a leadership transfer that has not succeeded within one election timeout.
       this.#leader.cancelTransfer();
     }
     if (this.#heartbeatElapsed < settings.heartbeatTicks) return;
@@ -197,8 +200,8 @@ export class Raft {
   }
 
   /**
-   * Asks for an index that contains everything that was committed before this call. `ready` returns it under the same
-   * name. The request can get lost with a message or a leader.
+   * Asks for a log index that covers everything that was committed before this call. `ready` returns the index in
+   * `reads`, together with `request`. No answer comes if a message is lost or the leader changes.
    */
   readIndex(request: string): void {
     this.#read({ kind: 'read', from: this.id, to: this.id, term: 0, request });
@@ -353,7 +356,8 @@ export class Raft {
 
   /**
    * Answers a message with an old term. Usually its sender learns of the new term when this node asks it for a vote.
-   * But with `preVote` or `checkQuorum` that may never happen, so this informs an old leader.
+   * But with `preVote` or `checkQuorum` that may never happen, so this answer makes an old leader learn of the new
+   * term.
    */
   #answerFromThePast(message: Message): void {
     const { settings, term } = this.#state;
@@ -431,7 +435,7 @@ export class Raft {
       (state.vote === undefined && state.leader === undefined) ||
       (isPreVote && message.term > state.term);
     const isGranted = isFree && state.log.isCoveredBy(message.last);
-    // A granted pre-vote names the term that it is for. This node has not reached it.
+    // A granted pre-vote carries the candidate's future term, not the term of this node.
     state.send(from, { kind: 'vote', isPreVote, isGranted }, isGranted ? message.term : state.term);
     if (!isGranted || isPreVote) return;
     this.#electionElapsed = 0;
@@ -459,7 +463,7 @@ export class Raft {
     } else if (message.kind === 'append') this.#append(message);
     else {
       const isRestored = this.#restore(message.snapshot);
-      // This node must not confirm entries that the leader may not have. A later snapshot replaces them.
+      // This node must not confirm entries that the leader may not have. A later snapshot replaces those entries.
       const agrees = message.snapshot.index === log.committed && log.has(message.snapshot);
       if (this.#isBefore(message.term) && !agrees) return;
       this.#state.send(message.from, {
@@ -471,7 +475,7 @@ export class Raft {
 
   /**
    * Whether the last committed entry is of an earlier generation than this term. Then the leader of this term may lack
-   * entries that are committed here.
+   * entries that this node has committed.
    */
   #isBefore(term: number): boolean {
     return generationOf(this.#state.log.lastCommitted.term) < generationOf(term);
@@ -480,8 +484,8 @@ export class Raft {
   #append({ from, term, previous, entries, commit }: Extract<Message, { kind: 'append' }>): void {
     const { log } = this.#state;
     if (previous.index < log.committed) {
-      // A leader of a later generation may lack entries that are committed here. Refusing with hint 0 makes it send a
-      // snapshot.
+      // A leader of a later generation may lack entries that this node has committed. Refusing with hint 0 makes the
+      // leader send a snapshot.
       this.#state.send(
         from,
         this.#isBefore(term)
@@ -519,7 +523,7 @@ export class Raft {
   }
 
   #campaign(kind: 'pre-vote' | 'vote' | 'transfer'): void {
-    // A committed change that is not applied yet may have taken this node's vote away.
+    // Do not campaign while a committed change of membership is not applied: this node may no longer be a voter.
     if (this.#role === 'leader' || !this.#canLead() || this.#state.log.hasUnappliedChange()) return;
     this.#startElection(kind);
   }

@@ -3,27 +3,28 @@
  * promoted, or it has only restarted: the node cannot distinguish these cases.
  *
  * Each such start gets a number. The node takes no part until a majority of the other voters has answered it:
- * 1. Whoever answers stores the number of the start first. From then on all its envelopes carry the number.
- * 2. Whoever learns of a new start forgets what the node had promised before it: its vote, and the entries that it had
- *    confirmed.
+ * 1. Before a node answers, it stores the number of the start. From then on all its messages carry that number.
+ * 2. A node that learns of a new start forgets what the restarted node had promised before: its vote, and the entries
+ *    that it had confirmed.
  * 3. The answer has the term of its sender and the end of its log. The restarted node then votes only in later terms,
  *    and only for candidates whose log reaches as far.
  *
  * Proof that this is enough: suppose that a majority elects a leader or commits an entry, and counts a promise that the
- * node has lost. Then one node of this majority has also answered the start. If it gave its own promise before the
- * answer, the answer covers it, and the node keeps to it. If it gave it later, the promise came with the number of the
- * start, and the lost promise was not counted.
+ * node has lost. Then one node of this majority has also answered the start. If that voter gave its own promise before
+ * its answer, the answer covers the promise, and the restarted node honors it. If the voter gave its promise after the
+ * answer, the promise came with the number of the start, and the lost promise was not counted.
  *
- * Nodes that wait answer too, or a group that starts as a whole would never begin. So two nodes must not lose writes at
- * the same time.
+ * A node that waits for answers still answers the others. Otherwise a group whose nodes all restart would wait forever.
+ * Such an answer may be incomplete, so two nodes must not lose writes at the same time.
  *
  * If one of three voters is down, the answers never suffice. The node may then **resume** without the missing answers
  * if it and those who have answered are a majority. The program decides when. The node keeps to the answers that it
  * has, and takes a term of a new generation (message.ts). An ordinary election follows. So if the node has lost
  * nothing, Raft is as safe as ever, also if several nodes resume at once. If it has lost something, then:
  * - it cannot vote twice in a term, because all its earlier terms are over;
- * - entries that only the missing voters have are lost, although they may be committed. The state machine sees indexes
- *   above theirs from then on. A node that returns with such entries takes a snapshot in their place (raft.ts).
+ * - entries that only the missing voters have are lost, although they may be committed. From then on, the state machine
+ *   sees only indexes above those of the lost entries. A node that returns with such entries takes a snapshot in their
+ *   place (raft.ts).
  *
  * Pure.
  */
@@ -41,7 +42,9 @@ import { voteResult, type VoterSets, type NodeId } from './quorum.ts';
 import type { Raft } from './raft.ts';
 import type { Past } from './state.ts';
 
-/** The last start of each node that may have lost something. Later starts have greater numbers. */
+/**
+ * For each node, the number of its last start after which it may have lost writes. Later starts have greater numbers.
+ */
 export type Starts = Readonly<Record<NodeId, number>>;
 
 type Content =
@@ -59,7 +62,7 @@ export type Envelope = {
   readonly starts: Starts;
 } & Content;
 
-/** The node stores this state, and then takes part again. */
+/** The state that a restarted node must store before it takes part in the group again. */
 export interface Recovered {
   readonly hardState: HardState;
   readonly floor: LogPosition;
@@ -150,11 +153,12 @@ export class Recovery {
     const isForThisStart = startOf(starts, this.#id) === startOf(this.#starts, this.#id);
     if (isForThisStart && envelope.kind === 'past') this.#receivePast(envelope, raft);
     else if (isForThisStart && envelope.kind === 'message' && !this.isWaiting) raft.step(envelope.message);
-    // This informs the sender of our start. An empty node also learns from the answer who belongs to the group.
+    // `ask-past` gives the sender the number of our start. From its answer, a node without any stored state also learns
+    // who belongs to the group.
     else this.#outgoing.push({ to: from, content: { kind: 'ask-past' } });
   }
 
-  /** Asks all others again. Messages may get lost. */
+  /** Sends `ask-past` to all other voters. Call it repeatedly, because messages may get lost. */
   ask(raft: Raft): void {
     for (const to of new Set(this.#voters(raft).flat()))
       if (to !== this.#id) this.#outgoing.push({ to, content: { kind: 'ask-past' } });
@@ -197,7 +201,7 @@ export class Recovery {
     return voteResult(voters, new Map(answered.map((node) => [node, true]))) === 'won';
   }
 
-  /** The state with which this node keeps all promises that the answers cover. */
+  /** Returns a term, vote and floor with which this node cannot break a promise that it may have made and lost. */
   #promised(raft: Raft): Recovered {
     const answers = this.#answers ?? new Map<NodeId, Past>();
     const voters = this.#voters(raft);

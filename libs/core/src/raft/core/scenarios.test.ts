@@ -30,7 +30,7 @@ const filesIn = (root: string): string[] =>
     .map((entry) => join(entry.parentPath, entry.name))
     .toSorted();
 
-/** The first command says what a file is about. */
+/** Chooses the runner for a scenario file by the first command of the file. */
 function runnerFor([first]: readonly Command[]): (command: Command) => string {
   if (/^(committed|vote)$/.test(first?.name ?? '')) return calculateMajority;
   const calculation = new MembershipCalculation();

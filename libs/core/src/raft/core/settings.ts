@@ -6,7 +6,10 @@ export interface RaftSettings {
   readonly heartbeatTicks: number;
   /** A follower waits for a random time between once and twice this long before it starts an election. */
   readonly electionTicks: number;
-  /** Ask first who would vote. So a node that was cut off does not disturb the others when it returns. */
+  /**
+   * Before an election, ask who would vote, without raising the term. So a node that was cut off does not disturb the
+   * others when it returns.
+   */
   readonly preVote: boolean;
   /**
    * A leader that has not heard from a majority for `electionTicks` steps down. Its followers refuse to vote for others
@@ -25,8 +28,8 @@ export interface RaftSettings {
   /**
    * Which changes of membership the leader refuses. A change that does not fit stops every node that applies it, so
    * `order` and `nothing` are only for programs that check changes themselves.
-   * - `misfits`: those that do not fit the membership, and all while another one may be pending.
-   * - `order`: those while another one may be pending, or while the group is joint.
+   * - `misfits`: changes that do not fit the membership, and every change while another one may be pending.
+   * - `order`: every change while another one may be pending, or while the group is joint.
    */
   readonly refusedChanges: 'misfits' | 'order' | 'nothing';
   readonly appendEntriesMax: number;

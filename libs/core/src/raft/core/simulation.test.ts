@@ -24,7 +24,7 @@ test('whatever gets lost, there is one leader in a term, and what is committed s
     reads += world.confirmedReads;
     resumed += world.resumed;
   }
-  // The histories are long enough for something to happen in them.
+  // Checks that the histories had enough commits, reads and resumed nodes to prove something.
   expect(committed).toBeGreaterThan(10 * seeds.length);
   expect(reads).toBeGreaterThan(seeds.length);
   expect(resumed).toBeGreaterThan(seeds.length / 10);

@@ -32,7 +32,8 @@ export interface Past {
   readonly changedAt: number;
   /**
    * All sets of voters that may be in force, as far as the node knows. The voters before the last committed change are
-   * among them, because a candidate may not know that it is committed. Older ones can decide nothing any more.
+   * among them, because a candidate may not know that the change is committed. Older sets of voters can decide nothing
+   * any more.
    */
   readonly voters: VoterSets;
 }
@@ -42,7 +43,7 @@ export class NodeState {
   vote: NodeId | undefined;
   leader: NodeId | undefined;
   membership: Membership;
-  /** The membership before the last change. A snapshot does not have it. */
+  /** The membership before the last change. It is empty after a snapshot, which stores only the present membership. */
   #earlierMembership = noMembers;
   messages: Message[] = [];
   /**

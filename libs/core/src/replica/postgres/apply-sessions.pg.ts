@@ -62,7 +62,7 @@ export class ApplySessions {
     let unregister: (() => void) | undefined;
     try {
       session ??= await this.#open();
-      // `close` may have run while this session was opening. It must not have to wait for the work, so fail now.
+      // `close` may have run while this session was opening. Fail now, so that closing does not wait for `work`.
       if (this.#closed) throw notUsed();
       const { client } = session;
       // Closes the socket if the node is lost. Otherwise the session would wait for a node that no longer answers.
@@ -114,7 +114,8 @@ export class ApplySessions {
   }
 
   /**
-   * Ends all sessions, also busy ones. Call this again after the work has ended, which may have opened new sessions.
+   * Ends all sessions, also busy ones. Call this again after all running work has ended, because that work may have
+   * opened new sessions meanwhile.
    */
   async close(): Promise<void> {
     this.#closed = true;

@@ -1,8 +1,8 @@
 /**
  * Waits until the change log has brought writes to one node, for requests that need the node's acknowledgement.
  *
- * A query that waits for the writes is sent to the node at once. It travels at the same time as the writes, so it costs
- * only one round trip. All queries are pipelined on one connection of the node's pool.
+ * A query that waits for the writes is sent to the node at once. The query travels while the change log carries the
+ * writes, so it costs only one round trip. All queries are pipelined on one connection of the node's pool.
  *
  * A write has arrived when one transaction finds three things: the node has seen the write, remembers its request, and
  * expects the same replicas as the gateway. That transaction must also flush the WAL, because replication commits
@@ -39,7 +39,9 @@ interface Waiting extends AwaitedWrites {
   /** The nodes from which the caller needs acknowledgements. If this set has changed, the result is invalid. */
   readonly among: readonly Node[];
   readonly isPatient: boolean;
-  /** How long the query may wait on the node. It is 0 for a repeated query, which must not delay others. */
+  /**
+   * How long the query may wait on the node. It is 0 for a repeated query, which must not delay the queries behind it.
+   */
   patienceMs: number;
   isOver: boolean;
   readonly end: (arrived: Arrived) => void;
@@ -57,8 +59,8 @@ interface Poller {
 }
 
 /**
- * While a query is unanswered, the next one is sent this long after it. Each query costs the node a wait for its disk.
- * A near node answers sooner, so it gets one query at a time.
+ * The least time between two queries while the first is unanswered, because each query makes the node flush its WAL. A
+ * near node answers within this time, so it gets one query at a time.
  */
 const apartMs = 10;
 const questionsMax = 200;
@@ -224,7 +226,10 @@ export class ArrivalWatcher {
     this.#proceed();
   }
 
-  /** The queries run one after the other. A deadline on the node's clock keeps their waits from adding up. */
+  /**
+   * Returns how long a query may wait. The pipelined queries run one after the other on the node, so each also gets a
+   * deadline on the node's clock. Otherwise their waits would add up.
+   */
   #limitsOf(asked: readonly Waiting[]): WaitLimits {
     const { nowMs } = this.#node;
     const withinMs = Math.max(...asked.map(({ patienceMs }) => patienceMs));
@@ -232,7 +237,7 @@ export class ArrivalWatcher {
     return { withinMs, untilMs: nowMs === null ? null : nowMs + aheadMs };
   }
 
-  /** Handles an answer, which may also have the keys of other requests. */
+  /** Handles the result of a query for one request. `all` may also contain the keys of other requests. */
   #take(waiting: Waiting, all: Arrived): void {
     if (waiting.isOver) return;
     const { keys, latency, beganMs, isPatient, patienceMs } = waiting;
@@ -277,7 +282,7 @@ interface Found {
   readonly others: Readonly<Record<number, WinnerColumns | null>> | null;
 }
 
-/** $1 ids, $2 origins, $3 counters, $4 requests. `offset 0` keeps the lookups separate. */
+/** $1 ids, $2 origins, $3 counters, $4 requests. `offset 0` keeps the planner from turning the lookups into joins. */
 const foundStatement = (table: CollectionTable): NamedStatement =>
   statement(
     `select not bool_and(w.has) as lacks_any, bool_or(w.has) as has_any,
@@ -296,7 +301,7 @@ const foundStatement = (table: CollectionTable): NamedStatement =>
         offset 0)) as has offset 0) w`,
   );
 
-/** For a single write, arrays are shorter as text than in the binary format. */
+/** The parameters of `foundStatement`. The arrays are sent as text, which for a single write is shorter than binary. */
 function valuesOf(keys: readonly AwaitedKey[]): unknown[] {
   const dots = keys.flatMap((key) => key.dots);
   const requests = keys.flatMap((key) => key.dots.map(() => key.request ?? null));
@@ -320,9 +325,9 @@ const settingsStatement = statement(
 );
 
 /**
- * The query is a single statement, because each further one would cost about a hundred bytes. Its subqueries run from
- * the inside out. The check of the topology takes a lock, so it comes after the wait. Then the writes are looked up
- * again, and the commit waits until those that were found are on disk (flushSql).
+ * The query is a single statement, because each further statement would add about a hundred bytes of network traffic.
+ * Its subqueries run from the inside out. The check of the topology takes a lock, so it comes after the wait. Then the
+ * writes are looked up again, and the commit waits until those that were found are on disk (flushSql).
  */
 function questionStatement(found: NamedStatement, check: Prepared): NamedStatement {
   const [ids, origins, counters, requests, withinMs, untilMs] = [1, 2, 3, 4, 5, 6].map(
@@ -348,8 +353,9 @@ const preparedFor = new WeakMap<Querying, Set<string>>();
 
 /**
  * `wait_for_writes` repeats a prepared statement until it finds the writes, because planning would cost more than the
- * check. This code runs the statement directly once on each connection, to prepare it. It must not do so more often:
- * the function has another search path, and each change of the path needs a new plan.
+ * check. This code runs the statement directly once on each connection, to prepare it. Running it directly more often
+ * would be slow: the SQL function uses another search path, and each change of the path makes Postgres plan the
+ * statement again.
  */
 async function waitForWrites(
   client: Querying,
@@ -372,7 +378,10 @@ async function waitForWrites(
   return arrivedOf(keys, rows[0]!);
 }
 
-/** Looks up the writes in a transaction that has just merged their states. Their requests need no check then. */
+/**
+ * Looks up the writes in a transaction that has just merged their states. The merge has stored their request ids too,
+ * so these ids are not checked.
+ */
 export async function findWrites(
   client: Querying,
   table: CollectionTable,

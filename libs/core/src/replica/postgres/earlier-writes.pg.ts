@@ -93,7 +93,8 @@ export async function writeAgain<T extends KeyItem>(
   if (items.length === 0) return { written: new Map(), recorded: new Map() };
   const outcome = await write({ ...options, parts: [{ ...part, items }] });
   const second = [...outcome.written.values()];
-  // With the strategy vector-clock, a write does not close conflict records. So close those of the first writes here.
+  // With the strategy vector-clock, a write does not close conflict records. So close the records in which the
+  // superseded first writes are the losers.
   if (definition.conflicts.strategy === 'vector-clock')
     await run(client, closeStatement, [
       name,

@@ -1,8 +1,9 @@
 /**
  * Leaves values out of a state that the gateway sends to a replica before or after a patch. Pure.
  *
- * The result has the form of a change in the log, and the replica follows the same rule (model/changes/delta.ts). If
- * the replica lacks the values, it writes nothing, and the gateway sends the whole state.
+ * The result has the form of a change in the log, and the replica fills in the omitted values from its own row
+ * (model/changes/delta.ts). If the replica lacks these values, it writes nothing, and the gateway sends the whole
+ * state.
  */
 import type { PublishedCollection } from '../../changelog/door.pg.ts';
 import type { TableImage, WriteChange } from '../../model/changes/change.ts';

@@ -113,8 +113,9 @@ export async function patchOn(given: PatchOptions): Promise<ReadonlyMap<string, 
 }
 
 /**
- * Whether the commit may be sent together with the writes. If it is, every lost connection leaves the outcome unknown.
- * Operations on CRDT fields without an idempotency key could then not be retried on another node.
+ * Whether the commit may be sent together with the writes. If it is sent that way, every lost connection leaves the
+ * outcome unknown. So it is not allowed for operations on CRDT fields without an idempotency key: they could not be
+ * retried on another node.
  */
 const mayCommitAtOnce = ({ request, item }: Patch): boolean =>
   request.mayBeCommitted !== true && (item.operations === null || request.bodyHash !== null);
@@ -224,7 +225,8 @@ interface Answers {
 }
 
 /**
- * The row is written before the CRDT operations. If the key had no version, that creates the version that they need.
+ * Sends the statements of one patch. The row is written before the CRDT operations run, because the operations need a
+ * version, and writing the row creates one if the key had none.
  */
 async function sendPatch(options: PatchOptions, { request, item }: Patch): Promise<Answers> {
   const { client, table, patches } = options;
@@ -352,8 +354,8 @@ function outcomeOf({ table, models }: PatchOptions, item: PatchItem, answers: An
 }
 
 /**
- * Reports which values a patch has left unchanged. If the patch updates the row, that is known only for a plain table:
- * in other tables, a trigger or a rule may write the vector too.
+ * Reports which values a patch has left unchanged. If the patch updates the row, that is known only for a plain table
+ * (`pgquorum.is_plain`). In other tables, a trigger or a rule may change the vector too.
  */
 function unchangedBy(
   table: CollectionTable,
@@ -373,7 +375,7 @@ function unchangedBy(
   return sameDot(dotOf(base), dot) ? undefined : { kind: 'column', dot, base: dotOf(base), column };
 }
 
-/** A patch that only names a model updates a column with its own value. */
+/** Updates the row. If the patch only names a model, one column is set to its own value, so that the triggers run. */
 function writeRow(
   { client, table, vectorType }: PatchOptions,
   item: PatchItem,

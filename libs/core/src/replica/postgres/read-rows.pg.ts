@@ -28,7 +28,7 @@ const isThere = (table: CollectionTable, alias: string): string =>
 const eitherId = (table: CollectionTable): string =>
   `case when ${isThere(table, 't')} then ${idSql(table, 't')} else ${idSql(inVersions(table), 'v')} end`;
 
-/** A JSON array of the open records of a key, oldest loser first. */
+/** SQL: a JSON array of the open conflicts of a key, oldest loser first. */
 const siblingsSql = (table: CollectionTable, key: string): string =>
   `coalesce((select jsonb_agg(jsonb_build_object('id', c.id, 'deleted', c.loser_deleted, 'row', c.loser_row
       || jsonb_build_object('embedding', c.loser_row -> ${quoteText(embeddingColumn(table) ?? '')}),
@@ -38,7 +38,8 @@ const siblingsSql = (table: CollectionTable, key: string): string =>
    where c.collection = ${quoteText(table.collection)} and c.key = ${key} and c.state = 'open'), '[]')`;
 
 /**
- * Caches the statements of each collection. Its entry expires when the gateway reads the collection again, each second.
+ * Caches the statements of each collection. An entry expires when the gateway reloads the collection, which it does
+ * every second.
  */
 const statements = new WeakMap<CollectionRow, Map<string, NamedStatement>>();
 
@@ -148,8 +149,9 @@ const notConfirmed = ({ name }: Node): PgquorumError =>
   );
 
 /**
- * Resolves when the versions of these keys that an earlier statement has read are on the node's disk. Its query may be
- * sent together with that statement, outside its transaction. Standbys do not matter here, and must not delay it.
+ * Call this after a statement that reads the versions of these keys. Resolves when those versions are on the node's
+ * disk. The flush may be pipelined with the read, but must be outside the transaction of the read. It does not wait for
+ * standbys.
  */
 export async function flushVersions(
   client: Querying,

@@ -63,7 +63,7 @@ interface Link {
   readonly latencies: Map<Node, LogLatency>;
 }
 
-/** Closes the sessions first. That ends the work that waits for a server which does not answer. */
+/** Closes the sessions before the delivery. Otherwise `delivery.close` could wait for a server that does not answer. */
 async function closeLink({ sessions, delivery, arrivals }: Link): Promise<void> {
   arrivals.close();
   await sessions.close();
@@ -197,7 +197,7 @@ export class ReplicaStates {
 
   /**
    * Reads, inside a transaction, what that transaction has written. The states must not leave the process before the
-   * transaction is on disk. Returns null if the node is not confirmed.
+   * transaction is on disk. Returns null if the node's identity is not confirmed.
    */
   readUncommitted(
     client: pg.PoolClient,
@@ -286,8 +286,8 @@ export class ReplicaStates {
 
 /**
  * Whether a state is known to be on disk. Its dot alone does not show that, because an operation on CRDT fields keeps
- * the dot of the version. So the state may contain a later operation of the same node that is not on disk yet; `seen`
- * shows that. Writes of other nodes were on disk there before they were sent.
+ * the dot of the version. So the state may contain a later operation of the same node that is not on disk yet. In that
+ * case `seen` has a higher counter than the dot. Writes of other nodes were on disk there before they were sent.
  */
 function isDurable({ version: { dot, clock }, seen }: WriteChange, durable: ReadonlySet<string>): boolean {
   return durable.has(dotText(dot)) && (seen ?? clock)[dot.origin as number] === dot.counter;

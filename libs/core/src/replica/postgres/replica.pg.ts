@@ -1,4 +1,4 @@
-/** The port (../port.ts) with Postgres. The statements are in the files beside this one. */
+/** Implements the interface `Replica` (../port.ts) with Postgres. The statements are in the files beside this one. */
 import type pg from 'pg';
 import { insertRecords, readRecords } from '../../changelog/door.pg.ts';
 import type { Node, Nodes } from '../../cluster/nodes/door.pg.ts';
@@ -61,9 +61,15 @@ import { isReached, purgedAmong } from './token-reached.pg.ts';
 import { readExpecting } from './topology-check.pg.ts';
 import { upsertOn, deleteOn, type WriteOptions } from './transaction.pg.ts';
 
-/** The statement timeout of a short transaction, so that one request's slow triggers do not delay others for long. */
+/**
+ * The statement timeout of a transaction that requests may share (`WriteGroup.isShort`), so that one request's slow
+ * triggers do not delay the others for long.
+ */
 const shortStatementMs = 1000;
-/** If a short transaction begins later than this by the node's clock, the node was frozen or its clock was set. */
+/**
+ * A transaction with `WriteGroup.isShort` should begin within this time, by the node's clock. If it begins later, the
+ * node was frozen or its clock was changed, and a commit that was sent with the writes is refused.
+ */
 const beginsWithinMs = 1000;
 
 export class PostgresReplicas implements Replicas<Node> {
@@ -116,7 +122,9 @@ export class PostgresReplica implements Replica {
     });
   }
 
-  /** Public, because writes whose statements the port does not know use it too, such as writes by filter. */
+  /**
+   * Commits the writes of a group. It is public for writes that bring their own statements, such as writes by filter.
+   */
   async writeRows<T extends KeyItem>(
     group: WriteGroup<T>,
     write: (options: WriteOptions<T>) => Promise<NodeOutcome>,

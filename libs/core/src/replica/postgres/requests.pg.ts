@@ -60,7 +60,7 @@ export class RequestLookups {
         (error) => (busy = error),
       );
     try {
-      // A lookup writes nothing, so it is never in doubt.
+      // `inDoubt` has nothing to do, because a lookup writes nothing.
       const lookup = { request, read, deadline, keys: [request.id], bytes: 0, inDoubt: () => undefined };
       return (await this.#queue.run(lookup)).get(request.id) as Recalled<R>;
     } catch (cause) {
@@ -81,7 +81,7 @@ const beginStatement = statement(
     (select ${hasAcknowledgedSql} from pgquorum.node n) as "isComplete"`,
 );
 
-/** All statements are one transaction, and get one answer. */
+/** Runs the lookups of a group in one transaction and one round trip. */
 async function answer(
   client: pg.PoolClient,
   group: readonly Lookup[],

@@ -110,7 +110,8 @@ export class StateDelivery {
     if (this.#bytes > waitingMax.bytes) throw tooMany();
     const { changes, deadline, onLock } = delivery;
     const bytes = changes.reduce((sum, change) => sum + changeBytes(change), 0);
-    // Merges commute, so no delivery has to wait for another. These keys only count towards the size of a group.
+    // States can be merged in any order, so no delivery has to wait for another. Each change therefore gets a unique
+    // dummy key, which only counts towards the size of a group.
     const keys = changes.map(() => String(this.#sent++));
     const work = { ...delivery, bytes, keys, inDoubt: () => undefined };
     this.#bytes += bytes;

@@ -23,7 +23,10 @@ const positionsSql = `(select coalesce(bool_and(p.origin = n.number
       and not exists (select from pgquorum.dead_letter d where d.collection = $4 and d.origin = p.origin))), true)
     from unnest($5::bigint[], $6::bigint[], $7::bigint[]) p(origin, position, index), pgquorum.node n)`;
 
-/** SQL: whether the write `w` is below the purge horizon. The node has merged it then, even if its key was purged. */
+/**
+ * SQL: whether the write `w` is below the purge horizon. If so, the node has merged the write, even if its key was
+ * purged.
+ */
 const purgedSql = (table: CollectionTable): string =>
   `exists (select from pgquorum.horizon h where h.collection = $4 and h.shard = (${shardOfKeySql('w.id', table)})
     and (h.clock ->> w.origin::text)::bigint >= w.counter)`;

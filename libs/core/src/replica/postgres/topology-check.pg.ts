@@ -1,7 +1,7 @@
 /**
  * Checks in a transaction that the node has the topology that the gateway expects (../expected-topology.ts). If the
- * node knows a newer one, it refuses with PQ020 (`stale-map`). If the topologies agree, the node keeps its own
- * unchanged until the transaction ends.
+ * node knows a newer one, it refuses with PQ020 (`stale-map`). If the topologies agree, the node's topology cannot
+ * change until the transaction ends.
  */
 import type pg from 'pg';
 import { statement } from '../../collections/write-statements.ts';

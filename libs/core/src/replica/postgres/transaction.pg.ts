@@ -3,8 +3,8 @@
  *
  * Usually all statements are sent in one pipeline, the commit included, and the server answers once. Some statements
  * check the preconditions, and refuse the commit if one fails. In that case, or if something has to be decided before
- * the commit, the transaction runs in steps. If the connection is lost, `progress.commitSent` tells the caller whether
- * the writes may have been committed.
+ * the commit, the transaction runs in several round trips (`writeInSteps`). If the connection is lost,
+ * `progress.commitSent` tells the caller whether the writes may have been committed.
  */
 import type pg from 'pg';
 import { confirmedSql } from '../../changelog/door.pg.ts';
@@ -61,7 +61,7 @@ export interface TransactionOptions {
   readonly client: pg.PoolClient;
   readonly table: CollectionTable;
   readonly timeoutMs: number;
-  /** How long a statement waits for a lock. Undefined: as long as it has time. */
+  /** How long a statement waits for a lock. Undefined: until the statement timeout. */
   readonly lockTimeoutMs?: number;
   /**
    * Allows the commit to be sent with the writes, if the transaction begins before this time on the clock of the node.
@@ -69,7 +69,7 @@ export interface TransactionOptions {
    * against everything that was written on other nodes meanwhile.
    */
   readonly beginsBeforeMs?: number;
-  /** The earliest time that versions may get. 0: the node's clock alone decides. */
+  /** The earliest timestamp that the new versions may get. 0: the node's clock alone decides. */
   readonly notBeforeMs?: number;
   readonly progress: CommitProgress;
   /** The topology that the node must agree with. */
@@ -103,7 +103,8 @@ export const run = <R extends pg.QueryResultRow>(
 
 /**
  * Begins the transaction and checks the topology, before anything is written or read. `request` is the id of the
- * request, or that of each key as JSON. Plans are generic: for arrays the server would otherwise plan every time.
+ * request, or a JSON object with the request id of each key. Generic plans are forced, because the server would
+ * otherwise plan statements with array parameters on every run.
  */
 export function beginWrite(
   { client, timeoutMs, lockTimeoutMs, expected, notBeforeMs = 0 }: TransactionOptions,
@@ -187,7 +188,7 @@ async function writeAtOnce<T extends KeyItem>(
 const keyedParts = <T extends KeyItem>(parts: readonly WritePart<T>[]): WritePart<T>[] =>
   parts.filter(({ request }) => request.bodyHash !== null);
 
-/** Refuses the commit if a request with an idempotency key has written a key before. */
+/** Refuses the commit if an earlier try of a request with an idempotency key has already written one of its rows. */
 export function proveNew<T extends KeyItem>({
   client,
   table,
@@ -302,8 +303,8 @@ export interface UpsertOptions extends WriteOptions<WriteItem> {
 
 /**
  * The latest time at which the transaction may begin if its commit is sent with the writes. Null if the commit must be
- * sent separately: the rows are read back with it, or the transaction may take long. In a long one, a caller that times
- * out would not know whether the write was done.
+ * sent separately: the rows are read back with it, or the transaction may take long. If the commit of a long
+ * transaction were sent early, a caller that times out would not know whether the write was done.
  */
 const atOnceUntil = ({ readBack: read, beginsBeforeMs }: WriteOptions<KeyItem>): string | null =>
   beginsBeforeMs === undefined || read !== undefined ? null : String(beginsBeforeMs);
@@ -346,7 +347,8 @@ export async function upsertItems(
     writable.map(({ id }) => id),
     written,
   );
-  // A trigger may skip an update that would change nothing. The row and its version then stay.
+  // A trigger may skip an update that would change nothing. The row then keeps its old version, which counts as
+  // written.
   if (written.filter(({ own, deleted }) => own || !deleted).length < writable.length)
     throw new PgquorumError(
       'constraint_violated',
@@ -377,7 +379,7 @@ async function sendUpsert(
 
 /**
  * Sets the CRDT fields of the items. The id of the request is always passed, even without an idempotency key. If
- * another node repeats the write before it has received these values, the id keeps them from counting twice.
+ * another node repeats the write before it has received these values, the id keeps the values from being counted twice.
  */
 function assignFields(
   { client, table, parts }: UpsertOptions,
@@ -434,7 +436,7 @@ async function outdated(
   );
 }
 
-/** Shared by all requests. */
+/** The memory in which bulk upserts are encoded. All requests share it. */
 const buffer = new SendBuffer();
 
 function upsertGroup(

@@ -1,7 +1,8 @@
 /**
- * How far the commits of an origin are applied, as a position in the origin's WAL. Commit times cannot show this:
- * after a fast clock is corrected, new commits have earlier times than old ones. With the WAL log, positions are LSNs
- * already. Kafka offsets are not, so the commit LSN of the last applied change is stored beside them. Pure.
+ * How far the commits of an origin are applied, as a position in the origin's WAL. Commit times cannot show this: after
+ * a fast clock is corrected, new commits have earlier times than old ones. If an edge reads the WAL, its positions are
+ * LSNs already. Kafka offsets are not LSNs, so the commit LSN of the last applied change is stored beside the offset.
+ * Pure.
  */
 
 /** For a row of pgquorum.progress: the edge has applied everything that the origin committed before this LSN. */
@@ -22,7 +23,7 @@ export const hasReachedSql = (source: string, position: string): string =>
 const ownEdgesSql = `(select e.value from pgquorum.topology o
   join pgquorum.topology_part e on e.kind = 'edges' and e.name = o.name)`;
 
-/** SQL: the index of the last topology decision that changed the edges of this node. */
+/** SQL: the log index of the last topology decision that changed the edges of this node. */
 export const edgesIndexSql = `coalesce((${ownEdgesSql} ->> 'index')::float8, 0)`;
 
 /** SQL: the edge between this node and the node of this name. Null if the topology has none. */
@@ -42,7 +43,7 @@ export interface Reached {
   readonly commitTimeMs: number;
 }
 
-/** Maps streams to what they have reached. */
+/** The position that each stream has reached, by stream number. */
 export type ReachedByStream = ReadonlyMap<number, Reached>;
 
 /**

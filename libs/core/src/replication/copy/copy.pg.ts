@@ -5,14 +5,14 @@
  * States are merged in batches. While the target lacks nearly all of them, they are bulk loaded with `copy` instead
  * (fill.pg.ts).
  *
- * Each returned step is durable at the sink, so the caller can save its `next` and continue there later. If a
+ * Each returned step is durable at the sink, so the caller can save its `next` and continue at that place later. If a
  * connection is lost, the copy rejects and is not resumed here. The caller must first check whether its assumptions
  * still hold: a restarted server may lack changes that the source had applied.
  *
- * Meanwhile users may write and lanes may apply on both sides. A write to a key that was already copied must arrive by
- * the change log. So the caller must make sure that the target reads all logs from positions that the source had
- * applied when the copy began. Keys that the source has never had, and rows without a version there, are not copied:
- * deep verification finds them.
+ * Meanwhile users may write and the lanes of edges may apply changes, on both nodes. A write to a key that was already
+ * copied must arrive by the change log. So the caller must make sure that the target reads all logs from positions that
+ * the source had applied when the copy began. Keys that the source has never had, and its rows without a version, are
+ * not copied: deep verification finds them.
  */
 import type pg from 'pg';
 import { keepRate } from '../../platform/bandwidth/backpressure.ts';
@@ -68,7 +68,7 @@ export interface NodeCopyOptions extends Omit<NodeSinkOptions, 'application'>, C
 }
 
 const answerWithinMs = 60_000;
-/** A bulk load is tried if the target lacks this share of a batch. */
+/** A bulk load is tried if the target lacks at least this fraction of a batch. */
 const lackingShare = 0.75;
 const pageKeysMax = 50_000;
 /** After this many bulk loads that made no progress, the rest of the collection is merged. */
@@ -113,7 +113,7 @@ export class NodeCopy implements AsyncDisposable {
     }
   }
 
-  /** Copies the keys of a collection from a place on. */
+  /** Copies the keys of a collection in the order of shards and keys, starting at `place`. */
   from(
     collection: string,
     place: StatePlace,

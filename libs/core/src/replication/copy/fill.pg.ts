@@ -1,7 +1,7 @@
 /**
- * Fills a target that lacks most keys, page by page, in the order of a copy (port.ts). Most keys of a page are bulk
- * loaded (load.pg.ts). The caller must merge the others: keys that the target already has, because they were written
- * meanwhile, and keys with CRDT fields or conflict records.
+ * Fills a target that lacks most keys, page by page, in the order of shards and keys (port.ts). Most keys of a page are
+ * bulk loaded (load.pg.ts). The caller must merge the others: keys that the target already has, because they were
+ * written meanwhile, and keys with CRDT fields or conflict records.
  */
 import type pg from 'pg';
 import { OriginCatalog, type PublishedCollection } from '../../changelog/door.pg.ts';
@@ -26,8 +26,8 @@ export interface FillOptions {
   readonly collection: string;
   readonly lastShard: number | undefined;
   /**
-   * The number of keys in a page. The first page has `first` keys, which should be a number that is known to need few
-   * bytes.
+   * The number of keys in a page. The first page has `first` keys, so choose a number of keys whose states are known to
+   * be small in total.
    */
   readonly keys: { readonly first: number; readonly max: number };
   readonly copied: boolean;
@@ -42,12 +42,12 @@ export interface FilledPage {
 }
 
 const pageMs = 1500;
-/** If more than this share of a page must be merged, the whole page is merged. */
+/** If more than this fraction of a page cannot be bulk loaded, loading ends, and the caller merges the whole page. */
 const leftShareMax = 0.25;
 /** Loading ends after this many refused pages in a row, each smaller than the one before. */
 const refusalsMax = 3;
 
-/** All statements read a few keys by their indexes. A plan that reads a whole table would do so for each page. */
+/** These settings force index scans on the source. Otherwise a plan could read a whole table for each page. */
 const reading = {
   isolation: 'repeatable read',
   access: 'read only',
@@ -61,7 +61,8 @@ const reading = {
 } as const;
 
 /**
- * Ends before the last page if loading is not possible, or not worth it. The caller then merges from the last `next`.
+ * Bulk loads pages from `start` on. Stops early if loading is not possible, or not worth it. The caller then merges
+ * from the last `next`.
  */
 export async function* fill(options: FillOptions, start: StatePlace): AsyncGenerator<FilledPage> {
   const catalog = new OriginCatalog(options.from);
@@ -90,7 +91,7 @@ interface Survey {
   readonly rows: number;
   readonly shards: number[];
   readonly hasRequests: boolean;
-  /** The keys that cannot be loaded or are on the target, and how many of them have a row. */
+  /** The keys that must be merged (they cannot be loaded, or the target has them), and how many of them have a row. */
   readonly left: KeyTexts[];
   readonly leftRows: number;
 }
@@ -148,7 +149,7 @@ class Pages {
     }
   }
 
-  /** The place after this many keys. Null if there are fewer. */
+  /** Returns where a page of `keys` keys ends if it begins at `place`. Null if fewer keys remain. */
   async #endOf(place: StatePlace, keys: number): Promise<StatePlace | null> {
     const { rows } = await this.#options.from.query<StatePlace>(
       `select v.shard, ${keyTextsSql(inVersions(this.#table), 'v.')} as after from (select ${this.#order}
@@ -170,8 +171,8 @@ class Pages {
   }
 
   /**
-   * Returns the keys of the range that the target already has. If the target sorts keys differently, some are missed
-   * here. The target then refuses the load.
+   * Returns the keys of the range that the target already has. If the target sorts keys differently, this query misses
+   * some. The load then fails on the target's primary key.
    */
   async #takenIn(range: string, max: number): Promise<KeyTexts[]> {
     const { rows } = await this.#options.session.client.query<{ key: KeyTexts }>(

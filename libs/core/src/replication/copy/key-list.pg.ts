@@ -1,6 +1,7 @@
 /**
- * Lists the keys of a collection in the order of a copy, each with the size of its state. A list is far smaller than
- * the states. So one round trip serves many batches, and the target can leave out the states that it has already.
+ * Lists the keys of a collection in the order of shards and keys, each with the size of its state. A list is far
+ * smaller than the states. So one round trip serves many batches, and the target can leave out the states that it has
+ * already.
  */
 import type pg from 'pg';
 import {
@@ -19,7 +20,7 @@ export interface ListedKey {
   readonly shard: number;
   readonly key: KeyTexts;
   readonly bytes: number;
-  /** Empty unless it was asked for. */
+  /** A hash of the key's state. Empty unless `withDigests` is set. */
   readonly digest: string;
 }
 

@@ -41,18 +41,18 @@ export interface Load {
   readonly hasTombstones: boolean;
   readonly shards: readonly number[];
   readonly withRequests: boolean;
-  /** As in ApplyRequest. */
+  /** If true, states under the target's purge horizon are loaded too (see `ApplyRequest.copied`). */
   readonly copied: boolean;
-  /** Must make the states durable on the source. It may end the transaction there. */
+  /** Called before the target commits. Must make the states durable on the source, and may end its transaction. */
   readonly beforeCommit: () => Promise<unknown>;
 }
 
-/** The lock timeout is short, as for a merge, so that the load yields to users and lanes. */
+/** The lock timeout is short, as for a merge, so that the load yields to users and to the apply of change logs. */
 const settings = { lock_timeout: 300, 'pgquorum.apply': 'on', synchronous_commit: 'on' };
 
 const versionColumns = 'rank, epoch, hlc, origin, counter, clock, seen, deleted, shard, request, crdt';
 
-/** Returns null unless the table has exactly the columns of the source, and takes their bytes as they are. */
+/** Returns the target's table if it has exactly the source's columns, and accepts their binary form. Otherwise null. */
 export async function loadableTable(
   session: ApplySession,
   source: PublishedCollection,
@@ -100,7 +100,7 @@ export async function loadStates(session: ApplySession, table: TargetTable, load
   }
 }
 
-/** Rows come before versions, as in every write. Returns the number of rows. */
+/** Copies the rows first and then their versions, which is the order of every write. Returns the number of rows. */
 async function copyTables(
   to: pg.Client,
   table: TargetTable,
@@ -148,7 +148,7 @@ async function pipe(
 ): Promise<number> {
   let messages = 0;
   const stream: Readable = copyOut(from, `copy (${query}) to stdout (format binary)`, () => (messages += 1));
-  const ended = finished(stream).catch(() => undefined); // the copy into the target reports it
+  const ended = finished(stream).catch(() => undefined); // `copyIn` reports the error
   try {
     await copyIn(to, copy, stream.iterator({ destroyOnReturn: false }));
   } finally {
@@ -156,13 +156,13 @@ async function pipe(
     stream.resume();
     await ended;
   }
-  // The last message is the trailer.
+  // Each message is one row, except the last one: the trailer of the binary format.
   return messages - 1;
 }
 
 /**
- * Whether a loaded tombstone has the key of an existing row. No primary key prevents this if the row has no version. A
- * merge would give that row a version first.
+ * Whether a loaded tombstone has the key of an existing row. This happens if the target has a row without a version: no
+ * primary key refuses the tombstone then. A merge would give that row a version first.
  */
 async function hidesRow(client: pg.Client, table: TargetTable, { chosen }: Load): Promise<boolean> {
   const { rows } = await client.query(
@@ -207,10 +207,11 @@ async function isAsExpected(
     fingerprint === table.columnsFingerprint &&
     there.rows[0]!.fingerprint === source.columnsFingerprint &&
     epoch === there.rows[0]!.epoch;
-  // A version under the purge horizon may be that of a purged key, and a trigger may change what is written.
+  // Refuse the load if the table has triggers, which may change what is written. Unless `copied` is set, also refuse it
+  // if there is a purge horizon: a loaded version might belong to a purged key.
   return isSame && !hasTriggers && (copied || horizons === null);
 }
 
-/** SQL for the texts of a key, in its types. `copy` takes no parameters. */
+/** Returns the parts of a key as typed SQL literals, because a `copy` statement takes no parameters. */
 export const keyValuesSql = (types: readonly string[], texts: readonly string[]): string =>
   texts.map((text, at) => `${quoteText(text)}::text::${types[at]}`).join(', ');

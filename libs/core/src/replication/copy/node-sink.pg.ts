@@ -1,6 +1,7 @@
 /**
  * A node as the sink of a copy. It merges states with the same apply transaction as the change log, and so with the
- * same locks, compare-and-set and conflict records. It yields to users and lanes, and retries.
+ * same locks, compare-and-set and conflict records. If a user or an edge has locked a row, the sink waits only briefly,
+ * and retries later.
  */
 import { applyInParts, type Obstacle } from '../apply/parking/apply-in-parts.pg.ts';
 import { storeDeadLetter, park, type ApplyItem } from '../apply/parking/parking.pg.ts';
@@ -28,9 +29,9 @@ export interface NodeSinkOptions {
    */
   readonly copied?: boolean;
   /**
-   * What the target stores of states that it cannot write now, as it does for changes from the source's log.
+   * Whether the target keeps states that it cannot write now, as it keeps such changes from the source's log.
    * `waiting`: a state that waits for another row is parked, because that row may be copied later. `all`: in addition,
-   * a state that is refused or could not be sent becomes a dead letter of this log.
+   * a state that is refused or could not be sent becomes a dead letter of the change log `log`.
    */
   readonly keeps?: { readonly kind: 'waiting' } | { readonly kind: 'all'; readonly log: string };
 }

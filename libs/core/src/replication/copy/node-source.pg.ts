@@ -1,7 +1,7 @@
 /**
  * Reads the states of a collection from a node. It also reads closed conflict records, because a record that was
- * resolved here may still be open elsewhere. changelog/wal/reread.pg.ts explains why a state is read in one snapshot
- * and why the source then waits for the disk.
+ * resolved on this node may still be open elsewhere. changelog/wal/reread.pg.ts explains why a state is read in one
+ * snapshot and why the source then waits for the disk.
  *
  * The node may be far away. So the next list of keys and the next batches are asked for before the earlier ones have
  * arrived. On a connection with `pipeline`, the link then stays full.
@@ -45,7 +45,7 @@ const usualLimit: BatchLimit = { rows: 500, bytes: 8 * 1024 * 1024 };
  * applies to all of them together.
  */
 const batchesAhead = 20;
-/** About the bytes of one key in a list, and of one version in a batch. */
+/** The estimated size in bytes of one key in a key list, and of one version in a batch. */
 const listedBytes = 100;
 const versionBytes = 150;
 
@@ -67,8 +67,8 @@ export interface NodeSourceOptions {
 }
 
 /**
- * A bandwidth limit makes batches smaller, so that the load is even. Below this size the overhead per batch is too
- * high.
+ * A bandwidth limit makes batches smaller, so that the load is even. But it never lowers their byte limit below this
+ * size, because the overhead per batch would be too high.
  */
 const limitedBytesMin = 64 * 1024;
 
@@ -85,14 +85,14 @@ interface Listed {
 
 type Read = Omit<StateBatch, 'skipped' | 'next'>;
 
-/** Nothing else may use the connection while this reads. */
+/** Nothing else may use the connection while states are being read. */
 export class NodeSource implements StateSource {
   readonly #client: pg.Client;
   readonly #catalog: OriginCatalog;
   readonly #limit: BatchLimit;
   readonly #options: NodeSourceOptions;
   #source: PublishedCollection;
-  /** The bytes of the connection that count towards the bandwidth limit already. */
+  /** How many of the bytes received on the connection were already counted towards the bandwidth limit. */
   #spentBytes: number;
 
   private constructor(
@@ -223,7 +223,10 @@ export class NodeSource implements StateSource {
     return Math.min(this.#limit.bytes, Math.max(limitedBytesMin, limited));
   }
 
-  /** Smaller than the total limit, so that several batches can be in the pipeline together. */
+  /**
+   * The byte limit of one batch. It is usually smaller than `#bytesMax`, so that several batches can be in the pipeline
+   * together.
+   */
   get #batchBytesMax(): number {
     return Math.min(this.#bytesMax, Math.max(limitedBytesMin, this.#limit.bytes / 4));
   }
@@ -245,7 +248,7 @@ export class NodeSource implements StateSource {
     return found;
   }
 
-  /** Usually this takes one round trip. */
+  /** Reads the states and conflict records of these keys, usually in one round trip. */
   async #read(keys: readonly KeyTexts[]): Promise<Read> {
     if (keys.length === 0) return this.#empty;
     const [states, usual] = await this.#reading((source) =>
@@ -270,8 +273,8 @@ export class NodeSource implements StateSource {
 
   /**
    * Reads conflict records that no state carries: closed ones, and those of keys without a state (rows that returned
-   * after a purge). It also reads siblings, the records that stay open after later writes. If they came as part of a
-   * state, a node that has such a later write would regard them as superseded.
+   * after a purge). It also reads siblings, the records that stay open after later writes. If siblings came as part of
+   * a state, a node that has a later write of the key would regard them as superseded.
    *
    * When this returns, the records and everything that was read before them are on the disk.
    */

@@ -25,8 +25,8 @@ export interface StateBatch {
 
 /**
  * The states of one collection. Every source promises:
- * - A state is whole. The row or tombstone, the version, everything that was seen, CRDT fields, remembered gateway
- *   requests and open losers with their rows are from one moment. Closed conflict records may be newer.
+ * - A state is whole. The row or tombstone, the version, the clock `seen`, CRDT fields, remembered gateway requests and
+ *   open losers with their rows are from one moment. Closed conflict records may be newer.
  * - A state is durable at the source before it is returned.
  * - Keys come in the order of shards and keys, each of them once. Reading can continue at any `next`, also later and in
  *   another process.
@@ -48,7 +48,7 @@ export interface RefusedState {
 }
 
 export interface SinkResult {
-  /** The number of keys that got another winner. */
+  /** The number of keys whose winning version has changed at the sink. */
   readonly written: number;
   readonly conflicts: number;
   readonly refused: readonly RefusedState[];
@@ -59,7 +59,7 @@ export interface SinkResult {
 /**
  * Takes states. Every sink promises:
  * - When `take` resolves, the batch is durable, except for refused states. So the end of the batch can be saved as the
- *   place reached.
+ *   progress of the copy.
  * - States are merged. The sink loses nothing that the source has not seen, and concurrent writes leave the same
  *   conflict records as if they had come by the change log.
  * - A batch may come more than once, and batches may come in any order.

@@ -1,6 +1,6 @@
 /**
- * Waits until some nodes have applied what others have committed, with any kind of log. Whatever waits for change logs
- * does it here: cutovers, moves, verification, purging, backups.
+ * Waits until some nodes have applied what others have committed, with any kind of log. All code that waits for change
+ * logs uses this file: cutovers, moves, verification, purging, backups.
  *
  * Invariant: a drain waits for exactly those pairs of nodes that have an edge in the topology. An edge that is in the
  * topology, but not open yet, counts as behind. What a drain reports as applied is on disk.
@@ -23,7 +23,7 @@ export interface Barrier {
 /** Changes that a node has received, but not applied, and changes that it has missed. */
 export interface Unapplied {
   readonly collections: readonly string[];
-  /** Texts of keys. If omitted, the parked changes of all keys count. */
+  /** Texts of keys. Only the parked changes of these keys count. Default: those of all keys. */
   readonly keys?: readonly string[] | undefined;
   /**
    * Numbers of origins that cannot be reached. Missed changes of these origins do not count, because they cannot be
@@ -72,8 +72,8 @@ const pollBackoff = { firstMs: 10, maxMs: 200, growth: 1.3 };
 const expediteEvery = 8;
 
 /**
- * In a table with merged columns, a node may react to an incoming change with a write of its own, and another node may
- * react to that write. So such tables need this many drains until no write is on its way.
+ * In a table with merged columns (docs/guides/merging.md), a node may react to an incoming change with a write of its
+ * own, and another node may react to that write. So such tables need this many drains until no write is on its way.
  */
 export const drainsOfMerges = 4;
 

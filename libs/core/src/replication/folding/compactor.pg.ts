@@ -1,7 +1,7 @@
 /**
- * Folds increments that came with a request id into the counters of one node: their amounts are added to the node's own
- * total, and their ids are removed. Each pass takes one page of the keys in pgquorum.unfolded. The rule is in
- * stability.ts. The compactor takes snapshots of what the other members have seen, keeps them until this node has
+ * Compacts CRDT counters on one node. It "folds" the increments that came with a request id: their amounts are added to
+ * the node's own total, and their ids are removed. Each pass takes one page of the keys in pgquorum.unfolded. The rule
+ * is in stability.ts. The compactor takes snapshots of what the other members have seen, keeps them until this node has
  * caught up with them, and makes all members remember a request before it is folded.
  *
  * Before the fold, an increment is stored under the id of its request. After the fold, it is part of the node's total
@@ -47,7 +47,7 @@ const wantedKeys = (table: CollectionTable): string =>
   `k(${table.key.map((_, at) => `k${at}`).join(', ')}, place)`;
 const isWanted = (table: CollectionTable): string => hasGivenKeySql(inVersions(table), 'v', 'k');
 
-/** Returns what this node has seen of the keys, and the node's number. */
+/** Returns the clock `seen` of each key, and the number of the node that runs the statement. */
 const seenSql = (table: CollectionTable): string =>
   `select k.place::int as place, n.number, coalesce(v.seen, v.clock) as seen from ${wantedKeys(table)}
     join ${versionTable(table)} v on ${isWanted(table)} cross join pgquorum.node n`;
@@ -114,9 +114,12 @@ const busyMs = 20;
 const idleMs = 30_000;
 /** The number of keys per transaction. Their rows are locked meanwhile. */
 const transactionKeys = 100;
-/** The maximum number of pending snapshots. Further keys wait until there are fewer. */
+/**
+ * The maximum number of keys per collection with snapshots that this node has not caught up with. Further keys wait
+ * until there are fewer.
+ */
 const snapshotsMax = 20_000;
-/** How many locked keys a pass waits for. A counter that is written all the time would rarely be found unlocked. */
+/** How many locked keys a pass waits for. If all locked keys were skipped, a busy counter would rarely be folded. */
 const lockWaitsMax = 20;
 
 /** Runs until the signal aborts or a member cannot be asked. */
@@ -198,7 +201,7 @@ export class CounterCompactor {
   async #foldPage(client: pg.Client, keys: readonly string[], options: FoldKeysOptions): Promise<number> {
     const { table } = options;
     const snapshots = await this.#takeSnapshots(table, keys);
-    // Read this after the snapshots, so that this node counts as caught up as early as possible.
+    // Read this node's clocks after taking the snapshots. They are then more likely to cover the snapshots already.
     const seen = await client.query<SeenRow>(seenSql(table), keyArrays(table, keys));
     const caughtUp = seen.rows.flatMap((row): KeySnapshots[] => {
       const key = keys[row.place - 1]!;
@@ -214,7 +217,7 @@ export class CounterCompactor {
       if (ready.length === 0) continue;
       const requests = ready.flatMap((one) => one.remembered);
       // The requests must be durable on every member before the fold. After the fold, only the stored request keeps a
-      // member from executing a repeat.
+      // member from executing the same request again.
       if (requests.length > 0)
         await this.#members!.remember({ collection: table.collection, origin: options.me, requests });
       const done = await foldKeys(client, ready, options);
@@ -256,7 +259,8 @@ export class CounterCompactor {
   }
 
   /**
-   * Call this while pgquorum.unfolded is empty. Earlier snapshots are not valid for keys that are added to it later.
+   * Call this while pgquorum.unfolded is empty. It drops all snapshots, because they are not valid for keys that are
+   * added to that table later.
    */
   async forget(): Promise<void> {
     this.#snapshots.clear();
@@ -315,12 +319,12 @@ function stableRequests(
 }
 
 /*
- * Folds keys of one collection on their node, in one short transaction that yields to all others. The decision was
- * made without locks, so it is checked again on the locked states. For example, another node may have executed the same
- * request, which then has more dots.
+ * Folds keys of one collection on their node, in one short transaction that yields to all others. The requests to fold
+ * were chosen without locks, so they are checked again on the locked states. For example, another node may have
+ * executed the same request, which then has more dots.
  *
- * A fold changes the state of a key. It has a dot of its own and is published like an operation. It does not change
- * `ops`, because a delete does not need to know of it.
+ * A fold changes the state of a key. It has a dot of its own and is published like an operation. It does not change the
+ * clock of operations (`Incarnation.ops`), because a delete need not have seen the fold.
  */
 
 export interface FoldKey {
@@ -361,7 +365,7 @@ export interface FoldedKeys {
   readonly locked: readonly FoldKey[];
 }
 
-/** Skips locked keys. */
+/** Folds the keys in one transaction, and skips those that are locked. */
 function foldKeys(
   client: pg.Client,
   keys: readonly FoldKey[],
@@ -412,7 +416,7 @@ async function foldLocked(
     const one = keys[row.place - 1]!;
     const crdt = living.has(row.place) && !row.deleted ? foldOne(row, one, options) : row.crdt;
     if (crdt !== row.crdt) folded.push({ key: one.key, crdt, seen: row.seen });
-    // This check is safe, because operations hold the same lock when they add a key to pgquorum.unfolded.
+    // Removing the key from pgquorum.unfolded is safe, because operations hold the same lock when they add it there.
     if (!hasUnfolded(crdt, me)) done.push(one.key);
   }
   if (folded.length > 0) {
@@ -464,8 +468,8 @@ async function write(
 }
 
 /**
- * Draws one counter per key, higher than any counter of this node that the keys have seen. The sequence may have been
- * set back.
+ * Draws one counter per key, higher than any counter of this node that the keys have seen. If the sequence pgquorum.dot
+ * was set back, it is advanced first.
  */
 async function drawCounters(
   client: pg.Client,
@@ -490,13 +494,13 @@ async function drawCounters(
 
 /*
  * The other members, as seen by the node that folds. It asks them what they have seen of keys, and makes them remember
- * requests before these are folded. If one of them fails, nothing is folded: an error ends this object and all
- * snapshots taken through it.
+ * requests before these are folded. If one of them fails, nothing is folded: after an error, the `FoldPeers` and all
+ * snapshots taken through it must be discarded.
  */
 
 /**
- * A member that does not answer fails after this time. It must not keep old snapshots valid, nor delay the others for
- * long.
+ * A member that does not answer fails after this time. The time is short, so that the member's snapshots are discarded
+ * soon, and the other members do not wait long.
  */
 const answerWithinMs = 10_000;
 
@@ -582,7 +586,7 @@ class FoldPeers {
     await this.#all((client) => remember(client, options));
   }
 
-  /** Waits for all members, so that no statement is running when this is closed. */
+  /** Waits for all members, so that no statement is running when the connections are closed. */
   async #all(work: (client: pg.Client, number: NodeNumber) => Promise<void>): Promise<void> {
     try {
       await awaitAll(this.#open.map(({ client, node }) => work(client, node.number)));

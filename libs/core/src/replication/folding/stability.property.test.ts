@@ -1,8 +1,8 @@
 /**
- * The rule of folding on histories of one key on several nodes, made with the production code: nodes publish their
- * states, which arrive late, twice and in any order, and requests are repeated anywhere at any time, before and after
- * they were folded. Whatever a node shows is what it has seen, each request once. Without either half of the rule, or
- * without remembering, histories are found where that fails.
+ * Tests the rule for folding requests into the total of a counter (stability.ts), on histories of one key on several
+ * nodes. Nodes publish their states, which arrive late, twice and in any order. Requests are repeated on any node at
+ * any time, before and after they were folded. A node must count each request that it has seen exactly once. The tests
+ * also show that this fails without either half of the rule, or if folded requests are not remembered.
  */
 import { describe, expect, test } from '@jest/globals';
 import fc from 'fast-check';
@@ -18,7 +18,7 @@ import { histories } from '#testing/histories.ts';
 const nodes = 3;
 const fields = { n: 'pn-counter' } as const;
 const requestOf = (n: number): string => `0190b2a4-0000-7000-8000-00000000000${n}`;
-/** Sums tell which requests were counted, and how often. */
+/** Each request has its own decimal digit, so a sum shows how often each request was counted. */
 const amountOf = (n: number): number => 10 ** n;
 
 type Step =
@@ -101,7 +101,7 @@ class Play {
     this.#write(at, applied.state);
   }
 
-  /** With a dot of its own. */
+  /** Stores the state as a new write of the node, with a new dot. */
   #write(at: number, crdt: SeenCrdt['crdt']): void {
     this.#counters[at]! += 1;
     const node = this.nodes[at]!;
@@ -153,7 +153,7 @@ function play(list: readonly Step[], used: Rule): Play {
   return played;
 }
 
-/** Once all is known everywhere each request counts once. Digits of the sums say which one did not. */
+/** Whether each request counts exactly once after all nodes have received everything. */
 function isRight(played: Play): boolean {
   played.settle();
   const expected = [...played.made].reduce((sum, n) => sum + amountOf(n), 0);
@@ -205,7 +205,7 @@ describe('a rule that lacks', () => {
   ])('%s counts a request twice', (_name, used) => {
     const found = fc.check(
       fc.property(steps, (list) => isRight(play(list, used))),
-      // Rare histories show the last one: from another seed on it can take more than these.
+      // The seed is fixed because few histories break the last rule. Another seed may need more runs.
       { numRuns: 20_000, seed: 8 },
     );
     expect(found.failed).toBe(true);

@@ -1,12 +1,12 @@
 /**
  * Deletes what a node has of a shard that it does not hold: after the shard was moved away, or after SQL clients wrote
- * there.
+ * rows of that shard on this node.
  *
  * A state is deleted only after every replica in the shard's entry of the shard map, both the old and the next
- * replicas, has seen everything that was seen here. Each of them must also have the role `replica` or `joining`, under
- * the same epoch that this node knows. A majority would be enough for durability. But when a part of the log must be
- * read again, the state may be read from any replica, and must be found there. If a replica is unreachable, nothing is
- * deleted. That does no harm, because no gateway reads the shard from this node.
+ * replicas, has seen every write of the key that this node has seen. Each of them must also have the role `replica` or
+ * `joining`, under the same epoch that this node knows. A majority would be enough for durability. But when a part of
+ * the log must be read again, the state may be read from any replica, and must be found there. If a replica is
+ * unreachable, nothing is deleted. That does no harm, because no gateway reads the shard from this node.
  *
  * This is not a delete by a user. If the role may switch off users' triggers and foreign keys, they do not run, as for
  * everything that replication writes.
@@ -146,7 +146,10 @@ export async function readPage(
   });
 }
 
-/** Returns the states that all holders have. Returns null if a holder is unreachable or knows another shard map. */
+/**
+ * Returns the states that all holders of the shard have. Returns null if a holder is unreachable or knows another shard
+ * map.
+ */
 async function coveredBy(options: CleanOptions, page: readonly LocalState[]): Promise<LocalState[] | null> {
   const { table, entry } = options;
   let covered = [...page];
@@ -166,7 +169,7 @@ async function coveredBy(options: CleanOptions, page: readonly LocalState[]): Pr
     );
     await waitFlushed(holder);
     const has = new Map(seen.rows.map((row) => [row.place - 1, row.seen]));
-    // A restored node may have keys that the replicas have purged since.
+    // If this node was restored, it may have keys that the holder has purged. Those count as covered by its horizon.
     const horizon = await readHorizon(holder, { table, shard: entry.shard });
     const purged = role === 'replica' && horizon !== null && horizon.hlc > 0n ? horizon.clock : {};
     covered = covered.filter((one, at) => includes(has.get(at) ?? purged, one.seen));
@@ -209,7 +212,7 @@ async function unlessLocked<T>(client: pg.Client, otherwise: T, work: () => Prom
 export interface Removal {
   readonly client: pg.Client;
   readonly table: CollectionTable;
-  /** Called in the transaction that deletes the states. */
+  /** Called in the transaction that deletes the states. If it returns false, nothing is deleted. */
   readonly mayDelete: () => Promise<boolean>;
 }
 
@@ -305,9 +308,9 @@ async function checkTouched(
 }
 
 /**
- * Called after everything here was checked. The node's role for the shard changes from `leaving` to `none`. Users may
- * still write to the shard here. Such writes are cleaned up later, as on any node that does not hold the shard. Returns
- * whether at most `kept` states are left.
+ * Called after all states of the shard on this node were checked. The node's role for the shard changes from `leaving`
+ * to `none`. Users may still write to the shard here. Such writes are cleaned up later, as on any node that does not
+ * hold the shard. Returns whether at most `kept` states are left.
  */
 async function finish({ client, table, entry }: CleanOptions, kept: number): Promise<boolean> {
   return unlessLocked(client, false, async () => {

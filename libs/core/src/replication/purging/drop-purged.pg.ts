@@ -3,9 +3,9 @@
  * since. The tombstones are gone, so nothing else shows that these rows were deleted. The rows would stay on this node,
  * and an update of such a row would bring it back on all nodes.
  *
- * The rule (model/versioning/purge.ts): a holder of the shard has merged everything under its purge horizon. So if the
- * key is absent there, and everything seen of it here is under that horizon, then it was purged. This runs before
- * anybody reads from this node again. Rows that were written here since then have a newer dot, and stay.
+ * The rule (model/versioning/purge.ts): a holder of the shard has merged everything under its purge horizon. So a key
+ * was purged if the holder lacks it, and the key's clock `seen` on this node is under that horizon. `dropPurged` runs
+ * before anybody reads from this node again. Rows that were written here after the restore have a newer dot, and stay.
  *
  * The horizons themselves are not copied: this node still lacks what was written after the state to which it was
  * restored. The next purge raises the horizons here (replication/verify/purge.pg.ts).
@@ -106,13 +106,13 @@ async function dropShard(
       after = page.at(-1)!.key;
     }
     keys += gone;
-    // If the numbers differ, some keys were locked and may have been written meanwhile. Null repeats the pass.
+    // Purged keys that were neither deleted nor kept were locked, or written meanwhile. Then null repeats the pass.
     return gone + kept.rows === purged ? { keys, kept } : null;
   };
   return (await until(drop, { everyMs: againMs, signal }))!;
 }
 
-/** Returns the keys that count as absent on the peer. */
+/** Returns the keys of which the peer has no version, or only a tombstone under the purge horizon `clock`. */
 async function absentAmong(
   peer: pg.Client,
   { table, clock }: { readonly table: CollectionTable; readonly clock: Clock },

@@ -2,8 +2,8 @@
  * The purge horizon of a shard on one node, and the tombstones under it. Whoever purges must keep this order
  * (model/versioning/purge.ts has the rule for what may be purged):
  *
- * 1. Ask every holder what it has merged, then call `readCommittedCounter` on every holder. The results are the reports
- *    for `nextRound`.
+ * 1. Ask every holder of the shard what it has merged, then call `readCommittedCounter` on every holder. The results
+ *    are the reports for `nextRound`.
  * 2. If a round yields a clock, call `raiseHorizon` with it on EVERY holder of the shard. Each of these transactions
  *    must commit with `synchronous_commit = on`.
  * 3. After all of them have committed, call `readCommittedCounter` on every holder again. It waits for transactions
@@ -11,11 +11,11 @@
  *    nor the deleted tombstone, and would not know what was seen of the key (collections/trigger.ts). This does not
  *    cover a transaction at REPEATABLE READ that read before step 2 and writes only after this step.
  * 4. Only then call `deleteTombstones` on each holder with the same clock, in steps, until it deletes fewer than
- *    `limit`. If the coordinator fails in between, or a holder does not answer, the next coordinator starts at step 2
+ *    `limit`. If the purging process fails in between, or a holder does not answer, the next purge starts at step 2
  *    again, with this clock or a greater one.
  *
  * Nobody else writes pgquorum.horizon for a shard. No locks are needed except those on the rows:
- * - Horizons only rise, so two coordinators do no harm.
+ * - Horizons only rise, so two purges at the same time do no harm.
  * - Apply reads the horizon after the versions. So if a version is already deleted, the horizon that apply reads covers
  *   it.
  * - If a tombstone is deleted while somebody uses it, apply notices this by compare-and-set, and triggers write a new
@@ -74,7 +74,7 @@ export async function raiseHorizon(
      and ${purgedSql(table, 'v', '$3::jsonb')}), 0), $3::jsonb
      on conflict (collection, shard) do update set clock = pgquorum.clock_join(h.clock, excluded.clock),
      hlc = greatest(h.hlc, excluded.hlc)`,
-    // The `join` leaves out nodes that have written nothing. The clock should be small, because inserts copy it.
+    // `join` drops nodes that have written nothing. Keep the clock small, because new keys get a copy of it.
     [table.collection, shard, JSON.stringify(join(emptyClock, clock))],
   );
 }
@@ -117,9 +117,9 @@ export async function deleteTombstones(
 }
 
 /**
- * Returns a counter of this node's own writes: every write up to it is committed or will never be. Waits for open
- * transactions that have drawn a counter, so a long transaction delays purging, but nothing else. Do not call this
- * inside a transaction.
+ * Returns a counter of this node's dots. Every write of the node up to this counter has committed or rolled back. Waits
+ * for open transactions that have drawn a counter, so a long transaction delays purging, but nothing else. Do not call
+ * this inside a transaction.
  */
 export async function readCommittedCounter(client: pg.ClientBase, signal: AbortSignal): Promise<number> {
   const asked = await client.query<{ counter: string }>(

@@ -1,16 +1,17 @@
 /**
  * Copies to a node what one of its edges has missed: the states of all keys of the origin, by collection and shard,
- * with tombstones, open losers and closed records. States are merged, so nothing newer is overwritten and no deleted
- * row returns. If only single collections have missed changes, only those are copied (missed-collections.pg.ts). A
- * collection that cannot be copied does not delay the others.
+ * with tombstones, open losers and closed conflict records. States are merged, so nothing newer is overwritten and no
+ * deleted row returns. If only single collections have missed changes, only those are copied
+ * (missed-collections.pg.ts). A collection that cannot be copied does not delay the others.
  *
  * These rules keep it correct:
  * - Copying begins after the edge's new position was stored, so each write is copied or arrives by the log.
  * - The cursor is saved only after the copied keys are durable here. After a crash some keys are copied again, and none
  *   is skipped.
- * - A node that continues under another number has lost its latest writes. Its topic may hold some of them that the
- *   origin has not applied yet. The origin would never send these writes later, because a node does not forward changes
- *   that it has applied. So the node copies from an origin only after that origin has applied everything in the topic.
+ * - A node that got a new node number, for example after a restore, has lost its latest writes. Its Kafka topic may
+ *   hold some of them that the origin has not applied yet. The origin would never send these writes later, because a
+ *   node does not forward changes that it has applied. So the node copies from an origin only after that origin has
+ *   applied everything in the topic.
  * - Collections are copied in the order of their names. A collection that is created meanwhile needs no copy: all its
  *   writes come after the edge's position.
  * - A joining node goes through the keys of every peer, so it does not depend on what a single peer has. But it copies
@@ -62,7 +63,7 @@ export interface CopierOptions {
   readonly ownTopicApplied?: (signal: AbortSignal) => Promise<void>;
   /** Called once the copier watches its edge. */
   readonly onHealthy?: () => void;
-  /** Called at every check. Says whether the target still misses changes. */
+  /** Called at every poll, with whether the edge is in a resync. */
   readonly onResync?: (resyncing: boolean) => void;
 }
 
@@ -107,7 +108,7 @@ export async function runCopier(options: CopierOptions, signal: AbortSignal): Pr
   }
 }
 
-/** Only one process copies at a time. */
+/** Copies under an advisory lock on the target, so that only one process copies for this edge at a time. */
 async function copyUnderLock(
   options: CopierParts,
   id: SourceId,
@@ -267,8 +268,8 @@ class Copier {
   }
 
   /**
-   * Whether the node had another number before. A node that joins under the name of a removed one does not count: it
-   * has lost nothing.
+   * Whether the target had another node number before. A node that joins under the name of a removed one does not
+   * count: it has lost nothing.
    */
   async #wentBack(): Promise<boolean> {
     const { rows } = await this.#control.query(
@@ -289,7 +290,7 @@ class Copier {
     return true;
   }
 
-  /** Sorted by the bytes of their names, as JavaScript compares them. */
+  /** Returns the source's collections, sorted by the bytes of their names, so that `<` in JavaScript agrees. */
   async #collections(source: pg.Client): Promise<readonly SourceCollection[]> {
     const { rows } = await source.query<SourceCollection & { keys: number }>(
       `select c.name, c.shards, greatest(0, k.reltuples)::float8 as keys from pgquorum.collection c
@@ -303,9 +304,9 @@ class Copier {
 }
 
 /*
- * Publishes again the writes that a node had lost and got back by copying. The node made them under its former numbers.
- * They are published like new writes of this node, because some nodes may never have received them and nobody else
- * would send them.
+ * Publishes again the writes that a node had lost and got back by copying. The node made them under its former node
+ * numbers. They are published like new writes of this node, because some nodes may never have received them and nobody
+ * else would send them.
  *
  * `republishFormer` processes one shard at a time, and locks versions in key order, as users' statements do.
  */

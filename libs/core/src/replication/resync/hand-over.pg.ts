@@ -127,7 +127,7 @@ export async function hasAppliedTopic(
           ([stream, end]) => offsetOf(end) > offsetOf(at.get(stream) ?? beforeAll),
         );
         if (!behind || rows.some(({ lost }) => lost)) return true;
-        // Query the topic only when the node makes no progress, and even then rarely.
+        // The topic may end with an incomplete transaction. Check that only if the node makes no progress, and rarely.
         const place = [...at].join();
         stands.polls = place === stands.at ? stands.polls + 1 : 0;
         stands.at = place;
@@ -145,7 +145,7 @@ export async function hasAppliedTopic(
   );
 }
 
-/** The first node collects the records of requests, and then gives them to all others. */
+/** Copies the rows of pgquorum.request_record from all nodes to the first node, and from there to all others. */
 async function shareRecords({ nodes, signal }: HandOverOptions): Promise<void> {
   await using sessions = new Sessions(nodes, connection);
   const [first, ...others] = (await sessions.onAll()).map(({ client }) => client);

@@ -2,8 +2,8 @@
  * Copies collections that have missed changes (pgquorum.pause, `missed`) from their origin. Each collection is
  * independent: one that cannot be copied now records the reason, and is retried until it succeeds.
  *
- * Invariant: such a pause ends only after a complete copy. That copy must have begun after the last time that changes
- * were missed, and after these changes were visible on the origin.
+ * Invariant: the pause of such a collection ends only after a complete copy. That copy must have begun after the last
+ * time that changes were missed, and after these changes were visible on the origin.
  */
 import type pg from 'pg';
 import { classifyFailure } from '../apply/parking/failure.ts';
@@ -17,7 +17,9 @@ import { waitForRunningTransactions, withWaitSql } from './recreate-slot.pg.ts';
 interface Missed {
   readonly collection: string;
   readonly times: string;
-  /** The progress of an unfinished copy, with the value that `times` had when it began. */
+  /**
+   * The progress of an unfinished copy, with the value of `times` (how often changes were missed) when the copy began.
+   */
   readonly place: (StatePlace & { readonly times: string }) | null;
 }
 
@@ -44,7 +46,7 @@ export function ofCollection(cause: unknown, signal: AbortSignal): { code: strin
 export class MissedCollections {
   readonly #origin: { readonly name: string; readonly number: number };
   readonly #logger: Logger;
-  /** Collection -> the time of its next attempt, and the pause before that. */
+  /** Collection -> the time of its next attempt, and the length of the pause before that attempt. */
   readonly #retries = new Map<string, { readonly untilMs: number; readonly pauseMs: number }>();
 
   constructor(origin: { readonly name: string; readonly number: number }, logger: Logger) {

@@ -1,7 +1,7 @@
 /**
- * Pins a position from which an edge can continue. This happens before anything is copied. So each write of the origin
- * is visible when its key is copied, or arrives by the log, or both. After a crash the position is pinned again: a slot
- * whose position was not saved is created again.
+ * Pins a position in the origin's change log, from which an edge can continue. This happens before anything is copied.
+ * So each write of the origin is visible when its key is copied, or arrives by the log, or both. After a crash the
+ * position is pinned again: a slot whose position was not saved is created again.
  */
 import type pg from 'pg';
 import type { NodeAddress } from '../../platform/config/settings.ts';
@@ -65,7 +65,9 @@ export async function pinSlotPosition(
   });
 }
 
-/** A removed node that does not know of its removal gets no slot: nobody would ever read that slot. */
+/**
+ * A removed node that does not know of its removal gets no slot: nobody would ever read it, and it would retain WAL.
+ */
 async function refuseRemoved(client: pg.Client, target: Place): Promise<void> {
   const { rows } = await client.query(
     'select from pgquorum.member m where m.number = $1 and m.retired and not exists (select from pgquorum.member o ' +

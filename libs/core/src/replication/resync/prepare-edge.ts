@@ -1,6 +1,7 @@
 /**
  * Runs before each start of an edge. Gives the edge a position from which to read, and records what must be copied
- * because the log from that position lacks it.
+ * because it was written before that position, or because a thin edge (one without the sharded collections) has left it
+ * out.
  *
  * Invariant: all data of the origin in the shards that the target holds arrives by the log, or is recorded as missed.
  * The target ensures this by itself, no matter which nodes were down or in which order they learned of the edge.
@@ -16,7 +17,7 @@ export interface EdgeSource {
   readonly readKind: EdgeKind;
 }
 
-/** The shards of a collection of which a node is a replica, or that it copies. */
+/** The shards of a collection that a node holds as a replica, or is copying in order to become a replica. */
 export interface HeldShards {
   readonly collection: string;
   readonly shards: readonly number[];

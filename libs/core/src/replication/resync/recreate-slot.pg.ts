@@ -75,8 +75,8 @@ async function completePublications(client: pg.Client): Promise<void> {
     await lockCollections(client);
     let created = false;
     for (const name of publicationNames) created = (await completePublication(client, name)) || created;
-    // No event is needed if a publication is new: no existing slot was made for it, so all readers of slots will copy
-    // everything.
+    // If a publication is new, no gap needs to be recorded for the added tables: no existing slot was made for it, so
+    // all readers of slots will copy everything.
     await publishMissing(client, { emitsEvent: !created });
   });
 }
@@ -107,7 +107,7 @@ async function completePublication(client: pg.Client, name: string): Promise<boo
   return created;
 }
 
-/** Appends the current wait to a stored reason. If `what` is null, only the reason remains. */
+/** SQL: the text `reason`, followed by what the copy waits for now. If `what` is null, that suffix is removed. */
 export const withWaitSql = (reason: string, what: string): string =>
   `split_part(${reason}, '; it waits: ', 1) || coalesce('; it waits: ' || ${what}::text, '')`;
 

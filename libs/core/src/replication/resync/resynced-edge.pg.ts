@@ -30,7 +30,7 @@ import { prepareEdge, type EdgeEnds, type EdgeSource, type HeldShards } from './
 export interface ResyncedEdgeOptions extends EdgeOptions {
   /** Finds a position to continue from. Everything that the origin commits later arrives by the log. */
   readonly pinPosition: (source: SourceState, wait: PinOptions) => Promise<PinnedPosition>;
-  /** Called at every check. Says whether the target still misses changes. */
+  /** Called when the edge starts or loses its position, with whether it is in a resync. */
   readonly onResync?: (resyncing: boolean) => void;
 }
 
@@ -97,7 +97,7 @@ class PostgresEdgeEnds implements EdgeEnds<PinnedPosition> {
     };
     const position = await this.#options.pinPosition(this.#source!, { signal: this.#signal, onWaiting });
     // The target of a new edge may get shards later, and must then know the requests that were answered for these
-    // shards. So copy the records of requests.
+    // shards. So copy pgquorum.request_record from the origin.
     if (this.#source!.state === 'creating')
       await withConnection(this.#options.origin.address, connection(this.#options), (origin) =>
         copyRecords(origin, this.#control, this.#signal),
@@ -117,7 +117,7 @@ class PostgresEdgeEnds implements EdgeEnds<PinnedPosition> {
 
   async foundOnOrigin(held: readonly HeldShards[], brought: 'thin' | null): Promise<string[]> {
     const { origin, log } = this.#options;
-    // A topic has all changes, whatever the kind of the edge is.
+    // A Kafka topic has the changes of all collections, so even a thin edge has left nothing out.
     if (held.length === 0 || (log === 'kafka' && brought === 'thin')) return [];
     return withConnection(origin.address, connection(this.#options), async (client) => {
       const found: string[] = [];

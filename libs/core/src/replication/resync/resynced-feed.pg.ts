@@ -1,7 +1,7 @@
 /**
- * A feed writes the changes of a node to its Kafka topic. This one creates a new replication slot if its slot is lost.
- * Changes committed in between never reach the topic. The readers of the topic learn of this gap from the messages
- * after it, and then copy the missed data.
+ * A feed writes the changes of a node to its Kafka topic. The feed in this file creates a new replication slot if its
+ * slot is lost. Changes committed between the loss and the new slot never reach the topic. The readers of the topic
+ * learn of this gap from the messages after it, and then copy the missed data.
  */
 import { hasCode } from '../../platform/errors/error.ts';
 import { transaction } from '../../postgres/transaction.pg.ts';
@@ -25,7 +25,7 @@ export async function runResyncedFeed(
 ): Promise<void> {
   const source = await sourceOf(options);
   const synced = source?.synced ?? null;
-  // If the node continues under another number, the older changes in its slot must not be written to the topic.
+  // If the node has a new node number, replace its slot: the older changes in it must not be written to the topic.
   if (source?.state === 'creating')
     await recreateFeed(options, { synced, reason: 'the node has a new number' }, signal);
   try {

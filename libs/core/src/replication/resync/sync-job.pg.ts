@@ -96,8 +96,8 @@ async function finished(
 }
 
 /**
- * If none of the origins is reachable, ends this run of the job. Otherwise this job would block other jobs, perhaps one
- * that it is waiting for.
+ * If none of the origins is reachable, ends this run of the job, which runs again later. A run that kept waiting would
+ * block other jobs, perhaps one that it is waiting for.
  */
 async function refuseUnreachable(origins: readonly JobNode[]): Promise<void> {
   const asked = await Promise.allSettled(

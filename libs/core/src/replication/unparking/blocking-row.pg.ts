@@ -1,4 +1,4 @@
-/** Finds the row of this node that has a unique value which an incoming row needs, and notes the clash. */
+/** Finds the local row with which an incoming row violates a unique index, and records the clash. */
 import { keyPartTextsSql } from '../../collections/trigger.ts';
 import { operatorSql } from '../../collections/foreign-keys.ts';
 import { keyText, type DataChange, type KeyTexts } from '../../model/changes/change.ts';
@@ -73,7 +73,10 @@ export async function findBlockingRow(
 
 const tableOf = ({ schema, table }: TargetTable): string => quoteTable({ schema, name: table });
 
-/** The parameters are the values of the `given` columns. The other columns keep what the row has here. */
+/**
+ * The parameters are the values of the `given` columns. The other columns take their values from the local row with the
+ * same key.
+ */
 function blockingSql(table: TargetTable, index: UniqueIndex, given: readonly string[]): string {
   const target = tableOf(table);
   const valueOf = (name: string): string =>

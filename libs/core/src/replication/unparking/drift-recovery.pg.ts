@@ -22,7 +22,7 @@ import type { Logger } from '../../platform/observability/logger.ts';
 import { monotonicMs } from '../../platform/runtime.ts';
 import type { LogKind } from '../../model/names.ts';
 
-/** How often the two tables are compared while a collection waits. */
+/** How often the columns of origin and target are compared while a collection has schema drift. */
 const compareEveryMs = 2000;
 /**
  * The pause after an error, for example if the origin is unreachable or the target refuses states. Each attempt may
@@ -44,7 +44,7 @@ export interface LeftChange extends ParkedChange {
 
 export class DriftRecovery {
   readonly #options: ParkedDrainOptions;
-  /** Flow -> the earliest time of the next attempt. */
+  /** The earliest time of the next attempt, for each flow (the parked changes of one collection from one origin). */
   readonly #nextMs = new Map<string, number>();
 
   constructor(options: ParkedDrainOptions) {
@@ -104,7 +104,8 @@ export class DriftRecovery {
           'a row that was copied in place of parked changes was refused',
         );
     }
-    // The changes may wait for a partition that the origin has dropped. Only tombstones can replace them.
+    // The changes may wait for a partition that the origin has dropped. The origin must write tombstones for its rows,
+    // because only those can replace the changes.
     if (isRowless) await noteLostPartition(copy.client, collection);
     const seen = await this.#seen(session, collection, [...keys.values()]);
     const isDone = ({ change }: ParkedChange): boolean => {
@@ -183,12 +184,12 @@ export interface ParkedDrainOptions {
   readonly nodes: readonly ClusterNode[];
   readonly logger: Logger;
   /**
-   * How long a row may wait for another row that a unique index or foreign key requires. The time counts only while no
-   * collection is paused and no edge lags, because either could still bring that row. Default: one minute.
+   * How long a row may wait for a change of another row, because of a unique index or foreign key. The time counts only
+   * while no collection is paused and no edge lags, because either could still bring that change. Default: one minute.
    */
   readonly otherWithinMs?: number;
   /** How often parked changes are retried. Default: half a second. */
   readonly roundMs?: number;
-  /** Called once this process, or another one, retries parked changes. */
+  /** Called when parked changes are being retried, by this process or by another one that holds the lock. */
   readonly onHealthy?: () => void;
 }

@@ -1,6 +1,7 @@
 /**
- * Applies parked changes, and removes them in the same transaction. If changes have left out values that this node does
- * not have, whole states from other nodes take their place. A change stays parked until then.
+ * Applies parked changes, and removes them in the same transaction. A change may omit unchanged values. If this node
+ * lacks these values, the key's whole state is fetched from another node and applied instead. The change stays parked
+ * until that succeeds.
  */
 import type { DataChange, WriteChange } from '../../model/changes/change.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
@@ -81,7 +82,7 @@ export class ParkedApplier implements AsyncDisposable {
     return (this.#states.get(change) ?? null) !== null;
   }
 
-  /** Whether all other nodes have said, for longer than this time, that they do not have the row of the change. */
+  /** Whether all other nodes have said, for longer than `forMs`, that they do not have the row of the change. */
   isAbsent({ id }: ParkedChange, forMs: number): boolean {
     const absent = this.#absent.get(id);
     return absent !== undefined && absent.lastMs - absent.firstMs > forMs;

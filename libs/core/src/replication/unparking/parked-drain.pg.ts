@@ -6,7 +6,7 @@
  * Each round first tries the transactions that are parked whole (transaction-drain.pg.ts), then the loose changes,
  * which are parked without their transaction.
  *
- * A lock ensures that only one process does this.
+ * An advisory lock ensures that only one process retries the parked changes of a node.
  */
 import type pg from 'pg';
 import { keyText } from '../../model/changes/change.ts';
@@ -47,9 +47,9 @@ const roundMsDefault = 500;
 const backoffMaxMs = 60_000;
 const otherWithinMsDefault = 60_000;
 /**
- * After this fraction of `otherWithinMs`, a waiting change is applied, and the actions of foreign keys, such as
- * `on delete cascade`, run here. On other nodes, changes may be waiting for the rows that are deleted here. So the
- * actions must run before those nodes give up such changes.
+ * After this fraction of `otherWithinMs`, a change that triggers foreign key actions, such as `on delete cascade`,
+ * stops waiting. It is applied, and the actions run on this node. On other nodes, changes may be waiting for the rows
+ * that are deleted here. So the actions must run before those nodes turn such changes into dead letters.
  */
 const actingPart = 0.5;
 /** A change whose foreign key actions are pending is retried after this fraction of `otherWithinMs` at the latest. */
@@ -72,7 +72,7 @@ const rowLost = 'the change has left out unchanged values, and no node has its w
 /** In an error message, the text after this separator contains keys, which must not be logged. */
 const bothRows = ': the row with key ';
 const anyParkedSql = '(exists (select from pgquorum.parked) or exists (select from pgquorum.pause))';
-/** Finds a stream that has not reached this commit. */
+/** Finds a stream of the log of origin $1 that this node has not yet applied up to the commit LSN $3. */
 const behindSql = `select from pgquorum.progress p where p.origin = $1 and p.log = $2
   and ${reachedSql('p')} < $3::bigint limit 1`;
 
@@ -104,9 +104,9 @@ class ParkedDrain {
   private triedAll = false;
   private triesEach = true;
   private stirs = 0;
-  /** Flow -> the time of its next attempt, and the pause before that. */
+  /** Flow -> the time of its next attempt, and the length of the pause before that attempt. */
   private readonly backoffs = new Map<string, { readonly untilMs: number; readonly pauseMs: number }>();
-  /** For the current flow: whether a change was applied, waits for another row, or waits to run its actions. */
+  /** For the current flow: whether a change was applied, waits for another row, or waits to run foreign key actions. */
   private moved = false;
   private waits = false;
   private willAct = false;
@@ -130,7 +130,7 @@ class ParkedDrain {
     }
   }
 
-  /** Returns true if more is ready to be tried. */
+  /** Returns true if more parked transactions are ready to be tried at once. */
   private async round(checks: WorkChecks, signal: AbortSignal): Promise<boolean> {
     const { cluster, target, logger, onHealthy } = this.options;
     try {
@@ -186,7 +186,7 @@ class ParkedDrain {
     if (rows[0]!.late) this.idleSinceMs = Infinity;
     else if (this.idleSinceMs === Infinity) {
       this.idleSinceMs = monotonicMs();
-      // What has arrived during the lag may have changed the outcome, and the pauses have grown meanwhile.
+      // The lag has ended. Retry all waiting changes, despite their backoff: the missing rows may have arrived.
       this.triedAll = false;
     }
   }
@@ -275,8 +275,8 @@ class ParkedDrain {
   private async tryAll(flow: Flow, page: readonly ParkedChange[], signal: AbortSignal): Promise<boolean> {
     const obstacle = await this.apply(page);
     if (obstacle === null) {
-      // End the pause now, although parked changes remain. The lanes may apply new changes meanwhile: the order does
-      // not matter, and under load some changes would always remain.
+      // End the pause now, although parked changes remain. New changes may then overtake them, which does no harm.
+      // Under load, waiting until none is parked might never end.
       await this.endPause(flow);
       return true;
     }

@@ -3,8 +3,8 @@
  * origin is asked first, then the other nodes. Any state that has seen a change can take its place: it contains the
  * write, as the winner or as a loser, or a later write that replaced it.
  *
- * A state leaves its node only if it is on disk there, and if the identity of the node is confirmed. The reasons are in
- * changelog/wal/reread.pg.ts and changelog/wal/confirmed.pg.ts.
+ * A state is taken from a node only if it is on disk there, and if it is confirmed that the node was not restored. The
+ * reasons are in changelog/wal/reread.pg.ts and changelog/wal/confirmed.pg.ts.
  */
 import type pg from 'pg';
 import {
@@ -29,8 +29,8 @@ export interface Fetched {
   readonly states: ReadonlyMap<WriteChange, WriteChange>;
   /**
    * Changes for which every node has answered that it has not seen them. A node may still get such a change a moment
-   * later, so ask again before giving the change up. Changes that are neither here nor in `states` must be asked for
-   * again.
+   * later, so ask again before giving the change up. Changes that are neither in `absent` nor in `states` must be asked
+   * for again.
    */
   readonly absent: readonly WriteChange[];
 }
@@ -53,7 +53,9 @@ interface Search {
 const bytesMaxDefault = 32 * 1024 * 1024;
 const answerWithinMs = 30_000;
 const lockTimeoutMs = 1000;
-/** How long a node is left out after it failed. Each attempt may take seconds, and the others would wait for it. */
+/**
+ * How long a node is left out after it failed. Each attempt may take seconds, and would delay asking the other nodes.
+ */
 const retryAfterMs = 2000;
 
 /** Keeps its connections between calls. Only one call may run at a time. */
@@ -63,7 +65,7 @@ export class StateFetcher implements AsyncDisposable {
   readonly #links = new Map<string, Link>();
   readonly #retryAtMs = new Map<string, number>();
 
-  /** A call returns about `bytesMax` at most, but at least one state. */
+  /** One call of `fetch` returns about `bytesMax` bytes at most. A single state may exceed that limit. */
   constructor({ logger, bytesMax }: { readonly logger: Logger; readonly bytesMax?: number }) {
     this.#logger = logger;
     this.#bytesMax = bytesMax ?? bytesMaxDefault;

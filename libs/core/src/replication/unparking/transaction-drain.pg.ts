@@ -52,7 +52,7 @@ export interface TransactionDrainOptions extends ParkedDrainOptions {
 
 interface Round {
   readonly session: ApplySession;
-  /** The flows of the origin that have transactions. */
+  /** The origin's flows (its parked changes, by collection) that contain whole transactions. */
   readonly flows: readonly Flow[];
   readonly signal: AbortSignal;
 }
@@ -143,7 +143,7 @@ export class TransactionDrain {
         logger.info({ collection, origin }, 'collection resumed');
   }
 
-  /** Returns true if the transaction no longer stands in the way of others. */
+  /** Handles a transaction that has failed. Returns true if it no longer blocks later transactions. */
   async #overcome(
     round: Round,
     one: ParkedTransaction,
@@ -179,8 +179,8 @@ export class TransactionDrain {
 
   /**
    * Retries transactions that a constraint refuses, together with the transactions behind them, which may have the
-   * missing write. After `wholeMs`, a refused transaction is split into rows. Otherwise it could block the write that
-   * it needs.
+   * missing write. After `wholeMs`, a refused transaction is split into rows. Otherwise the missing write could wait
+   * behind it for ever.
    */
   async #cure(round: Round, refused: readonly ParkedTransaction[]): Promise<void> {
     const left: ParkedTransaction[] = [];
@@ -213,7 +213,7 @@ export class TransactionDrain {
       kind === 'poison' || kind === 'wait-for-other' || (kind === 'operator' && round.flows[0]!.ended);
     const offending = left.flatMap(({ row, obstacle }) => (offends(obstacle) ? [row] : []));
     await loosen(round.session, offending);
-    // The applier counts the rows that it has fetched.
+    // Leave fetched rows out of this metric, because the applier has counted them already.
     const unfetched = one.rows.filter((row) => !this.#options.applier.isFetched(row)).length;
     countRowByRow(this.#options.target.name, reason, Math.max(0, unfetched - left.length + offending.length));
     return offending.length === left.length;

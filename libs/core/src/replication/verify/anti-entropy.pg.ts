@@ -4,7 +4,7 @@
  * equal. The shares depend on which nodes are reachable, so the shards of an unreachable node are compared too. If two
  * nodes disagree for a while on which nodes are reachable, some shards are compared twice, which does no harm.
  *
- * The shards of a sharded collection are shared among their replicas. The other nodes are asked only for purging.
+ * In a sharded collection, each shard is compared by one of its replicas. The other nodes are asked only for purging.
  */
 import type pg from 'pg';
 import { versionTable } from '../../collections/trigger.ts';
@@ -49,7 +49,7 @@ export interface AntiEntropyOptions {
   readonly onVerified?: (collection: string, since: Date | null) => void;
   readonly onRaised?: PurgerOptions['onRaised'];
   readonly onPurged?: (collection: string, tombstones: number) => void;
-  /** Called with every pass. Says why tombstones cannot be purged, or null if they can. */
+  /** Called after every pass, with the reason why tombstones cannot be purged, or null if they can. */
   readonly onPurging?: (collection: string, waits: PurgeBlocker | null) => void;
 }
 
@@ -105,7 +105,7 @@ interface Place {
   readonly collection: string;
 }
 
-/** Returns the shards that one of these nodes verifies. */
+/** Divides the shards among `nodes`, and returns those that the node named `own` verifies. */
 function shareOf(
   { shards, map }: Pick<Due, 'shards' | 'map'>,
   nodes: readonly { readonly name: string }[],
@@ -128,8 +128,8 @@ interface Due {
 }
 
 /**
- * Returns the collections with due shards. Connections to all nodes are opened only for these. Only such connections
- * show whether this node must take over the shards of others.
+ * Returns the collections with due shards. A collection whose due shards all belong to other nodes is returned only
+ * from time to time, because it takes connections to all nodes to find out whether this node must take them over.
  */
 async function dueCollections(options: AntiEntropyOptions, client: pg.Client): Promise<Due[]> {
   const due = await allDueShards(client, options.intervalMs);
@@ -240,7 +240,7 @@ async function nodesToAsk(
   return tombstones.rowCount === 0 ? nodes.filter(({ name }) => peers.has(name)) : nodes;
 }
 
-/** Returns whether all nodes took part and are equal now. */
+/** Compares and repairs one shard. Returns whether all nodes took part and are equal now. */
 async function compareShard(
   options: AntiEntropyOptions & Place & { readonly pass: CollectionPass; readonly report: Report },
   shard: number,

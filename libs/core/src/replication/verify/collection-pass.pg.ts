@@ -3,7 +3,7 @@
  * 1. Reads digests of all shards in one pass over each version table.
  * 2. Compares the keys of differing buckets, in pages of limited size.
  * 3. Waits until everything committed so far is applied everywhere, and reads the differing keys again.
- * 4. Repairs them, if asked to. Nothing else writes rows.
+ * 4. Repairs the keys that still differ, if asked to. Only this step writes rows.
  */
 import type { Limiters } from '../../platform/bandwidth/limiter.ts';
 import { keyText, type KeyTexts } from '../../model/changes/change.ts';
@@ -42,9 +42,9 @@ export interface PassOptions {
   /** How long to wait for changes that are still being replicated. After that, a key counts as `inFlight`. */
   readonly catchUpMs?: number;
   readonly pageKeys?: number;
-  /** A node that is compared although it is still joining the shards. */
+  /** The name of a node that is compared even for shards in which its role is still `joining`. */
   readonly joining?: string;
-  /** With a repair: also merge keys for which no verdict was possible. */
+  /** With a repair: also merge keys that may differ only because their changes are still on their way. */
   readonly mergeOpen?: boolean;
   /**
    * With a repair: the writes of an unreachable origin are copied only after it has been silent for this long. Default:
@@ -84,7 +84,7 @@ export class CollectionPass implements AsyncDisposable {
   readonly #left = new Map<number, { inVersions: number; inRows: number }>();
   /** Shards with undecided keys: their changes did not arrive, or the shard was moved. */
   readonly #undecided = new Set<number>();
-  /** The shards with differences that earlier verifications have left. */
+  /** The shards for which earlier verifications have recorded unrepaired differences. */
   #differedBefore: ReadonlySet<number> | undefined;
 
   private constructor(options: PassOptions, nodes: readonly VerifyNode[], report: Report) {
@@ -175,8 +175,8 @@ export class CollectionPass implements AsyncDisposable {
   }
 
   /**
-   * Copies to one node everything that the other nodes had of these shards when this was called. Unlike a repair, it
-   * waits for no change log and reports nothing: it merges all keys that differ.
+   * Copies to one node everything that the other nodes had of these shards when `gather` was called. Unlike a repair,
+   * it waits for no change log and reports nothing: it merges all keys that differ.
    */
   async gather(name: string, shards: readonly number[]): Promise<void> {
     const target = this.nodes.find((node) => node.name === name);
@@ -197,7 +197,10 @@ export class CollectionPass implements AsyncDisposable {
     }
   }
 
-  /** Call this before `shard`. With `deep` it also finds rows without a version, which are in no digest. */
+  /**
+   * Reads the digests of the shards. Call this before the method `shard`. With `deep` it also finds rows without a
+   * version, which are in no digest.
+   */
   async digest(shards: readonly number[]): Promise<void> {
     const digests = await Promise.all(this.nodes.map((node) => node.digests(shards)));
     this.#digests = new Map(this.nodes.map((node, at) => [node.name, digests[at]!]));
@@ -226,7 +229,7 @@ export class CollectionPass implements AsyncDisposable {
             keys.map((one) => one.key),
             node.holds(shard) ? [] : [node],
           );
-        // Without a repair, or if it fails, the same rows would be returned again.
+        // Read another page only after a repair of new keys. Otherwise the query would return the same rows again.
         if (page.length < limit || found.length === 0 || !repairs) break;
       }
     }
@@ -249,9 +252,9 @@ export class CollectionPass implements AsyncDisposable {
   }
 
   /**
-   * Stores the remaining differences of `shard` for health. An earlier difference is cleared only if this pass would
-   * have found it. Health finds a difference if one node has stored it, so a node that cannot write does not fail the
-   * pass.
+   * Stores the remaining differences of `shard` on all nodes, for the health report. An earlier difference is cleared
+   * only if this pass would have found it. It is enough that one node stores a difference, so a node that cannot write
+   * does not fail the pass.
    */
   async recordUnrepaired(shard: number): Promise<void> {
     const { collection, deep, logger } = this.#options;
@@ -318,7 +321,7 @@ export class CollectionPass implements AsyncDisposable {
       if (upTo === null) break;
       after = upTo;
     }
-    // These pages do not contain conflict records of keys without a version.
+    // The pages above come from the version table, so they lack keys that have conflict records but no version.
     const loose = await Promise.all(holders.map((node) => node.looseRecords(place, limit)));
     const keys = new Map(loose.flat().map((key) => [keyText(key), key]));
     if (keys.size > 0) yield [...keys.values()];
@@ -365,7 +368,7 @@ export class CollectionPass implements AsyncDisposable {
     this.#report.inFlight += open.length + late.length;
     if (repair.kind !== 'none')
       await repairKeys({ ...options, repair: { kind: 'merge' } }, await this.#overdue(late));
-    // Also merge the keys without a verdict. Merging does no harm, and their missing changes may never arrive.
+    // Also merge the keys that are still undecided. Merging does no harm, and their missing changes may never arrive.
     if (repair.kind !== 'none' && this.#options.mergeOpen !== false && open.length > 0)
       await repairKeys({ ...options, repair: { kind: 'merge' } }, open);
   }
@@ -438,7 +441,7 @@ export class CollectionPass implements AsyncDisposable {
   }
 }
 
-/** The text of a key that has no row, and no version or only a purged one. */
+/** The hash text (`VerifyNode.keys`) of a key that has no row, and no version or only a purged one. */
 const nothing = '-|-';
 
 function differing(

@@ -41,7 +41,7 @@ export type KeyViews = ReadonlyMap<string, KeyView>;
  * - version: the versions differ, or what the nodes have seen.
  * - conflicts: different conflict records are open.
  *
- * The others arise only if rows are written without firing the triggers:
+ * The other kinds arise only if rows are written without firing the triggers:
  * - unversioned-row: a row without a version.
  * - missing-row, unexpected-row: the version contradicts the presence of the row.
  * - row: the same version with different rows.
@@ -89,7 +89,10 @@ const sameView = (a: KeyView, b: KeyView): boolean =>
   includes(a.seen, b.seen) &&
   includes(b.seen, a.seen);
 
-/** Whether every node has, in `now`, everything that any node had seen in `then`. Dots below `horizon` are ignored. */
+/**
+ * Whether every node has, in `now`, everything that any node had seen in `then`. Dots under the purge horizon are
+ * ignored.
+ */
 export function hasAll(then: KeyViews, now: KeyViews, horizon: Clock): boolean {
   for (const had of then.values()) {
     if (had.purged) continue;
@@ -120,7 +123,7 @@ export type Verdict =
   | { readonly kind: 'moving' }
   | { readonly kind: 'differs'; readonly difference: DifferenceKind };
 
-/** Everything committed before `then` was read must be applied before `now` is read. */
+/** Judges two reads of a key. Between them, all nodes must have applied everything that was committed before `then`. */
 export function verdictOf(then: KeyViews, now: KeyViews, horizon: Clock): Verdict {
   const difference = differenceOf(now);
   if (difference === null) return { kind: 'equal' };

@@ -89,7 +89,7 @@ export const digestsSql = (table: TargetTable, deep: boolean): string =>
     select c.shard, ${bucketSql('c.key')}, null, ${loserHash} from ${openRecords(table)} and c.shard = any($2::int[])
   ) l group by l.shard, l.bucket`;
 
-/** A collection with more versions is not small. */
+/** A collection counts as small (see `summarySql`) if it has at most this many versions. */
 const smallMax = 5000;
 
 /**
@@ -166,7 +166,8 @@ export const firstKeySql = (table: TargetTable): string =>
     from unnest(${keyArrays(table, 1)}) u(${names(table)})) k order by ${keyOrder(table)} limit 1`;
 
 /**
- * From $2 on: arrays of key texts. Returns everything that is compared and reported about these keys, in one snapshot.
+ * $1: the purge horizons. From $2 on: one array of texts per key column. Returns everything that is compared and
+ * reported about these keys, in one snapshot.
  */
 export function viewsSql(table: TargetTable, deep: boolean): string {
   const text = table.key.length === 1 ? 'u.k0' : `pgquorum.key_text(${list(table, (at) => `u.k${at}`)})`;

@@ -1,7 +1,7 @@
 /**
- * The loop `references` of a node. It counts the rows whose parent is gone: one node has deleted the parent while
- * another gave it a child. No error shows them, because foreign keys do not check replicated rows if the role may
- * switch them off.
+ * The loop `references` of a node. It counts orphans: rows whose foreign key refers to a missing parent row. One node
+ * has deleted the parent while another gave it a child. No error shows orphans, because replication switches off the
+ * checks of foreign keys if its role may do so.
  *
  * A check reads the child table and the parent table. So it runs only if the statistics of Postgres show writes that
  * could leave such orphans. After a check, the loop pauses a hundred times as long as the check took.
@@ -29,7 +29,10 @@ const scanMsMax = 600_000;
 const sampleMax = 100;
 const connection = { application: 'pgquorum references', answerWithinMs: scanMsMax + 10_000 };
 
-/** SQL: how many rows were written in these ways, in a table and its partitions. It takes no lock. */
+/**
+ * SQL: how many rows of a table and its partitions were inserted, updated or deleted, as `ways` selects. It takes no
+ * lock.
+ */
 const writesSql = (table: string, ways: readonly string[]): string =>
   `(with recursive tree(oid) as (
       select ${table} union all select h.inhrelid from pg_inherits h join tree on h.inhparent = tree.oid)
@@ -80,7 +83,7 @@ export async function runReferenceChecks(
   await every(schedule, async () => {
     if (!(await checks.isAny(hasWorkSql))) return schedule.everyMs;
     const workedMs = await withConnection(node.address, connection, async (client) => {
-      // A scan may take minutes, which a process that stops must not wait for.
+      // A scan may take minutes. Close the connection on abort, so that a stopping process does not wait for it.
       using _ = addAbortListener(schedule.signal, () => void closeClient(client));
       return await checkReferences(client, logger);
     }).catch((cause: unknown) => {

@@ -33,7 +33,7 @@ export interface PurgerOptions {
   readonly logger: Logger;
   readonly signal: AbortSignal;
   readonly catchUpMs?: number;
-  /** Publishes the horizons that all nodes have. Nothing below them is deleted before this resolves. */
+  /** Publishes the purge horizons after all nodes have raised them. Tombstones are deleted only after this resolves. */
   readonly onRaised?: ((raised: RaisedHorizons) => Promise<unknown>) | undefined;
 }
 
@@ -59,7 +59,7 @@ export interface PurgeBlocker {
 interface Raised {
   readonly shard: ShardNumber;
   readonly clock: Clock;
-  /** The state of the rounds, to be saved after the tombstones are deleted. */
+  /** The state of the shard's purge rounds, to be saved after the tombstones are deleted. */
   readonly rounds: PurgeRounds | null;
 }
 
@@ -129,7 +129,9 @@ export class Purger {
     return purged;
   }
 
-  /** Continues the rounds of a shard. If they yield a clock, raises the horizon to it on every node. */
+  /**
+   * Continues the purge rounds of a shard (`nextRound`). If they yield a clock, raises the horizon to it on every node.
+   */
   async #round(shard: ShardNumber, reports: ReadonlyMap<NodeNumber, HolderReport>): Promise<Raised | null> {
     const { collection, home, graceMs } = this.#options;
     const place = { collection, shard: shard as number };
@@ -142,9 +144,9 @@ export class Purger {
 
   async #raise(shard: ShardNumber, raiseTo: Clock): Promise<Clock> {
     const { nodes } = this.#options;
-    // The clock of the rounds covers only current members. An existing horizon may also contain numbers that are no
-    // longer in use. All nodes had merged these dots when the horizon was raised, and keys may have seen them, so keep
-    // them.
+    // `raiseTo` has entries only for current members. An existing horizon may also have entries for node numbers that
+    // are no longer in use. Keep these entries: otherwise a tombstone that has seen a write of such a number would
+    // never be purged. That is safe, because all nodes had merged these writes when the horizon was raised.
     let clock = raiseTo;
     for (const { client, table } of nodes)
       clock = join(clock, (await readHorizon(client, { table, shard }))?.clock ?? emptyClock);
@@ -185,7 +187,7 @@ export class Purger {
       deleted.push(gone);
       if (gone > 0) failpoint('purge-tombstones-deleted');
     }
-    // Save this last: after a crash the purge is repeated, with this clock or a greater one.
+    // Save the rounds last: after a crash the purge is repeated, with this clock or a greater one.
     await saveRounds(home.client, { collection, shard: shard as number }, rounds);
     const purged = Math.max(0, ...deleted);
     if (purged > 0)
@@ -197,7 +199,7 @@ export class Purger {
   }
 }
 
-/** Whether `nodes` are all members, and each still has the number that it is known by. */
+/** Whether `nodes` are exactly the members of the cluster, and none of them has changed its node number. */
 async function areAllMembers({ home, nodes }: PurgerOptions): Promise<boolean> {
   const members = await home.client.query<{ number: number }>(
     'select number from pgquorum.member where not spare and not retired',
@@ -227,7 +229,7 @@ async function reasonOf(nodes: readonly VerifyNode[], behind: readonly Lag[]): P
   return { waits: 'behind', detail: `some changes are not applied yet: ${edges.toSorted().join(', ')}` };
 }
 
-/** Returns the counter of each node, by node number. */
+/** Returns the result of `readCommittedCounter` for each node, by node number. */
 async function readCounters(
   nodes: readonly VerifyNode[],
   signal: AbortSignal,

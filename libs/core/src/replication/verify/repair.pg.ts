@@ -51,7 +51,7 @@ export interface RepairOptions {
   readonly horizon: Clock;
   /**
    * True if all holders have the same purge horizon, so that none of them was restored to an earlier state. A holder
-   * that lacks a version has then lost it.
+   * that lacks a key's version has then lost the key, and has not purged it.
    */
   readonly even: boolean;
   readonly limiters: Limiters | undefined;
@@ -186,7 +186,7 @@ async function copy(
   }
 }
 
-/** Returns whether anything was written. */
+/** With `prefer:<node>`: gives that node's rows new versions, and copies them. Returns whether any key needed that. */
 async function prefer(
   options: RepairOptions,
   keys: readonly KeyTexts[],
@@ -230,7 +230,7 @@ function outcomeOf(
       reason: 'the key was written during the repair, or the preferred node does not hold it',
     };
   }
-  // The key was written again meanwhile, and the missing change has arrived.
+  // The key also counts as repaired if all nodes have the missing changes now, and it was written again meanwhile.
   const changed = [...found.views].some(([node, view]) => view.versionHash !== now.get(node)?.versionHash);
   return changed && hasAll(found.views, now, horizon)
     ? { outcome: 'repaired' }

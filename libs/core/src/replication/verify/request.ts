@@ -4,7 +4,7 @@ import { invalid } from '../../platform/requests/fields.ts';
 export type Repair =
   | { readonly kind: 'none' }
   | { readonly kind: 'merge' }
-  /** Merges. If rows were changed without firing the triggers, the row of this node becomes the valid one. */
+  /** Like `merge`. In addition, if rows were changed without firing the triggers, the row of `node` wins. */
   | { readonly kind: 'prefer'; readonly node: string };
 
 export interface VerifyRequest {

@@ -1,7 +1,7 @@
 /**
- * Compares many small collections with one statement on each node. It reads the versions that a pass reads
+ * Compares many small collections with one statement on each node. It reads the same versions as a full pass
  * (collection-pass.pg.ts), but can only conclude that a collection is equal and has nothing to purge. Every other
- * collection is left to a pass. Anti-entropy calls it first.
+ * collection is left to a full pass. Anti-entropy calls `compareSmall` first.
  */
 import type pg from 'pg';
 import type { CollectionTable } from '../../collections/definition.ts';
@@ -21,7 +21,7 @@ export interface SmallOptions {
 export interface SmallFound {
   /** The nodes that took part. The position of `me` among them decides which shards `me` verifies. */
   readonly nodes: readonly ClusterNode[];
-  /** Maps each collection in which those shards are equal to the number of versions in those shards. */
+  /** The collections in which the shards that `me` verifies are equal, each with the number of versions compared. */
   readonly equal: ReadonlyMap<string, number>;
 }
 
@@ -70,8 +70,8 @@ export async function compareSmall(
 }
 
 /**
- * Sets up the sessions, and returns the collections that each node has. A new collection reaches the nodes one after
- * the other, and a server would log an error for a missing table.
+ * Sets up the sessions, and returns the collections that exist on all nodes. A new collection reaches the nodes one
+ * after the other, and a server would log an error for a missing table.
  */
 async function onAllNodes(
   clients: readonly pg.Client[],

@@ -28,11 +28,11 @@ interface Checkpoint {
   readonly collection: string;
   /** The next shard to compare. */
   readonly shard: number;
-  /** When the first shard of the collection was read, by the clock of the home node. */
+  /** When the first shard of the collection was read, by the clock of the node on which the job was started. */
   readonly began: string;
   /** Whether all nodes took part in the comparison of the collection's earlier shards. */
   readonly isWhole: boolean;
-  /** Keys of earlier collections that still differ. */
+  /** The number of keys that still differ in the collections before this one. */
   readonly leftBefore: number;
   readonly done: number;
   readonly report: Report;
@@ -82,7 +82,7 @@ export const verifyWork =
     return { ...verifyArguments(request), ...report };
   };
 
-/** Keys that still differ. */
+/** The number of keys that still differ, or are undecided. */
 const leftIn = ({ byOutcome, inFlight }: Report): number =>
   byOutcome.found + byOutcome.refused + byOutcome.left + inFlight;
 

@@ -19,9 +19,9 @@ import {
   viewsSql,
 } from './digest-sql.ts';
 
-/** A pass over a large table takes long. TCP keepalives detect a dead node. */
+/** The timeout is long, because reading a large table takes long. TCP keepalives detect a dead node earlier. */
 const answerWithinMs = 3_600_000;
-/** Skip a table that is being rewritten, so that the other collections are still verified. */
+/** Give up on a table that stays locked, for example by a rewrite, so that the other collections are still verified. */
 const lockTimeoutMs = 10_000;
 
 /** Shard -> clock of its purge horizon. */
@@ -122,7 +122,7 @@ export class VerifyNode {
     return this.#roles.get(shard) ?? 'none';
   }
 
-  /** Whether the node's role for the shard has changed since this was opened. */
+  /** Whether the node's role for the shard has changed since this connection was opened. */
   async hasMoved(shard: number): Promise<boolean> {
     const { rows } = await this.client.query<{ role: string }>(
       'select role from pgquorum.shard_role where collection = $1 and shard = $2',

@@ -32,11 +32,11 @@ import { verifyAttached } from './verify-attached.pg.ts';
 export interface AttachJobOptions {
   readonly cluster: string;
   readonly logger: Logger;
-  /** How fast rows are copied into a table that was attached again. */
+  /** The bandwidth limits for copying rows into a table that was attached again. */
   readonly limiters?: Limiters | undefined;
   /** The maximum number of rows in a batch. */
   readonly batchRows?: number;
-  /** The job gives up if nothing arrives on any node for this time. */
+  /** The job gives up if no rows arrive on any node for this time. */
   readonly stallMs?: number;
 }
 
@@ -130,8 +130,8 @@ class Attaching {
   }
 
   /**
-   * Returns an error if the table was replaced while the job ran. The caller reports it instead of the error that it
-   * has caught.
+   * Returns an error if the table was replaced while the job ran. The caller reports it instead of the error that the
+   * replacement has caused.
    */
   async #change(): Promise<PgquorumError | null> {
     const changes = await Promise.all(

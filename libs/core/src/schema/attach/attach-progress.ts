@@ -24,7 +24,7 @@ export interface Progress {
   /** Index of the node in the list, and the key after which to continue there. */
   readonly node: number;
   readonly after: readonly string[] | null;
-  /** Number of rows that were in use, and are left for the next round of the backfill. */
+  /** Number of rows that were locked by others, and are left for the next round of the backfill. */
   readonly left: number;
   /** The shard that is being copied. */
   readonly shard: number;

@@ -1,6 +1,6 @@
 /**
- * Finds the reasons why a table cannot be attached, each with a remedy, and what its owner should know. All reasons are
- * found at once. Pure.
+ * Finds the reasons why a table cannot be attached, each with a remedy, and warnings for the table's owner. All reasons
+ * are found at once. Pure.
  */
 import { isKeyType } from '../../changelog/door.ts';
 import { namesLargeObjects } from '../../collections/key-types.ts';
@@ -102,7 +102,7 @@ const kinds: Readonly<Record<string, string>> = {
 
 const isTable = ({ kind }: ExistingTable): boolean => kind === 'r' || kind === 'p';
 
-/** The same rules as pgquorum.why_unfit_partition. */
+/** Checks the partitions by the same rules as the SQL function pgquorum.why_unfit_partition. */
 const partitionNotes = ({ partitions, owner }: ExistingTable): Note[] =>
   partitions.flatMap((one) => {
     const when = (isSo: boolean, reason: string, action: string): Note[] =>

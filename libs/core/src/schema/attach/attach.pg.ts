@@ -10,8 +10,9 @@
  * If several nodes have rows that differ, nothing is changed until the caller says what to do with them.
  *
  * The same call attaches a table again that was dropped and created again on some nodes (changed-table.ts). Normally
- * the other nodes keep their collection, and these nodes get their rows from them (attach-job.pg.ts). But if the caller
- * keeps only the rows of the new table, or if no node has the old table, the collection starts again on all nodes.
+ * the other nodes keep their collection, and the nodes with the new table get their rows from the other nodes
+ * (attach-job.pg.ts). But if the caller keeps only the rows of the new table, or if no node has the old table, the
+ * collection starts again on all nodes.
  */
 import type pg from 'pg';
 import type { NodeAddress } from '../../platform/config/settings.ts';
@@ -66,7 +67,7 @@ export interface TableToAttach {
 export type AttachOptions = CollectionRequest & Pick<TableToAttach, 'request'>;
 
 export interface InstallOptions extends Pick<CollectionRequest, 'nodes' | 'by'> {
-  /** Called after each commit, with the number of its tables. */
+  /** Called after each batch of tables has committed, with the number of tables in the batch. */
   readonly onInstalled?: (tables: number) => Promise<void>;
 }
 
@@ -100,7 +101,9 @@ interface Found {
 
 /** The wait for the table lock must be short, because new writes of users queue behind it. */
 const lockTimeoutMs = 3000;
-/** The maximum number of tables in one transaction. Their writers are blocked until all of them are attached. */
+/**
+ * The maximum number of tables in one transaction. Writes to these tables are blocked until all of them are attached.
+ */
 const batchMax = 20;
 /**
  * A user's transaction may hold one table of a batch and wait for another. The batch gives up before Postgres checks
@@ -223,7 +226,8 @@ async function inspect(
 }
 
 /**
- * Locks the tables in one round trip, and skips those that the node lacks. A single table may wait longer than a batch.
+ * Locks the tables in one round trip, and skips those that the node lacks. The timeout for a single table is longer
+ * than for a batch.
  */
 function lockTables(client: pg.Client, tables: readonly TableToAttach[], node: string): Promise<void> {
   const locks = tables.map(({ request, destroysOn = [] }) => {
@@ -435,7 +439,7 @@ function statementsOn(
     // session.
     'set local search_path = pg_catalog',
     ...(existing !== null && mode === 'refill'
-      ? // if the table was gone, its node did not know the types of the key
+      ? // use the planned key: if the table was dropped, this node did not know the types of its key
         reinstallStatements({ ...existing.table, key: table.key }, definition, role, epoch)
       : installStatements(table, definition, role, epoch)),
     ...recording,
@@ -453,8 +457,8 @@ async function empty(client: pg.Client, table: ExistingTable): Promise<void> {
 }
 
 /**
- * Creates the missing table. If pgquorum has created the collection, the table is created as by `PUT`. Returns warnings
- * about differences from the other nodes.
+ * Creates the missing table. If pgquorum has created the collection, the table is created from the collection's
+ * definition, as for a new collection. Returns warnings about differences from the other nodes.
  */
 async function createTable(
   { client, node, existing }: Found,

@@ -5,11 +5,12 @@
  * (direct-load.pg.ts).
  *
  * If several nodes have the same row (because they were restored from one dump), it gets one version on all of them. So
- * it is not sent, and there is no conflict. The other nodes commit the version before it is committed here. If the
- * commit here fails, the key gets a later dot here, and its clock covers the version that the other nodes have.
+ * the row is not sent, and there is no conflict. The other nodes commit the version before it is committed here. If the
+ * commit here fails, the retry gives the key a version with a later dot, which supersedes the version that the other
+ * nodes have.
  *
  * Memory: the keys of one batch. After a crash, at most one batch is repeated, and no row gets a second version. This
- * job and users do not block each other: if a row is in use, the batch is made smaller, and finally the row is left for
+ * job and users do not block each other: if a row is locked, the batch is made smaller, and finally the row is left for
  * the next round.
  */
 import type pg from 'pg';
@@ -41,7 +42,7 @@ export interface Filling {
   readonly columns: readonly string[];
   /** The number of rows in the first batch, and the maximum for later ones. */
   readonly batchRows: { readonly first: number; readonly max: number };
-  /** The job gives up if nothing arrives for this time. */
+  /** The job gives up if no rows arrive on any node for this time. */
   readonly stallMs: number;
 }
 
@@ -71,7 +72,7 @@ const roundPauseMs = 500;
 export const batchMs = 500;
 /**
  * If a node refuses a directly loaded batch, the batch goes through the change log. After this many refusals in a row,
- * all remaining batches go that way.
+ * all remaining batches go through the change log.
  */
 const refusalsMax = 4;
 
@@ -88,7 +89,10 @@ export async function backfill(options: BackfillOptions): Promise<void> {
   await until(skipsNone, { everyMs: roundPauseMs, signal: options.job.signal });
 }
 
-/** Runs from one position to the last key. Returns how many rows were left for the next round. */
+/**
+ * Gives versions to the rows from the position `from` to the last key. Returns how many rows were left for the next
+ * round.
+ */
 async function round(options: BackfillOptions, from: Pick<Progress, 'after' | 'left'>): Promise<number> {
   const { job, progress, node } = options;
   const client = options.clients[node]!;

@@ -55,7 +55,7 @@ function rowsSql(
   { versioned, isAgain }: { readonly versioned: boolean; readonly isAgain: boolean },
 ): string {
   const key = `${keyTextSql(table, 't.')} collate "C"`;
-  // Must be the same rule as in adoptSql.
+  // The time that a row without a version would get. This must follow the same rule as adoptSql.
   const unversioned =
     isAgain && !versioned && table.updatedAt === null ? '-1' : unversionedHlcSql(table, 't');
   const version = versioned ? `left join ${versionTable(table)} v on ${isVersionOfSql(table, 'v', 't')}` : '';

@@ -1,6 +1,6 @@
 /**
- * Detaches a table on every node, and leaves it as it was before. The triggers, the version table and the entry in the
- * publication are removed. The rows stay, also on nodes where attach has created the table.
+ * Detaches a table on every node, and leaves it as it was before the attach. The triggers, the version table and the
+ * entry in the publication are removed. The rows stay, also on nodes where attach has created the table.
  *
  * Invariant: every write that commits while the table is attached is on all nodes afterwards, unless the caller forces
  * the detach. So the changes are drained and the rows compared while writes go on (drain.pg.ts). Then the table is
@@ -8,8 +8,8 @@
  * their sessions: an interrupted detach leaves nothing behind. Once the detach is decided, nodes that have not
  * committed catch up by themselves.
  *
- * Users can still read the closed table. Dropping its triggers would block them, so until the commit the triggers stay
- * and do nothing.
+ * Users can still read the closed table. Dropping its triggers would block these readers, so until the commit the
+ * triggers stay and do nothing.
  *
  * The losing rows of open conflicts exist only in the conflict records, which are deleted too. So a detach is refused
  * while there are open conflicts, unless the request names a table in which to keep them.
@@ -156,7 +156,7 @@ async function refuseOpen(
   { name, losers = null }: DetachOptions,
 ): Promise<void> {
   if (losers !== null) return;
-  // Each node has all open conflicts, except those that have not arrived yet. So take the highest number.
+  // Each node has all open conflicts, except those that have not arrived yet. So take the highest count of any node.
   const open = Math.max(0, ...(await Promise.all(sessions.map(({ client }) => countOpen(client, name)))));
   if (open === 0) return;
   throw new PgquorumError(

@@ -3,8 +3,8 @@
  * The rows then need not pass through the change log.
  *
  * Invariant: a version is kept out of the log only if all other nodes have committed it, and nobody else reads the log.
- * So the other nodes commit first. If one of them refuses, the batch is rolled back here, and its keys get later dots.
- * The nodes that have already committed keep the batch, and the later versions replace it.
+ * So the other nodes commit first. If one of them refuses, the batch is rolled back here, and the retry gives its keys
+ * versions with later dots. The nodes that have already committed keep the batch, and the later versions replace it.
  */
 import type pg from 'pg';
 import { OriginCatalog, type PublishedCollection } from '../../changelog/door.pg.ts';
@@ -58,7 +58,10 @@ const roundTripMsMax = 20;
 const readersSql = `select pgquorum.check_members($1, $2), exists (select from pg_replication_slots s
   where s.database = current_database() and s.slot_name like '%\\_changes') as "hasStreams"`;
 
-/** Whether the node is nearby. One fast round trip of many is enough, because a busy process makes most look long. */
+/**
+ * Whether the node is nearby. One fast round trip out of many is enough, because most round trips seem slow while this
+ * process is busy.
+ */
 async function isNear(client: pg.Client): Promise<boolean> {
   const isFast = async (): Promise<boolean> => {
     const beganMs = monotonicMs();

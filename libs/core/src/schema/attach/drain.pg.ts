@@ -50,7 +50,7 @@ interface WaitOptions {
 }
 
 export interface Closing {
-  /** The name of the node that is closed first. */
+  /** The name of the node on which writers are locked out first. */
   readonly writer: string;
   readonly withinMs: number;
   /** Locks out the writers of one node, or of all. The caller releases the locks. */
@@ -58,7 +58,7 @@ export interface Closing {
   readonly commit: () => Promise<void>;
 }
 
-/** The last changes have not arrived while the table was closed. */
+/** The last changes have not arrived while writers were locked out of the table. */
 export class Behind extends Error {}
 
 export class Drain {
@@ -102,9 +102,9 @@ export class Drain {
   }
 
   /**
-   * Closes the table by `lock`, and drains the last changes. Throws `Behind` if they do not arrive in time. The lock
-   * blocks replicated changes too. So the node that is being written is closed first, and the others when they have its
-   * changes.
+   * Locks out the table's writers with `lock`, and drains the last changes. Throws `Behind` if they do not arrive in
+   * time. The lock blocks replicated changes too. So the table is locked first on the node `writer`, and on the other
+   * nodes only when they have that node's changes.
    */
   close({ writer, withinMs, lock, commit }: Closing): Promise<void> {
     const query = (client: pg.Client) =>
@@ -220,8 +220,8 @@ export class Drain {
     if (nodes.length < 2) return;
     const report = emptyReport();
     try {
-      // The comparison logs only repairs, and makes none here. So its logger is silent.
-      // It is loaded only here, so that commands such as `pgquorum status` start without it.
+      // The logger is silent, because the comparison logs only repairs, and makes none here. The logger's module is
+      // imported only now, so that commands such as `pgquorum status` start without loading it.
       const { createLogger } = await import('../../platform/observability/logger.ts');
       const logger = createLogger({ app: 'detach', level: 'silent' });
       const options = { cluster: this.#cluster, collection, nodes, catchUpMs, logger, signal };

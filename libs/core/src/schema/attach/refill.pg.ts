@@ -30,7 +30,8 @@ export async function refill(options: RefillOptions): Promise<void> {
   const sources = nodes.flatMap((_, at) => (refilled[at] ? [] : [at]));
   if (sources.length === 0)
     throw new PgquorumError('internal', `no node has the versions of collection ${table.collection}`);
-  // If the first attach has not ended, the other nodes have rows without versions too, and these would not be copied.
+  // If the first attach has not ended, the other nodes have rows without versions too, and the copy step would skip
+  // those rows. So in that case the rows of all nodes get versions.
   const stamped = options.definition.attached === undefined ? targets : [...nodes.keys()];
   const stamp = (node: number): Promise<void> => {
     const others = refilled[node] ? [] : clients.filter((_, at) => at !== node && !refilled[at]);

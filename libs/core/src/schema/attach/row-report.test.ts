@@ -14,7 +14,7 @@ test('keys of all nodes are counted, and of rows that differ the one that mergin
   const report = await reportRows([
     source('n1', 1, { a: ['same'], b: ['one', '7'], c: ['one'], e: ['one'] }),
     source('n2', 2, { a: ['same'], b: ['two', '5'], c: ['two'], d: ['two'] }),
-    // Equal to that of n1, whose version it gets.
+    // The row `c` is equal to that of n1, so it gets the version of n1.
     source('n3', 3, { a: ['same'], c: ['one'] }),
   ]);
   expect(report).toEqual({

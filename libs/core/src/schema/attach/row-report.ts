@@ -70,7 +70,7 @@ class Cursor {
     this.#at = 0;
   }
 
-  /** Returns true if the next rows must be loaded first. */
+  /** Moves to the next row. Returns true if the batch is used up, so that `load` must be called. */
   advance(): boolean {
     this.#at += 1;
     return this.#at >= this.#rows.length;
@@ -126,7 +126,7 @@ function firstKey(cursors: readonly Cursor[]): Cursor[] {
   return first;
 }
 
-/** Returns the cursor whose row wins. Equal rows have the version of the first node. */
+/** Returns the cursor whose row wins. Among equal rows, only the version of the first node counts. */
 function winnerOf(there: readonly Cursor[]): Cursor {
   const distinct = there.filter(
     (cursor, at) => there.findIndex(({ row }) => row!.hash === cursor.row!.hash) === at,

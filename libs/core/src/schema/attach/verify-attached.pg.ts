@@ -4,8 +4,8 @@
  * seen. So each version that is read on one node must be seen by the other nodes after some time. If two nodes have the
  * same version, their rows must be equal too, when version and row are read in one snapshot.
  *
- * Usually the checksum of a range of keys is the same on all nodes. The keys are compared one by one only if it
- * differs.
+ * Usually the checksum of a range of keys is the same on all nodes. The keys are compared one by one only if the
+ * checksums differ.
  */
 import { BatchSize } from '../../platform/batch-size.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
@@ -94,7 +94,10 @@ export async function verifyAttached(filling: Filling): Promise<void> {
     if (await verifyFrom(filling, node)) return;
 }
 
-/** Returns true if all nodes were found to have the same versions and rows, so that no other node has more. */
+/**
+ * Returns true if all nodes were found to have the same versions and rows, so that the other nodes need no pass of
+ * their own.
+ */
 async function verifyFrom(filling: Filling, node: number): Promise<boolean> {
   const { job, progress, clients, table, columns, batchRows } = filling;
   const others = [...clients.keys()].filter((other) => other !== node);
@@ -122,7 +125,7 @@ async function verifyFrom(filling: Filling, node: number): Promise<boolean> {
     job.signal.throwIfAborted();
     const { keys, last } = await size.run(verify);
     // If all nodes are the same, the remaining nodes need no pass of their own. Count their passes as done, because the
-    // total includes them.
+    // total of the job's progress includes those passes.
     const done = keys + (last === null && isAllSame ? (counted + keys) * (clients.length - 1 - node) : 0);
     counted += keys;
     await progress.note(last === null ? {} : { node, after: last }, { done });

@@ -2,9 +2,9 @@
  * What `pgquorum migrate` does around a command: closes all nodes but the schema node to writes, waits until their
  * writes have arrived everywhere, and then permits the schema changes that remove or restrict something.
  *
- * The permit is a row in pgquorum.quiesce on the schema node. It is a lease: the command renews it, and whoever finds
- * it expired or its session gone may delete it. The permit is a row and not an entry of the Raft log, because a schema
- * change must lock it until its commit.
+ * The permit is a row in pgquorum.quiesce on the schema node. It is a lease: the command renews it, and any process may
+ * delete it once it has expired or the command's session is gone. The permit is a row and not an entry of the Raft log,
+ * because a schema change must lock it until its commit.
  *
  * Invariant: a node opens only after the permit is deleted, and after it has applied all that the schema node had
  * committed by then. If the command is killed, the node's replicator opens the node.
@@ -36,7 +36,7 @@ import { refused, SchemaCluster } from './switch.pg.ts';
 import { renewTriggers } from '../../collections/renew-triggers.pg.ts';
 
 export interface QuiesceOptions {
-  /** Nodes that may be down. Writes that only they have may not fit the schema afterwards. */
+  /** Nodes that may be down. Writes that only these nodes have may not fit the schema afterwards. */
   readonly without: readonly string[];
   /** The limit for each wait: for a backup, for writing transactions, for the drain, and for the nodes to catch up. */
   readonly waitMs: number;
@@ -183,8 +183,8 @@ const filledSql = `select format('%I.%I', n.nspname, r.relname) as "table"
     and has_table_privilege(r.oid, 'select') and pg_has_role(r.relowner, 'usage') then pgquorum.has_rows(r.oid) end`;
 
 /**
- * Records in pgquorum.keyless_table which peers have rows in tables that are not collections. A statement on the schema
- * node needs this, and cannot query the peers itself.
+ * Records in pgquorum.keyless_table which peers have rows in tables that are not collections. A statement that adds a
+ * primary key on the schema node needs this information, and cannot query the peers itself.
  */
 async function noteLocalRows(
   id: string,
@@ -252,7 +252,8 @@ async function takingPart(
 }
 
 /**
- * Runs `work` with the permit. A separate session renews the permit, so that waits in other sessions cannot delay that.
+ * Runs `work` with the permit. A separate session renews the permit, so that waits in other sessions cannot delay the
+ * renewal.
  */
 const withPermit = <T>(origin: NodeSession, id: string, work: (permit: Permit) => Promise<T>): Promise<T> =>
   withConnection(origin.node, { application: 'pgquorum migration permit' }, async (client) => {
@@ -325,8 +326,8 @@ async function close({ name, client }: NodeSession, id: string, waitMs: number):
   try {
     await transactionWith(client, { settings: { lock_timeout: waitMs } }, async () => {
       await client.query('lock table pgquorum.open_gate in exclusive mode');
-      // Level 1 admits transactions that already hold a writer's lock on open_gate. Any role can get that lock by
-      // preparing a statement, so level 2 admits no writer at all.
+      // At level 1, pgquorum.closed still admits transactions that already hold a writer's lock on open_gate. Any role
+      // can get that lock by preparing a statement. So go on to level 2, which admits no writer at all.
       await raiseTo(2);
     });
   } catch (cause) {
@@ -341,8 +342,8 @@ const inReplicatedSql = `in (select c.name from pgquorum.collection c
   join pgquorum_ddl.replicated_schema s on s.name = c.table_schema)`;
 
 /**
- * SQL: whether a dead letter exists because the sum of a counter overflows its column. Only a migration can fix that,
- * and a replay then fetches the row.
+ * SQL: whether a dead letter exists because the sum of a counter overflows its column. Such a dead letter must not
+ * block a migration: only a migration can widen the column, and a replay then fetches the row.
  */
 const isOverflowSql = `(sqlstate is not distinct from '${sqlState('numeric_value_out_of_range')}' and collection in (
   select c.name from pgquorum.collection c where ${mergesSql('c.definition')}))`;
@@ -402,8 +403,8 @@ async function open(
       `select setval('pgquorum.closed', 0) where not exists (select from pgquorum.quiesce q where q.state = 'closed')`,
     );
   });
-  // A table that has lost its primary key still has the trigger that closes it. If the table is busy now, the next
-  // schema change removes that trigger.
+  // A table that has lost its primary key still has the trigger that closes it to writes. If the table is busy now, the
+  // next schema change removes that trigger.
   await placeWaitTriggers(client).catch((cause: unknown) => {
     if (!isLockConflict(cause)) throw cause;
   });
@@ -420,14 +421,15 @@ export async function endAbandonedQuiesce(self: NodeSession, sessions: Sessions<
     `select q.id from pgquorum.quiesce q where state = 'closed'`,
   );
   if (rows.length === 0) return;
-  // Read the schema node from this table, which `pgquorum migrate` has updated. The node's topology may be older.
+  // Read the name of the schema node from pgquorum_ddl.replicated_schema, which `pgquorum migrate` has updated. The
+  // node's topology may be older.
   const placed = await self.client.query<{ node: string | null }>(
     'select s.schema_node as node from pgquorum_ddl.replicated_schema s limit 1',
   );
   const [changes] = placed.rows;
   const origin = (await sessions.onLive()).find(({ name }) => name === changes?.node) ?? null;
-  // Stay closed while the schema node is down. If it is lost, its role moves to another node. If this node has the role
-  // now, it has all schema changes and may open.
+  // Stay closed while the schema node is down. If the schema node is lost, another node takes over. If this node is the
+  // schema node now, it has all schema changes and may open.
   if (origin === null && changes !== undefined && changes.node !== self.name) return;
   if (origin !== null) await endPermits(origin.client);
   for (const { id } of rows) {

@@ -1,13 +1,14 @@
 /**
  * The script that an administrator runs once on each node, so that schema changes can be replicated. Pure.
  *
- * An event trigger runs in the session of whoever changes the schema, and its functions belong to a superuser, or
- * on a managed server to its administrator. So:
- * - They read only the system catalog and the tables of this script. A table of pgquorum's role could be a view.
- * - They never call a function of another role. They refresh a materialized view that this role owns. Postgres runs the
- *   query of such a view as its owner, refuses temporary tables, deferred triggers, cursors and `set role` there, and
- *   undoes all settings afterwards. We refuse other temporary objects. So the code of that role can leave nothing in
- *   the session that the caller would run later.
+ * An event trigger runs in the session of whoever changes the schema, and its functions belong to a superuser, or on a
+ * managed server to its administrator. So the functions follow these rules:
+ * - They read only the system catalog and the tables of this script. pgquorum's role could replace one of its own
+ *   tables with a view that runs code.
+ * - They never call a function of another role. Instead they refresh a materialized view that the other role owns.
+ *   Postgres runs the query of such a view as its owner, refuses temporary tables, deferred triggers, cursors and `set
+ *   role` there, and undoes all settings afterwards. We refuse other temporary objects. So the code of that role can
+ *   leave nothing in the session that the caller would run later.
  * - They decide only who may change what, and where. migrations/000016_schema_changes.sql does the rest.
  */
 import { quoteName, quoteText, quoteTextInBody } from '../../postgres/identifier.ts';
@@ -202,9 +203,9 @@ end
 $$;`;
 
 /**
- * Records the role and the search path of the caller. Only a function without `security definer` and `set` sees them.
- * So this function qualifies every name, and uses no operator. Its triggers run right before those of the other
- * functions, whose names sort later, so nobody can forge what it records.
+ * Records the role and the search path of the caller. Only a function without `security definer` and `set` sees these
+ * values. So this function cannot set a safe search path: it qualifies every name, and uses no operator. Its triggers
+ * run right before those of the other functions, whose names sort later, so nobody can forge what it records.
  */
 const noteCaller = `create or replace function pgquorum_ddl.note_caller() returns event_trigger language plpgsql as $$
 begin

@@ -3,7 +3,7 @@
  *
  * Invariant: at most one node accepts schema changes, and that node has all earlier ones. So the role moves in two
  * decisions. After the first decision no node has the role. The second follows when the old schema node has stored the
- * first, and the new schema node has caught up with the old one.
+ * first decision, and the new schema node has caught up with the old one.
  */
 import type pg from 'pg';
 import { TopologyStore } from '../../cluster/control/door.pg.ts';
@@ -167,7 +167,10 @@ export async function stopSchemaChanges(nodes: readonly NodeAddress[], by?: stri
   await cluster.place(await cluster.sessions.onLive());
 }
 
-/** Prepares the move of the role. Returns when no node accepts schema changes, and `node` has all earlier ones. */
+/**
+ * Prepares to make `node` the schema node. Returns when no node accepts schema changes, and `node` has all earlier
+ * ones.
+ */
 async function takeRole(
   cluster: SchemaCluster,
   { before, node, by }: { before: SchemaChanges | null; node: string; by: string | undefined },

@@ -38,8 +38,8 @@ const definition: CollectionDefinition = {
 
 /**
  * The key types that get a template. A template for `any` has the code for every type, and pgquorum.fill_template
- * removes what the actual type does not need. The most common key types have their own templates, because they need no
- * check of their length.
+ * removes what the actual type does not need. The most common key types have their own templates, because keys of these
+ * types need no length check.
  */
 const keys: readonly (readonly string[])[] = [
   ['bigint'],
@@ -60,7 +60,10 @@ const tableWith = (types: readonly string[]): CollectionTable => ({
   })),
 });
 
-/** A placeholder for the epoch. Its digits appear nowhere else in the statements, so it can be replaced as text. */
+/**
+ * A placeholder for the epoch of the collection. Its digits appear nowhere else in the statements, so it can be
+ * replaced as text.
+ */
 const someEpoch = 987_654_321;
 
 export function installTemplates(ownRole: string): InstallTemplate[] {

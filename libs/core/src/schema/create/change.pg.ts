@@ -63,9 +63,12 @@ import { checkEmbedder } from '../tables/embedder.pg.ts';
 export interface CollectionRequest {
   readonly nodes: readonly NodeAddress[];
   readonly name: string;
-  /** Who asks for it, for the history. */
+  /** Who asks for the change. Recorded in the history of the cluster's decisions. */
   readonly by?: string | undefined;
-  /** `lend` and `onCommitted` save round trips. Work that needs all nodes uses neither, because it may run for long. */
+  /**
+   * `lend` supplies connections that are already open. It saves round trips, and so does `onCommitted`. Work that needs
+   * all nodes (`needsAll`) uses neither, because it may run for long.
+   */
   readonly lend?: Lender;
   readonly onCommitted?: (committed: Committed) => void;
 }
@@ -80,7 +83,7 @@ export interface CreateOptions extends CollectionRequest {
   readonly place?: ((topology: Topology) => readonly (readonly string[])[]) | undefined;
 }
 
-/** `created` is false if the collection exists with this definition. */
+/** Creates the collection. `created` is false if it already exists with the same definition. */
 export function createCollection(options: CreateOptions): Promise<{ created: boolean }> {
   const { name, definition, check, place } = options;
   if (definition.replicationFactor !== undefined && place === undefined)
@@ -108,7 +111,7 @@ export interface ChangeOptions extends ChangingOptions {
   readonly check?: DefinitionCheck | undefined;
 }
 
-/** On each node, the definition and its triggers change with the same commit. */
+/** Changes the definition of a collection. On each node, definition and triggers change in one transaction. */
 export function changeCollection(options: ChangeOptions): Promise<void> {
   return changing(options, async (change) => {
     const before = change.live.definition;
@@ -219,9 +222,9 @@ type Attempt = ChangingOptions & { readonly opensEdges: boolean };
 /** How long to wait for other changes of collections, and then for the transactions of users. */
 const collectionsLockWithinMs = 10_000;
 const tableWithinMs = 3000;
-/** The wait for the collections lock is extended by the round trips of this many other changes. */
+/** How many other changes may be queued for the collections lock. Their round trips are added to the lock timeout. */
 const changesAhead = 10;
-/** A node whose commit takes longer catches up by itself. */
+/** How long to wait for the commit of a node. A node that takes longer catches up by itself. */
 const commitWithinMs = 5000;
 
 /** What is read from a node once its collections lock is held. */
@@ -261,8 +264,8 @@ export class OpenChange {
       change.open = await (needsAll === undefined ? sessions.onLive() : sessions.onAll(needsAll));
       return change.#lockAll();
     };
-    // Work that needs all nodes locks out users later. Open the connections of the store now, so that users do not wait
-    // for them.
+    // Work that needs all nodes will lock users out of a table. Let the topology store connect now, so that users do
+    // not have to wait while it connects.
     await awaitAll([lock(), needsAll === undefined ? undefined : store.read()]);
     const locked = change.open.map((one) => ({ one, ...change.#locked.get(one)! }));
     const unready = locked.find(({ isReady }) => !isReady);
@@ -333,7 +336,7 @@ export class OpenChange {
     return this.decidedOf(this.#options.name);
   }
 
-  /** For a change of several collections. */
+  /** Like `decided`, for any collection. Used when one change covers several collections. */
   decidedOf(name: string): DecidedCollection {
     return collectionNamed(this.#topology, name);
   }
@@ -371,7 +374,8 @@ export class OpenChange {
   }
 
   /**
-   * The first call returns the state that was read with the lock. Later calls read it again, because it has changed.
+   * Returns the state of the collection on a node. The first call returns the state that `#lock` has read. Later calls
+   * read the state again, because the caller has changed it.
    */
   async #takeState(one: Open): Promise<CollectionState> {
     const state = this.#states.get(one);
@@ -434,7 +438,7 @@ export class OpenChange {
     });
   }
 
-  /** Like `make`, for detaching the table. Its triggers stay, because dropping them locks out readers. */
+  /** Like `make`, for detaching the table. The triggers stay for now, because dropping them locks out readers. */
   detach(losers: TableName | null): Promise<void> {
     return this.#decideAfter({ kind: 'drop-collection', epoch: this.nextEpoch, losers }, async (one, next) =>
       beginDetach(one.client, next, await this.#takeState(one)),
@@ -462,7 +466,10 @@ export class OpenChange {
     );
   }
 
-  /** Runs `work` with the collection as it will be, and then proposes the change. Throws first if it is not allowed. */
+  /**
+   * Runs `work` with the collection as it will be, and then proposes the change. If the change is not allowed, this
+   * throws before `work` runs.
+   */
   async #decideAfter(
     change: CollectionChange,
     work: (one: Open, next: DecidedCollection) => Promise<void>,
@@ -514,7 +521,8 @@ export class OpenChange {
       await awaitAll([client.query(commit), storeTopology(client, this.#topology, this.#before)]);
       return true;
     } catch (cause) {
-      // A user has locked the table since the trial. The change is decided, so the node makes it later.
+      // A user has locked the table since `drop` tried the statements. The change is decided, so the node makes it
+      // later.
       if (last.length === 0 || !isLockConflict(cause)) throw cause;
       await closeClient(client);
       return false;

@@ -1,7 +1,7 @@
 /**
- * The tables of a collection that a restore has loaded on a node, before the cluster has decided on the collection.
- * The decision names the restore, and the node then takes these tables instead of new ones
- * (reconcile-collection.pg.ts). So no crash between the decision and the commits loses the rows.
+ * The tables of a collection that a restore has loaded on a node, before the cluster has decided on the collection. The
+ * decision names the restore, and the node then takes these tables instead of creating new ones
+ * (reconcile-collection.pg.ts). So the rows survive a crash between the decision and the commits.
  *
  * The comment of the version table labels the tables as loaded. Until the table has its triggers, a constraint refuses
  * new rows, which would get no version.
@@ -47,7 +47,8 @@ export async function readLoaded(client: pg.Client, collection: string): Promise
 }
 
 /**
- * Lets the table accept rows. Must run in the transaction that installs the triggers, which also replaces the label.
+ * Lets the table accept rows. Must run in the transaction that installs the triggers, which also replaces the comment
+ * that labels the tables as loaded.
  */
 export async function openLoaded(client: pg.Client, { table }: Loaded): Promise<void> {
   await client.query(`alter table ${quoteTable(table)} drop constraint ${guard}`);

@@ -1,8 +1,8 @@
 /**
  * Brings a collection on one node to the state that the cluster has decided: drops an earlier collection of the name,
  * creates the table, changes the definition, and runs the statements that the node has missed. The caller has a
- * transaction open and holds the collections lock. pgquorum.reconciled records in the same transaction how far the node
- * is.
+ * transaction open and holds the collections lock. pgquorum.reconciled records in the same transaction which revision
+ * of the collection the node has.
  *
  * The node may be far away. So its state is read in one round trip, and the usual changes are sent in another one.
  *
@@ -66,7 +66,10 @@ export interface ReconcileContext {
    * - `late`: other nodes may have rows already.
    */
   readonly when: 'now' | 'joining' | 'late';
-  /** A node that has the collection, in a transaction with its collections lock. A new table is made like its table. */
+  /**
+   * A session on another node that has the collection, in a transaction with that node's collections lock. A new table
+   * is modelled on that node's table.
+   */
   readonly like?: pg.Client | undefined;
   readonly logger?: Logger;
   /** Set if the caller has read the state in this transaction, and has changed nothing since. */
@@ -112,7 +115,7 @@ export const markReconciledSql = ({ name, epoch, revision, live }: DecidedCollec
    on conflict (collection) do update set epoch = excluded.epoch, revision = excluded.revision,
      statements = excluded.statements, problem = null, problem_since = null`;
 
-/** Does nothing if the node has this revision or a later one. */
+/** Does nothing if the node already has the revision of `decided`, or a later one. */
 export async function reconcileCollection(
   client: pg.Client,
   decided: DecidedCollection,
@@ -222,7 +225,8 @@ async function redefine(
       `alter publication ${thinPublicationName} drop table ${targetOf(here)}, ${versionTable(table)}`,
       guardFunction(table, role),
     ]);
-    // Until now the node has held every shard, even if the map has changed since.
+    // The node had no shard map, so it has held every shard until now. Its roles start from `replica`, even if the map
+    // has changed since it was first decided.
     await awaitAll(
       map.map((entry) => putEntry(client, entry, roleAfter(node, { role: 'replica', epoch: 0 }, entry))),
     );
@@ -244,7 +248,7 @@ type Creating = ReconcileContext & { readonly state: CollectionState };
 
 /**
  * Creates the collection on the node. Returns how many of its `alter table` statements the new table already reflects.
- * If it reflects all of them, this also marks the collection as reconciled.
+ * If the table reflects all of them, this function also marks the collection as reconciled.
  */
 async function create(client: pg.Client, decided: Live, context: Creating): Promise<number> {
   const { name, live } = decided;
@@ -268,7 +272,7 @@ const pauseSql = `insert into pgquorum.pause as p (collection, origin, missed, c
   from pgquorum.source s where s.log <> 'capture'
   on conflict (collection, origin, missed) do update set times = p.times + 1`;
 
-/** Does the part of the work that needs query results, and returns the remaining statements. */
+/** Runs the steps of the creation that need query results, and returns the remaining statements. */
 async function prepareCreate(
   client: pg.Client,
   decided: Live,
@@ -295,7 +299,10 @@ async function prepareCreate(
   return { ran: copied.ran, statements: install };
 }
 
-/** Returns true if a restore has loaded the tables of this collection here. Drops those of any other restore. */
+/**
+ * Returns true if a restore has loaded the tables of this collection here. Drops the tables that any other restore has
+ * loaded.
+ */
 async function takeLoaded(
   client: pg.Client,
   decided: Live,
@@ -306,14 +313,18 @@ async function takeLoaded(
     await openLoaded(client, loaded);
     return true;
   }
-  // An empty table would be mistaken for the restored one, and no other node has rows to copy yet.
+  // The restored rows are gone. Do not create an empty table instead: it would be mistaken for the restored table, and
+  // no other node has rows to copy yet.
   if (when === 'now' && live.restore !== undefined)
     throw new PgquorumError('not_ready', `node ${node} no longer has the restored rows of ${name}`);
   if (loaded !== null) await dropLoaded(client, name, loaded);
   return false;
 }
 
-/** Copies the table of another node, because users may have added columns there. Returns null if it cannot. */
+/**
+ * Creates the table with the columns that it has on another node, because users may have added columns there. Returns
+ * null if that is not possible.
+ */
 async function copyTable(
   client: pg.Client,
   decided: Live,

@@ -52,10 +52,14 @@ const lockPauseMs = (pauses: number): number => jittered(backoffMs({ firstMs: 20
 /** How long one run of the job tries to get the locks. After that, the job pauses for a longer time. */
 const lockWithinMs = 120_000;
 /**
- * How long to try to get the locks after the decision. A node whose table is still busy then runs the statement later.
+ * How long to try to get the locks after the decision. If a table is still busy after this time, its node runs the
+ * statement later.
  */
 const decidedLockWithinMs = 10_000;
-/** A trial that takes longer is cancelled, and the statement counts as one that reads rows. */
+/**
+ * The time limit for the trial run of the statement. A statement that takes longer is cancelled, and is assumed to read
+ * rows.
+ */
 const trialWithinMs = 1000;
 /** If a statement takes longer than this, the connections are checked afterwards, because they may have been lost. */
 const quickMs = 1000;
@@ -70,7 +74,7 @@ export interface AlterOptions {
   readonly job: JobHandle<DdlJob>;
   readonly collection: string;
   readonly by?: string | undefined;
-  /** All members. */
+  /** All nodes of the cluster. */
   readonly nodes: readonly JobNode[];
   /** The statement with the full name of the table. */
   readonly statement: string;
@@ -87,14 +91,14 @@ export async function alterOnAll(place: Place, options: AlterOptions): Promise<v
   const { open } = place;
   const { job, collection: name, additive } = options;
   await job.report({ done: 0, total: open.length, unit: 'nodes' });
-  // Settle transactions in doubt first. A prepared transaction would keep its lock on the table, and one that must be
-  // redone needs the table in its old form.
+  // Settle transactions in doubt first. A prepared transaction would keep its lock on the table, and a transaction that
+  // must be redone needs the table in its old form.
   await settleIfInDoubt(open, { collection: name, signal: job.signal });
   // Changes that are still on their way in the old form would have to be fetched again, so wait for them.
   if (!additive) {
     const patience = { withinMs: catchUpWithinMs, signal: job.signal };
     const { conflicts } = (await readCollection(open[0]!.client, name))?.definition ?? {};
-    // Do not wait for parked keys. They may be parked until the statement has run.
+    // Do not wait for parked changes (`keys: []`), because they may stay parked until the statement has run.
     for (let left = conflicts && mergesColumns(conflicts) ? drainsOfMerges : 1; left > 0; left--)
       await drain(logsOf(open), logsOf(open), { collections: [name], keys: [], ...patience });
   }
@@ -217,7 +221,7 @@ async function runLocked(
   const quickUntilMs = monotonicMs() + spreadTimeoutMs(addresses, 'decision', quickMs);
   await onEach(open, (node) => send(node, options, [options.statement, markReconciledSql(options.next)]));
   if (monotonicMs() < quickUntilMs) return;
-  // A node that was lost in the meantime has rolled back. Then no node commits.
+  // Check the connections: a node that was lost in the meantime has rolled back, and then no node may commit.
   await awaitAll([onEach(open, ({ client }) => client.query('select')), options.store.release()]);
 }
 
@@ -238,7 +242,10 @@ async function runDecided(open: readonly OpenNode[], options: Running): Promise<
   return (await until(run, { everyMs: lockPauseMs }))!;
 }
 
-/** Runs `work` on all nodes at once. The error names all nodes on which it has failed, unless they were only busy. */
+/**
+ * Runs `work` on all nodes at once. The error names all nodes on which `work` has failed. If all failures are lock
+ * conflicts, the first one is thrown unchanged.
+ */
 async function onEach<T>(todo: readonly OpenNode[], work: (node: OpenNode) => Promise<T>): Promise<T[]> {
   const ran = await Promise.allSettled(todo.map(work));
   const failures = ran.flatMap((one, at) =>

@@ -26,10 +26,12 @@ export const ddlWork: JobWork<DdlJob> = async (job, { nodes }) => {
   const result = { collection: name, statement: asked, nodes: nodes.map((node) => node.name) };
   const topology = await newestTopology(nodes);
   const decided = collectionNamed(topology, name);
-  // An earlier run of the job had the statement decided. Nodes that it did not reach run the statement by themselves.
+  // The cluster has already decided the statement in an earlier run of this job. Nodes that the run did not reach run
+  // the statement by themselves.
   if (hasStatement(decided, job.id)) return result;
   const [changes, live] = [schemaChangesOf(topology), decided.live?.table];
-  // A collection that the topology lacks may be a table that a migration has just created: the nodes have it first.
+  // If the topology lacks the collection, a migration may have just created its table. Such a collection exists on the
+  // nodes before the topology records it.
   if (changes !== null && (live === undefined || (live.attached && changes.schemas.includes(live.schema)))) {
     await runAsMigration({ job, nodes, schemaNode: changes.node, statement });
     return result;

@@ -5,7 +5,7 @@ export interface DdlJob {
   readonly arguments: {
     readonly collection: string;
     readonly statement: string;
-    /** Who asked for it, for the history. */
+    /** Who asked for the statement. Recorded in the history of the cluster's decisions. */
     readonly by?: string | undefined;
   };
   readonly unit: 'nodes';

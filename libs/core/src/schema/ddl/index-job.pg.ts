@@ -128,8 +128,8 @@ export async function changeIndexes(
 }
 
 /**
- * Tries the lock, and never waits for it. The holder's concurrent build waits for all running statements, including one
- * that waits for this lock. The two would block each other.
+ * Tries the advisory lock on the indexes, and never waits for it. The holder's concurrent index build waits for all
+ * running statements, so it would deadlock with a statement that waits for this lock.
  */
 async function tryLockIndexes(client: pg.Client, collection: string): Promise<boolean> {
   const { rows } = await client.query<{ locked: boolean }>(

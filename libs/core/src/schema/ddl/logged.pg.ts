@@ -62,8 +62,8 @@ async function writeToLog({ name, client }: OpenNode, options: LoggedOptions): P
   const run = () => whenTableIsFree(() => runOnce(client, options), job.signal);
   const addresses = nodes.map(({ address }) => address);
   const runQuiesced = async () => (await whileQuiesced(addresses, { without: [], waitMs }, run)).result;
-  // Quiesce at once if the statement may read rows. The event triggers would demand that only at its end, when the long
-  // work is done.
+  // Quiesce first if the statement may read rows. Otherwise the event triggers would refuse the statement only at its
+  // end, and the long work would be wasted.
   const mayReadRows = statement.kind === 'alter' && (!statement.additive || statement.onlyValidates);
   try {
     if (mayReadRows && !(await isLogged(client, job))) return await runQuiesced();

@@ -1,6 +1,6 @@
 /**
- * Connections to all nodes for one statement. If the process that runs it dies, the servers notice that, and roll back
- * or end what it had begun.
+ * Connections to all nodes for one statement. If our process dies, the servers notice the closed connections, cancel
+ * the statement, and roll back.
  */
 import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import { jobWaits, type JobNode } from '../../jobs/job.ts';
@@ -40,7 +40,7 @@ export async function withNodes<T>(
   try {
     for (const { client } of place.open)
       await client.query('set client_connection_check_interval = 500').catch((cause: unknown) => {
-        if (sqlStateOf(cause) === null) throw cause; // the platform of the server does not support this
+        if (sqlStateOf(cause) === null) throw cause; // an SQL error: the server's platform lacks this setting
       });
     signal.addEventListener('abort', onAbort, { once: true });
     signal.throwIfAborted();
@@ -69,7 +69,9 @@ export function withCurrentNodes<T>(
   return withNodes(nodes, signal, onCurrent, 'live');
 }
 
-/** Makes the job run again later if some nodes were not reached, until it has done its work on all. */
+/**
+ * Throws `jobWaits` if `open` lacks some of the nodes. The job then runs again later, until it has reached all nodes.
+ */
 export function waitForOthers(nodes: readonly JobNode[], open: readonly OpenNode[]): void {
   const away = nodes.filter(({ name }) => !open.some((one) => one.name === name)).map(({ name }) => name);
   if (away.length > 0)

@@ -19,8 +19,8 @@ export type DdlStatement =
       /** The text after the name of the table. */
       readonly actions: string;
       /**
-       * The statement only adds columns or removes restrictions. Changes that are still on their way can be applied
-       * after it.
+       * The statement only adds columns or removes restrictions. Replicated rows that were written before the statement
+       * can still be applied after it.
        */
       readonly additive: boolean;
       /** The statement only validates constraints. Users can read and write meanwhile. */
@@ -78,7 +78,7 @@ export async function parseDdl(text: string): Promise<DdlStatement> {
   );
 }
 
-/** Returns the statement for this table, with full names. `if not exists` stays only if the caller asks for that. */
+/** Returns the statement for this table, with full names. `if not exists` stays only with `keepsCondition`. */
 export function sqlOf(statement: DdlStatement, target: TableName, { keepsCondition = false } = {}): string {
   const table = quoteTable(target);
   switch (statement.kind) {

@@ -26,12 +26,12 @@ import type { Defined } from './wanted.ts';
 
 export interface Code {
   readonly quantization: Quantization;
-  /** How many binary codes a search for ten rows needs. */
+  /** With binary quantization: how many candidates a search must read to find the ten nearest rows. */
   readonly candidates: number;
 }
 
 const questions = 24;
-/** A larger table is sampled, and the result is scaled. */
+/** The most rows that are measured. A larger table is sampled, and the result is scaled. */
 const rowsMax = 50_000;
 /** The share of the nearest rows that must be among the candidates. */
 const recall = 0.98;
@@ -48,10 +48,11 @@ const rankMax = 1000;
  */
 const usualCandidates = (rows: number): number =>
   Math.ceil(Math.max(60, 150 * (rows / 10_000) ** candidatesPower));
-/** With fewer dimensions, a binary code saves little. */
+/** The minimum dimension for a binary code. With fewer dimensions, such a code saves little. */
 const binaryDimensionMin = 64;
 /**
- * Half precision is good enough if the ten nearest rows are within this rank. It may change the order of a few rows.
+ * Half precision is good enough if the ten nearest rows are within this rank. The limit is above ten, because rounding
+ * may change the order of a few rows.
  */
 const halfRankMax = 14;
 
@@ -81,7 +82,8 @@ export async function chooseCode(client: pg.Client, measured: Measured): Promise
     if (needed <= affordable || mostPrecise === 'binary')
       return { quantization: 'binary', candidates: Math.max(usual, needed) };
   }
-  // Half precision fails only for values that are very large or very small, and cosine codes are normalized.
+  // Half precision fails only for values that are very large or very small, so it is always enough for the cosine
+  // metric, whose codes are normalized.
   const isHalfEnough =
     possible.includes('halfvec') &&
     (mostPrecise === 'halfvec' ||
@@ -91,8 +93,8 @@ export async function chooseCode(client: pg.Client, measured: Measured): Promise
 }
 
 /**
- * How many candidates, in the order of their codes, a search must read to find the ten nearest rows. Ties count against
- * the code.
+ * How many candidates, in the order of their codes, a search must read to find the ten nearest rows. Among rows whose
+ * codes have the same distance, the worst order is assumed.
  */
 async function rankOf(
   client: pg.Client,

@@ -22,7 +22,7 @@ export async function deferIndexes(
   table: TableName,
   indexes: readonly PresentIndex[],
 ): Promise<void> {
-  // Delete what dropped tables have left behind. One of them may have had the same OID.
+  // Delete the definitions that dropped tables have left behind. A dropped table may have had the OID of the new one.
   await client.query(
     `delete from pgquorum.deferred_index d
      where d.relation = $1::regclass or not exists (select from pg_class c where c.oid = d.relation)`,
@@ -57,7 +57,7 @@ export async function buildDeferredIndexes(
   await client.query(`set ${inTransaction ? 'local ' : ''}search_path = pg_catalog`);
   for (const [done, index] of (await deferredIndexes(client, table)).entries()) {
     const build = (): Promise<unknown> =>
-      // The owner may have built the index by hand.
+      // Accept any name, because the owner may have built the same index by hand.
       reconcileIndexes(client, table, [{ ...index, anyName: true }], {
         inTransaction,
         monitor: monitor && { ...monitor, onProgress: async (share) => monitor.onProgress?.(done + share) },

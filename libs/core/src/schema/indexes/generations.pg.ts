@@ -79,7 +79,7 @@ export interface Indexed {
 const isWantedSql = `(c.definition #>> '{index,type}' = 'async' and c.definition -> 'dimension' <> '0')`;
 const indexedSql = `pgquorum.collection c cross join lateral pgquorum.table_activity(c) a
   where (${isWantedSql} or c.name in (select g.collection from pgquorum.index_generation g))`;
-/** Rows and entries are counted again when a twentieth of the rows was written. */
+/** SQL: whether to count rows and entries again, because 5% of the rows were written since the last count. */
 const needsCountSql = `abs(a.writes - s.writes) > s.rows / 20 + 50`;
 
 const hasGraphSql = `exists (select from pg_index i
@@ -119,7 +119,7 @@ export async function listIndexed(client: pg.Client): Promise<Indexed[]> {
 
 /**
  * Returns the generations to drop. Returns none while pg_dump runs, because pg_dump fails if a table is dropped before
- * it has locked it.
+ * pg_dump has locked it.
  */
 export async function listRetired(client: pg.Client): Promise<{ number: number; relation: string }[]> {
   const { rows } = await client.query<{ number: number; relation: string }>(
@@ -248,9 +248,9 @@ export async function saveProgress(
 }
 
 /**
- * Builds the HNSW index of a generation concurrently, because a concurrent build has no transaction id. A build with
- * one would hold back all replication slots for as long as it runs. The build uses no parallel workers: they would take
- * the cores from the users, and overflow a buffer in pgvector before 0.8.2.
+ * Builds the HNSW index of a generation concurrently, because a concurrent build has no transaction id. A build with a
+ * transaction id would hold back all replication slots for as long as it runs. The build uses no parallel workers: they
+ * would take the cores from the users, and overflow a buffer in pgvector before 0.8.2.
  */
 export async function buildGraph(
   client: pg.Client,
@@ -271,7 +271,7 @@ export async function buildGraph(
 
 export interface TailFacts {
   readonly waiting: number;
-  /** The lowest number in the tail, or infinity. */
+  /** The lowest entry number in the tail, or infinity if the tail is empty. */
   readonly first: number;
   readonly appended: number;
 }
@@ -340,7 +340,7 @@ export async function recount(
 
 /**
  * Measures again how many candidates a search needs, because the table has grown. Returns true if another quantization
- * would serve it better.
+ * would suit the table better.
  */
 export async function remeasure(
   client: pg.Client,
@@ -360,7 +360,7 @@ export async function remeasure(
   return !isSame;
 }
 
-/** In a larger table, only this many pages are counted. */
+/** The most pages that a count reads. A larger table is sampled. */
 const countedPages = 10_000;
 
 const countRows = (

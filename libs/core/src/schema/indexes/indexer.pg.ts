@@ -4,12 +4,12 @@
  *
  * A generation is one build of an index: an HNSW graph, and a tail of new entries that are not yet in the graph. It
  * goes through the steps below. Each step is short and is stored, so the collections take turns, and a crash loses
- * little. Only the build of a graph is long. It has a connection of its own, and there is one at a time.
- * 1. It is created, and the triggers begin to write to it.
+ * little. Only the build of a graph is long. The build has a connection of its own, and only one build runs at a time.
+ * 1. The generation is created, and the triggers begin to write to it.
  * 2. When the writers that knew only the old triggers have ended, the rows are copied into its table.
- * 3. Its graph is built. Then it serves, and the generation before it is retired.
+ * 3. Its graph is built. Then it serves searches, and the previous generation is retired.
  * 4. Entries move from its tail into its graph, until a new generation is cheaper (tail-plan.ts).
- * 5. It is retired. When the writers that still knew it have ended, it is dropped.
+ * 5. It is retired. When the writers whose triggers still wrote to it have ended, it is dropped.
  */
 import type pg from 'pg';
 import { readCollection } from '../../collections/catalog.pg.ts';
@@ -48,7 +48,9 @@ import { indexedRowsMin, planTail, type Tail } from './tail-plan.ts';
 
 /** The lock timeout is short, because users queue behind a waiting lock request. It is also below deadlock_timeout. */
 const lockWithinMs = 100;
-/** How long one collection may fill or link before the indexer moves on to the next one. */
+/**
+ * How long one collection may copy rows, or move entries into its graph, before the indexer moves on to the next one.
+ */
 const turn = { everyMs: 0, withinMs: 500 };
 const searchedForMs = 60_000;
 const afterFailures = { firstMs: 10_000, maxMs: 1_800_000 };
@@ -116,12 +118,15 @@ class Indexer implements AsyncDisposable {
     string,
     { readonly count: number; readonly retryAtMs: number; readonly source: string }
   >();
-  /** Retired generations whose failure was logged. */
+  /** Retired generations that could not be dropped. The failure is logged only once for each. */
   readonly #undropped = new Set<number>();
   readonly #ended = new AbortController();
   #build: Build | null = null;
   #client!: pg.Client;
-  /** Until one round has ended without a lock conflict, the sizes of the tables are checked too. */
+  /**
+   * True until one round has ended without a lock conflict. Until then, `#isLarge` also reads the tables, because a
+   * crash may have reset their statistics.
+   */
   #isFirst = true;
   #metLock = false;
 
@@ -135,7 +140,7 @@ class Indexer implements AsyncDisposable {
     return this.#isFirst || this.#build !== null;
   }
 
-  /** Does one step for each collection. Returns true if a collection has more work at once. */
+  /** Does one step for each collection. Returns true if a collection has more work that can be done without a pause. */
   async round(client: pg.Client): Promise<boolean> {
     this.#client = client;
     const all = await listIndexed(client);

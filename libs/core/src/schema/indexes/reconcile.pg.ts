@@ -33,7 +33,7 @@ export interface BuildMonitor {
 
 export interface ReconcileOptions {
   /**
-   * The caller has a transaction open, and the table is new or locked. Otherwise indexes are built and dropped
+   * True if the caller has a transaction open, and the table is new or locked. Otherwise indexes are built and dropped
    * concurrently, so that users can write meanwhile.
    */
   readonly inTransaction?: boolean;
@@ -82,7 +82,7 @@ export async function reconcileIndexes(
   return hasBuilt;
 }
 
-/** The number of vectors for `wantedIndexes`. Only IVFFlat depends on it, so other tables are not read. */
+/** The number of vectors for `wantedIndexes`. Only IVFFlat depends on it, so this returns 0 for other index types. */
 export async function countVectors(client: pg.ClientBase, { table, definition }: Defined): Promise<number> {
   if (definition.attached !== undefined || definition.index.type !== 'ivfflat') return 0;
   const { rows } = await client.query<{ count: string }>(

@@ -5,14 +5,17 @@
  * a large tail leads to a new build. During a bulk load that nobody searches, the tail is left alone.
  */
 
-/** A collection with fewer rows gets no index. Comparing all its rows takes no longer than a search through a graph. */
+/**
+ * A collection needs this many rows to get an index. With fewer rows, comparing all of them takes no longer than a
+ * search through a graph.
+ */
 export const indexedRowsMin = 500;
 /** Up to this many entries, a tail may grow beyond its usual bound, because a build soon replaces it. */
 const smallRows = 200_000;
 const loadRowsPerS = 100;
 /**
  * Above this write rate, linking yields to writers. The rate is low because linking slows writers down: on a small
- * machine they would never reach a higher one.
+ * machine, writers would never reach a higher rate.
  */
 const burstRowsPerS = 20;
 const linkPerBuild = 4;

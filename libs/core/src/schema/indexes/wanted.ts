@@ -89,7 +89,7 @@ export function changedIndex(
 ): WantedIndex[] {
   if (collection.definition.attached !== undefined) return [];
   if (part === 'ranges') {
-    // The name follows from the field, so the index of a field that stays is not built again.
+    // The index name is derived from the field, so a field that stays in the definition keeps its index.
     const wanted = rangeIndexes(collection);
     const isObsolete = (name: string): boolean =>
       isRangeIndexName(collection.table, name) && !wanted.some((one) => one.name === name);

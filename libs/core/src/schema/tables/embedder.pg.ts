@@ -12,7 +12,7 @@ import { columnsFrom } from '../../postgres/columns.pg.ts';
 import { quoteTable, quoteText } from '../../postgres/identifier.ts';
 import { runAll } from './own-tables.pg.ts';
 
-/** The parts of the embedder on which the triggers depend. The endpoint and the model are not among them. */
+/** The parts of the embedder on which the triggers depend. The endpoint and the model are not among these parts. */
 const watchedIn = ({ embedded }: CollectionTable): string | undefined =>
   embedded && JSON.stringify([embedded.text, embedded.columns.map(({ name }) => name)]);
 

@@ -18,7 +18,7 @@ export interface ColumnSequence extends TableName {
   readonly max: string;
   readonly cache: string;
   readonly cycle: boolean;
-  /** The last number that was given out, or the first one if there was none yet. Null if it was not read. */
+  /** The last number that was given out, or the first one if there was none yet. Null if the sequence was not read. */
   readonly position: string | null;
 }
 
@@ -31,9 +31,9 @@ export interface ForeignKey {
   readonly from: TableName;
   readonly to: TableName;
   readonly definition: string;
-  /** True if a write to the referenced table can change or delete rows of the other table. */
+  /** True if a write to the referenced table can change or delete rows of the referencing table. */
   readonly acts: boolean;
-  /** True if both tables are collections, or if it is one table. */
+  /** True if both tables are collections, or if the table refers to itself. */
   readonly bothReplicated: boolean;
 }
 

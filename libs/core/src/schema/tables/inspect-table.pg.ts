@@ -72,8 +72,8 @@ const partitionsSql = `(select coalesce(jsonb_agg(jsonb_build_object('schema', p
  * Parameters:
  * - $1: the schema.
  * - $2: the table.
- * - $3: which triggers run when replication writes, as in pg_trigger.tgenabled. 'R' if replication may switch off the
- *   others, otherwise 'O'.
+ * - $3: which triggers run when replication writes, as in pg_trigger.tgenabled. 'R' if pgquorum may set
+ *   session_replication_role to `replica`, otherwise 'O'.
  */
 const tableSql = `select jsonb_build_object(
   'schema', n.nspname, 'name', r.relname, 'kind', r.relkind, 'persistence', r.relpersistence, 'owner',
@@ -159,7 +159,8 @@ export async function inspectTable(client: pg.Client, node: string, name: TableN
 }
 
 /**
- * Adds the positions of the sequences. No catalog function shows the position of a sequence that was just set.
+ * Adds the positions of the sequences. Each sequence is queried directly, because no catalog function shows the
+ * position of a sequence that was just set.
  */
 async function withPositions(
   client: pg.Client,
@@ -182,8 +183,8 @@ async function withPositions(
 
 /**
  * Whether the table has rows. Returns false if the role does not own the table, or may not read it; attach refuses such
- * a table anyway. Querying it would be unsafe: even planning runs functions of the table's owner, such as those in an
- * index, with the rights of the reader.
+ * a table anyway. Querying the table of another owner would be unsafe: even planning runs functions of the table's
+ * owner, such as those in an index, with the rights of the reader.
  */
 async function hasRows(client: pg.Client, table: Omit<ExistingTable, 'hasRows'>): Promise<boolean> {
   if (!['r', 'p'].includes(table.kind) || !table.isOwned) return false;

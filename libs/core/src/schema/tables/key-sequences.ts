@@ -1,10 +1,10 @@
 /**
  * Checks the sequences from which the columns of one table draw their numbers. Each node has its own sequence with the
- * same name. Without changes, all of them would give the same numbers to different rows. If these are keys, one of two
- * rows would be lost. Two sequences are apart if both increase by at least the number of nodes and have different
- * remainders, or if their ranges do not overlap. `truncate … restart identity` sets a sequence back to its start value,
- * so the start value must have the same remainder. Sequences that are not apart get the steps of sequence-steps.ts,
- * or the ranges of sequence-ranges.ts. Pure.
+ * same name. Left unchanged, these sequences would give the same numbers to different rows. If the numbers are keys,
+ * one of two rows would be lost. Two sequences are apart if both increase by at least the number of nodes and have
+ * different remainders, or if their ranges do not overlap. `truncate … restart identity` sets a sequence back to its
+ * start value, so the start value must have the same remainder. Sequences that are not apart get the steps of
+ * sequence-steps.ts, or the ranges of sequence-ranges.ts. Pure.
  */
 import type { ColumnSequence, ExistingTable, NodeTable } from './existing-table.ts';
 import { quoteTable } from '../../postgres/identifier.ts';
@@ -13,8 +13,8 @@ import { looksStepped, places, remainder, stepsFor, type Steps } from './sequenc
 
 export interface KeySequences {
   /**
-   * Null if the sequences are apart. Otherwise the statements that set them apart, one for each node that has the
-   * table.
+   * Null if the nodes already draw different numbers. Otherwise the statements that separate their sequences, one for
+   * each node that has the table.
    */
   readonly statements: readonly { readonly node: string; readonly statement: string }[] | null;
   /** Column -> node -> the sequence that the column needs on a node where the table will be created. */
@@ -31,7 +31,9 @@ export interface SequenceStart {
 export interface KeySequenceOptions {
   /** How many nodes the cluster has had. Set only if the last node of the list is joining. */
   readonly nodesEver?: number;
-  /** The table was a collection, so pgquorum may have changed the increments of its sequences already. */
+  /**
+   * True if the table was a collection before. Then pgquorum may have changed the increments of its sequences already.
+   */
   readonly wasCollection?: boolean;
 }
 
@@ -102,7 +104,10 @@ const withCopies = (sequences: readonly ColumnSequence[], missing: number): Boun
     max: BigInt(one.max),
   }));
 
-/** Returns the increment and each node's remainder. If no remainder is free for a node, all nodes get new ones. */
+/**
+ * Returns the common increment, and for each node the remainder of its numbers modulo that increment. If no remainder
+ * is free for a node, all nodes get new remainders.
+ */
 function stepsOf(
   sequences: readonly ColumnSequence[],
   { all, isApart, nodesEver }: { all: BoundedSequence[]; isApart: boolean; nodesEver: number | undefined },

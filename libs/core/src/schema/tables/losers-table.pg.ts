@@ -41,7 +41,7 @@ export async function keepLosers(
 }
 
 /**
- * Returns the columns of the table, and then the columns that only losing rows have. Those exist if somebody has
+ * Returns the columns of the table, and then the columns that only losing rows have. Such columns exist if somebody has
  * dropped columns, or the whole table.
  */
 async function loserColumns(client: pg.Client, table: CollectionTable): Promise<LoserColumn[]> {
@@ -66,7 +66,7 @@ interface Creation {
 
 async function create(client: pg.Client, { table, losers, columns }: Creation): Promise<void> {
   const target = quoteTable(losers);
-  // The columns of users may have any name, so find a prefix that none of them has.
+  // The columns of users may have any name, so give the added columns a prefix that no user column has.
   let prefix = 'conflict_';
   while (columns.some(({ name }) => name.startsWith(prefix))) prefix = `_${prefix}`;
   const valueOf = ({ name, type }: LoserColumn): string => {

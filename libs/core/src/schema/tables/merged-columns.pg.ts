@@ -1,4 +1,4 @@
-/** Checks the counters and groups that the rules of a collection name. */
+/** Checks that the counters and column groups in the conflict rules of a collection fit its table. */
 import type pg from 'pg';
 import { mergesColumns, type ConflictRules } from '../../collections/conflict-rules.ts';
 import { invalid } from '../../platform/requests/fields.ts';

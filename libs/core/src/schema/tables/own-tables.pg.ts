@@ -3,7 +3,7 @@
  * nodes. Columns must exist before the first row. Everything else is created when all rows are there, because a
  * constraint may refer to another collection, or may not hold for old rows.
  *
- * Grants are not copied. Row-level security may depend on them, so it is not copied either.
+ * Grants are not copied. Row-level security is not copied either, because it may depend on grants.
  */
 import type pg from 'pg';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
@@ -96,7 +96,7 @@ async function inspect(client: pg.Client, table: CollectionTable): Promise<Exist
   throw new PgquorumError('schema_drift', `the table of collection ${table.collection} no longer exists`);
 }
 
-/** Returns false, and does nothing, if the table has the addition already. */
+/** Creates the constraint or index. Returns false, and does nothing, if the table has it already. */
 export async function createAddition(
   client: pg.Client,
   { kind, table, name, statement }: Addition,
@@ -112,7 +112,7 @@ export async function createAddition(
   return rows.length === 0;
 }
 
-/** Sends the statements together, so they cost one round trip. Those after a failure do not run. */
+/** Sends the statements together, so they cost one round trip. If one fails, the rest do not run. */
 export async function runAll(client: pg.Client, statements: readonly string[]): Promise<void> {
   // The line break comes before the semicolon, because a statement may end with a `--` comment.
   if (statements.length > 0) await client.query(statements.join('\n;'));

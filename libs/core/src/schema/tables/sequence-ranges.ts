@@ -1,14 +1,14 @@
 /**
- * A sequence whose increment is above one keeps that increment. Hibernate and others use the numbers between two calls,
- * and refuse to start if the increment is not that of their mapping. So the nodes draw from ranges of 100 million
- * numbers, and Postgres keeps each node inside its range. A node that has used most of its range continues twenty
- * ranges later.
+ * Gives each node its own range of a sequence whose increment is above one. Such a sequence must keep its increment:
+ * Hibernate and other ORMs use the numbers between two `nextval` calls, and refuse to start if the increment is not
+ * that of their mapping. So the nodes draw from ranges of 100 million numbers, and Postgres keeps each node inside its
+ * range. A node that has used most of its range continues twenty ranges later.
  *
  * Ranges are counted from 0. The place of a range is that count modulo twenty, and each node has its own place. All
  * state is in the catalog: the start value is in the node's range, and the maximum ends in 98,999,997. Except in range
  * 0, the minimum is up to 19 below the range, and this distance is the place of the very first node. A node that joins
- * a cluster that has had n nodes gets the nth place after that one, or the next free place. pgquorum.skip_numbers and
- * pgquorum.step_sequences have the rule in SQL. Pure.
+ * a cluster that has had n nodes gets the nth place after the first node's, or the next free place.
+ * pgquorum.skip_numbers and pgquorum.step_sequences have the rule in SQL. Pure.
  */
 import { places, remainder, type NodeSequence } from './sequence-steps.ts';
 
@@ -40,8 +40,8 @@ export const isRanged = ({ increment, max }: Pick<BoundedSequence, 'increment' |
 export const openEnd = (type: string): bigint => endOf(rangeOf(typeMax[type]!) - 1n);
 
 /**
- * Whether the sequence gets ranges instead of steps. `isStepped` says that an increment of twenty was set by pgquorum,
- * so the sequence keeps its steps. It also keeps steps that a user has chosen.
+ * Whether the sequence gets ranges instead of interleaved steps (sequence-steps.ts). `isStepped` says that an increment
+ * of twenty was set by pgquorum, so the sequence keeps its steps. Steps that a user has chosen are kept too.
  */
 export function takesRanges(nodes: readonly BoundedSequence[], isStepped: boolean): boolean {
   const { increment, start } = nodes[0]!;
@@ -54,9 +54,9 @@ export function takesRanges(nodes: readonly BoundedSequence[], isStepped: boolea
 }
 
 /**
- * For each node, whether it keeps its range: it must have one at a place that no earlier node in the list has. On the
- * schema node, the range of a new sequence has no end yet. After a restore no range has an end, and no node keeps its
- * range.
+ * For each node, whether it keeps its range: it does if no earlier node in the list has a range at the same place (the
+ * range's number modulo twenty). On the schema node, the range of a new sequence has no end yet. After a restore no
+ * range has an end, and no node keeps its range.
  */
 export function keepRanges(nodes: readonly BoundedSequence[], isJoining: boolean): boolean[] {
   const isKnown = isJoining || nodes.some((one) => isRanged(one) && one.max === endOf(rangeOf(one.start)));
@@ -65,13 +65,15 @@ export function keepRanges(nodes: readonly BoundedSequence[], isJoining: boolean
 }
 
 export interface RangeOptions {
-  /** No node has drawn a number above this one, unless it has a range. */
+  /** An upper bound for the numbers that nodes without a range have drawn. */
   readonly highest: bigint;
   /** How many nodes the cluster has had. A new node does not take the place of a removed one. */
   readonly nodesEver?: number | undefined;
 }
 
-/** Returns the new range of each node, or null if it keeps its own. At most twenty nodes can have one. */
+/**
+ * Returns the new range of each node, or null for a node that keeps its range. At most twenty nodes can have a range.
+ */
 export function rangesFor(
   nodes: readonly BoundedSequence[],
   { highest, nodesEver = 0 }: RangeOptions,
@@ -81,7 +83,8 @@ export function rangesFor(
   const ranges = kept.map(({ start }) => rangeOf(start)).toSorted((a, b) => Number(a - b));
   const taken = new Set(ranges.map((range) => range % places));
   const above = kept.length === 0 ? highest + nodes[0]!.increment : 0n;
-  // After twenty nodes, the places of removed nodes are used again. A new range then begins above those of all nodes.
+  // After twenty nodes, the places of removed nodes are used again. A new range then begins above the ranges of all
+  // nodes.
   const lowest = ranges.at(nodesEver < places ? 0 : -1) ?? rangeOf(above + size / 5n);
   const zero =
     kept[0] === undefined ? lowest % places : kept[0].min < size / 2n ? 0n : remainder(-kept[0].min, size);

@@ -1,10 +1,10 @@
 /**
  * The rule by which each node gets its own numbers of a sequence. All nodes step by twenty times the original
- * increment, each from a place of its own: place 0 draws 1, 21, 41, and place 1 draws 2, 22, 42. Most sequences
- * with an increment above one get ranges instead (sequence-ranges.ts).
+ * increment, each from its own offset, called its place: place 0 draws 1, 21, 41, and place 1 draws 2, 22, 42. Most
+ * sequences with an increment above one get ranges instead (sequence-ranges.ts).
  *
- * Attach, joining and restore use this. pgquorum.step_sequences has the rule in SQL, for sequences that a replicated
- * schema change makes. Pure.
+ * Attach, joining and restore use this rule. pgquorum.step_sequences has the rule in SQL, for sequences that a
+ * replicated schema change makes. Pure.
  */
 export interface NodeSequence {
   readonly increment: bigint;
@@ -18,11 +18,14 @@ export interface Steps {
 }
 
 export interface StepOptions {
-  /** True if the increment of the first sequence is already multiplied, even if no other node shows that. */
+  /**
+   * True if the increment of the first sequence was already multiplied by twenty, even if the sequences of the other
+   * nodes do not show that.
+   */
   readonly isStepped?: boolean;
   /**
-   * How many nodes the cluster has had, also removed ones. The search for a free place begins there, so that a new node
-   * does not draw the numbers of a removed one again.
+   * How many nodes the cluster has had, including removed ones. The search for a free place begins at this count, so
+   * that a new node does not draw the numbers of a removed one again.
    */
   readonly nodesEver?: number | undefined;
 }
@@ -32,7 +35,9 @@ export const places = 20n;
 
 export const remainder = (value: bigint, step: bigint): bigint => ((value % step) + step) % step;
 
-/** Whether an earlier attach, even a failed one, has multiplied the increment. That must not be done twice. */
+/**
+ * Whether an earlier attach, even a failed one, has multiplied the increment by twenty. That must not be done twice.
+ */
 export const looksStepped = ({ increment, start }: NodeSequence): boolean =>
   increment === places && start > 1n && start % places === 1n;
 
@@ -57,8 +62,8 @@ function measure(nodes: readonly NodeSequence[], isStepped: boolean): { step: bi
 }
 
 /**
- * Gives each node a remainder. A node keeps the one that it has; if two have the same, the earlier node keeps it.
- * Returns null if no remainder is free for a node.
+ * Gives each node its own remainder modulo the step. A node keeps its present remainder; if two have the same, the
+ * earlier node keeps it. Returns null if no remainder is free for a node.
  */
 export function stepsFor(
   nodes: readonly NodeSequence[],

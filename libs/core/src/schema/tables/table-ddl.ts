@@ -86,7 +86,7 @@ export function createLikeStatements({ table, sequences, roles }: CreateLikeOpti
 const partitionBy = ({ partitionKey }: Pick<ExistingTable, 'partitionKey'>): string =>
   partitionKey === null ? '' : ` partition by ${partitionKey}`;
 
-/** The partitions come last, so that they get the indexes of their table. */
+/** The partitions are created after the indexes, so that they inherit the indexes of their parent. */
 const indexesAndPartitions = (table: ExistingTable): string[] => [
   ...table.indexes.filter((index) => !isDeferred(table, index)).map(({ definition }) => definition),
   ...table.partitions.map(

@@ -2,7 +2,7 @@
  * Runs statements of an application as the role that owns their object, and with no other rights.
  *
  * Even DDL on an empty table runs the owner's functions, such as in a generated column. `set role` is not enough,
- * because such a function can undo it. So the statements run while Postgres fills a materialized view. That is a
+ * because such a function can reset the role. So the statements run while Postgres fills a materialized view. That is a
  * security-restricted operation: the role cannot be changed, no trigger or cursor can be left for the commit, and
  * settings are restored afterwards.
  */

@@ -1,7 +1,7 @@
 /**
  * The job `attach-schema`. It plans, prepares the tables, gives the other nodes what they lack, turns the tables into
- * collections, and copies their rows. Until the copying it needs no checkpoint: a new run plans again, and finds less
- * to do. The rows of each table are copied by the work of the job `attach`, several tables at a time.
+ * collections, and copies their rows. Before it copies rows, the job needs no checkpoint: a new run plans again, and
+ * finds less to do. The rows of each table are copied by the work of the job `attach`, several tables at a time.
  */
 import { newestTopology } from '../../cluster/control/door.pg.ts';
 import { collectionNamed, type Topology } from '../../cluster/topology/door.ts';
@@ -161,8 +161,8 @@ async function markSchemas(
 }
 
 /**
- * Leaves out the tables that are empty everywhere and lack no index. Rows that are written from now on get their
- * versions from the triggers.
+ * Returns the tables that have rows or deferred indexes on some node. An empty table needs no copy, because rows that
+ * are written from now on get their versions from the triggers.
  */
 async function withWork(open: readonly Place[], tables: readonly TableWork[]): Promise<TableWork[]> {
   const hasWork = async ({ client }: Place, { schema, name }: TableWork): Promise<boolean> =>
@@ -172,7 +172,7 @@ async function withWork(open: readonly Place[], tables: readonly TableWork[]): P
   return tables.filter((_, at) => found[at]!.includes(true));
 }
 
-/** The work on a table can be repeated from any earlier position. So the positions are stored only at this interval. */
+/** How often the checkpoint is stored. It may lag, because the copy of a table can resume from any earlier position. */
 const checkpointEveryMs = 1000;
 
 async function copyRows(

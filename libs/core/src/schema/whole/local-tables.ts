@@ -1,6 +1,6 @@
 /**
- * Lists the tables of schemas that are not collections, each with the reason. A schema counts as attached while one of
- * its collections has `withSchema` in its definition. Pure.
+ * Lists the local tables of attached schemas, each with the reason why it is not a collection. A schema counts as
+ * attached while one of its collections has `withSchema` in its definition. Pure.
  */
 import type { TableName } from '../../postgres/identifier.ts';
 
@@ -42,7 +42,10 @@ export const listedTablesSql = (schemas: string): string => `select n.nspname as
   from pg_namespace n join pg_class r on r.relnamespace = n.oid
   where n.nspname = any (${schemas}) and r.relkind in ('r', 'p', 'm', 'f') and not r.relispartition`;
 
-/** SQL: an array with the names of the attached schemas, and of those that were created after one was attached. */
+/**
+ * SQL: an array with the names of the attached schemas, and of all schemas that were created after the first schema was
+ * attached.
+ */
 const attachedSchemasSql = `array(with attached as (
     select c.table_schema::name as name, v.oid from pgquorum.collection c
     join pg_class v on v.relnamespace = 'pgquorum'::regnamespace and v.relname = ('version_' || c.name)::name
@@ -50,7 +53,7 @@ const attachedSchemasSql = `array(with attached as (
   select a.name from attached a union select s.nspname from pg_namespace s
   where s.oid > (select min(a.oid) from attached a) and s.nspname !~ '^(pg_|pgquorum(_ddl)?$)')`;
 
-/** SQL: the tables of these schemas that are not collections, as one JSON value. */
+/** SQL: the tables in `attachedSchemasSql` that are not collections, as one JSON value. */
 export const localTablesSql = `(select coalesce(json_agg(json_build_object('table', t."table", 'reason', t.reason)),
   '[]') from (${listedTablesSql(attachedSchemasSql)}) t where not exists (
     select from pgquorum.collection c where c.table_schema = t.schema and c.table_name = t.name))`;

@@ -112,7 +112,10 @@ export interface Creation {
   readonly source: pg.Client;
   /** The tables that are collections, or will be. Their vector indexes are built once the rows are there. */
   readonly replicated: readonly TableName[];
-  /** A joining node finds the vector indexes by itself. An attach stores them for later (indexes/deferred.pg.ts). */
+  /**
+   * True for a joining node, which later reads the vector indexes from a peer. Otherwise their definitions are stored
+   * for a later build (indexes/deferred.pg.ts).
+   */
   readonly isJoining?: boolean;
   readonly signal?: AbortSignal | undefined;
 }
@@ -124,7 +127,7 @@ export async function createMissing(creation: Creation): Promise<void> {
     throw new PgquorumError('attach_refused', `${refusal.reason} (node ${refusal.node}); ${refusal.wayOut}`);
 }
 
-/** Tries `createMissing` and rolls back. Does nothing if that would lock a table that the node has. */
+/** Tries `createMissing` and rolls back. Skips the trial if it would lock an existing table of the node. */
 export async function tryMissing(creation: Creation, source: Database): Promise<Refusal[]> {
   const { missing, script, refusals } = creation.lack;
   const ids = new Set(missing.map(({ id }) => id));
@@ -201,8 +204,8 @@ function vectorIndexes({ lack: { missing }, replicated }: Creation): Map<Missing
 }
 
 /**
- * Returns the statements that copy the rows of a migration tool's history table, unless replication brings them. A tool
- * that found this table empty would run all its migrations again.
+ * Returns the statements that copy the rows of a migration tool's history table, unless that table is replicated. If
+ * the table were empty, the tool would run all its migrations again.
  */
 async function migrationRecords({ lack, source, replicated }: Creation): Promise<OwnedStatement[]> {
   const statements: OwnedStatement[] = [];

@@ -1,6 +1,6 @@
 /**
- * Finds the objects of some schemas that a node lacks, and who can create them. pg_dump has written their statements,
- * and has put them in order. An object that the node has already is never changed. Pure.
+ * Finds the objects of some schemas that a node lacks, and who can create them. The statements for the objects, and
+ * their order, come from pg_dump. An object that the node has already is never changed. Pure.
  */
 import { isSameStatement } from '../../postgres/expressions.ts';
 import type { TocEntry } from '../../postgres/dump-toc.ts';
@@ -12,16 +12,16 @@ export interface Role {
   /** Quoted as pg_dump does it. */
   readonly quoted: string;
   readonly isSuper: boolean;
-  /** Whether it is a superuser, or can become one. */
+  /** Whether the role is a superuser, or can become one. */
   readonly reachesSuper: boolean;
   readonly canLogIn: boolean;
   /** Whether pgquorum's role has the rights of this role. */
   readonly isOurs: boolean;
-  /** Whether it is a member of pgquorum's role, as the administrator of a managed server is. */
+  /** Whether the role is a member of pgquorum's role, as the administrator of a managed server is. */
   readonly isOurMember: boolean;
-  /** Whether it owns something in the schemas, or has a privilege on it. */
+  /** Whether the role owns a relation in the schemas, or has a privilege on one. */
   readonly isUsed: boolean;
-  /** Whether it owns a table of the schemas. */
+  /** Whether the role owns a table of the schemas. */
   readonly ownsTables: boolean;
 }
 
@@ -31,7 +31,10 @@ export interface Database {
   /** The role of pgquorum. */
   readonly role: string;
   readonly roles: readonly Role[];
-  /** `creators` may use the schema and create objects in it. With `mayGrant`, pgquorum can allow that to others. */
+  /**
+   * `creators` may use the schema and create objects in it. With `mayGrant`, pgquorum can grant these privileges to
+   * other roles.
+   */
   readonly schemas: readonly {
     readonly name: string;
     readonly creators: string[];
@@ -54,7 +57,8 @@ export interface Lack {
   /** In an order in which they can be created. */
   readonly missing: readonly Missing[];
   /**
-   * The grants that the owners need to create their objects. A grant that the source lacks too is revoked afterwards.
+   * The grants that the owners need to create their objects. A grant is revoked afterwards, unless the source node has
+   * it too (`stays`).
    */
   readonly grants: readonly { readonly role: string; readonly schema: string; readonly stays: boolean }[];
   /** Statements for a superuser. */
@@ -80,7 +84,8 @@ function chosen({ entries }: Database, schemas: readonly string[]) {
   const ids = new Set<number>();
   for (const { id, kind, schema, tag } of usable)
     if (schemas.includes(kind === 'SCHEMA' ? tag : (schema ?? ''))) ids.add(id);
-  // Take all extensions of these schemas, because Postgres does not record which ones the body of a function uses.
+  // Take all extensions of these schemas, because Postgres does not record which extensions the body of a function
+  // uses.
   const homes = [...schemas, 'public', 'pg_catalog'].flatMap((name) => [name, quoteName(name)]);
   const needed = new Set<number>();
   for (const { id, kind, create } of usable)
@@ -120,8 +125,8 @@ function makerOf(entry: TocEntry, source: Database, target: Database): string | 
   // A cast has no owner. The owner of its function or type creates it.
   const owner = entry.owner || source.entries.find((one) => entry.needs.includes(one.id) && one.owner)?.owner;
   if (!owner || owner === source.role) return target.role;
-  // pgquorum's role stands in for pg_database_owner only as the owner of a schema. A function or a view would run with
-  // the rights of pgquorum.
+  // pgquorum's role stands in for pg_database_owner only as the owner of a schema. If that role owned a function or a
+  // view, the object would then run with the rights of pgquorum.
   if (owner === 'pg_database_owner' && (entry.kind === 'SCHEMA' || isAbout('SCHEMA', entry)))
     return target.role;
   return source.roles.find(({ name }) => name === owner)?.isSuper === true ? null : owner;
@@ -211,7 +216,8 @@ function rolesPart(
   const granting = missing.filter(({ kind }) => ['ACL', 'DEFAULT ACL', 'POLICY'].includes(kind));
   const isNamed = ({ quoted }: Role): boolean =>
     granting.some(({ create }) => new RegExp(`(TO|FROM|,) ${escaped(quoted)}[ ,;]`).test(create!));
-  // The dump lacks the tables that pgquorum may not read yet. Include their roles too, so that one script is enough.
+  // The dump lacks the tables that pgquorum may not read yet. Include the roles that own or use those tables, so that
+  // the superuser has to run only one script.
   const isBlind = source.hidden.some(({ schema }) => schemas.includes(schema));
   const script: string[] = [];
   const refusals: Refusal[] = [];

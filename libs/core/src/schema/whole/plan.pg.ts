@@ -60,7 +60,10 @@ export interface Planned {
 export const sessionsOn = (nodes: readonly NodeAddress[]): Sessions<NodeAddress> =>
   new Sessions(nodes, { application: 'pgquorum attach', pipeline: true });
 
-/** For a dry run. It also tries to create the objects on nodes that have none of the tables. */
+/**
+ * Returns the plan for a dry run. On nodes that have none of the tables, it also creates the objects as a trial, and
+ * rolls back.
+ */
 export async function previewSchemas(options: PlanOptions): Promise<SchemaPlan> {
   await using sessions = sessionsOn(options.nodes);
   const { plan, creations, source } = await planSchemas(await sessions.onAll(needsAll), options);
@@ -289,7 +292,9 @@ function rightsOn(database: Database, at: number, tables: readonly TableWork[], 
   return { script, refusals, asksToSwitch };
 }
 
-/** Compares the tables that have rows on several nodes, unless the caller has said what to do with those. */
+/**
+ * Compares the tables that have rows on several nodes, unless the caller has said what to do with such rows (`merge`).
+ */
 async function rowRefusals(
   tables: readonly TableWork[],
   { request, nodes }: PlanOptions,
@@ -316,5 +321,5 @@ async function rowRefusals(
   return refusals.toSorted((a, b) => (a.reason < b.reason ? -1 : 1));
 }
 
-/** Each table that is worked on takes a connection to each node. */
+/** How many tables are processed at once. Each of them takes one connection to each node. */
 export const tablesAtOnce = 6;

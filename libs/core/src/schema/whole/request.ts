@@ -65,7 +65,7 @@ export interface SchemaPlan {
   readonly tables: readonly PlannedTable[];
   readonly nodes: readonly PlannedNode[];
   readonly refusals: readonly Refusal[];
-  /** What the tables mean for an application that writes on several nodes. */
+  /** Notes for the user, such as how constraints and triggers behave when several nodes take writes. */
   readonly notes: readonly string[];
 }
 
@@ -74,7 +74,10 @@ export const isReady = ({ refusals, nodes }: Pick<SchemaPlan, 'refusals' | 'node
 
 /** The checkpoint of the job. It is first stored when all tables are collections. */
 export interface Copying {
-  /** The collections whose rows must be copied. Each tier begins when the one before it has ended. */
+  /**
+   * The collections whose rows must be copied. They are copied tier by tier, so that referenced tables come before the
+   * tables that refer to them.
+   */
   readonly tiers: readonly (readonly string[])[];
   readonly places: Readonly<Record<string, Progress | 'done'>>;
   readonly result: AttachSchemaJob['result'];

@@ -1,6 +1,6 @@
 /**
- * Gives each node its own numbers of the sequences in attached schemas, by steps or by ranges. The new numbers are
- * above all that were drawn. Can be repeated.
+ * Gives each node its own numbers of the sequences in attached schemas, by steps (tables/sequence-steps.ts) or by
+ * ranges (tables/sequence-ranges.ts). The new numbers are above all that were drawn. Can be repeated.
  */
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { columnsFrom } from '../../postgres/columns.pg.ts';
@@ -16,7 +16,7 @@ export interface SequencesOptions {
   /** The first node has all sequences. */
   readonly places: readonly Place[];
   readonly schemas: readonly string[];
-  /** The sequence of a column counts only if its table is one of these. */
+  /** The replicated tables. A sequence that belongs to a column of any other table is left alone. */
   readonly replicated: readonly TableName[];
   /** Set if the last of `places` is a joining node: how many nodes the cluster has had before it. */
   readonly nodesEver?: number;
@@ -34,7 +34,7 @@ interface Found {
   readonly highest: string;
 }
 
-/** SQL: the sequences of the schemas. `highest` scans a column without an index only if $4 is true. */
+/** SQL: the sequences of the schemas. `highest` reads the maximum of a column that has no index only if $4 is true. */
 const sequencesSql = `select format('%I.%I', n.nspname, c.relname) as name, s.seqincrement::text as increment,
     s.seqstart::text as start, s.seqmin::text as min, s.seqmax::text as max,
     s.seqincrement > 0 and not s.seqcycle as "isUpwards",
@@ -141,7 +141,8 @@ async function highestOf(places: readonly Place[], sequences: readonly Sequence[
 }
 
 /**
- * SQL: locks a sequence by altering it, and restarts it at `first`. That is an expression, which may use `last_value`.
+ * SQL: locks a sequence by altering it, and restarts it at `first`. `first` is an SQL expression, which may use
+ * `last_value`.
  */
 const restartSql = (
   name: string,
@@ -169,7 +170,8 @@ const rangeSql = ({ name, increment }: Sequence, range: Range): string =>
   });
 
 /**
- * Changes the sequences on one node after the other, because the first node may draw any number until it is changed.
+ * Changes the sequences on one node after the other, because the first node may draw any number until its sequence is
+ * changed.
  */
 export async function separateSequences(options: SequencesOptions): Promise<void> {
   const { places, nodesEver } = options;

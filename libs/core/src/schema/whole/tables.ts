@@ -15,7 +15,7 @@ import { localReasonTexts, type ListedTable } from './local-tables.ts';
 import type { CollectionDefaults, PlannedTable, SchemaRequest } from './request.ts';
 
 export interface Surveyed extends ListedTable {
-  /** The node that the others get their objects from comes first. */
+  /** The table on each node. The first node is the source from which the other nodes get their objects. */
   readonly nodes: readonly NodeTable[];
 }
 
@@ -32,7 +32,10 @@ export interface TablesContext {
   readonly replicatesDdl: boolean;
 }
 
-/** The table's own name where that is possible. Otherwise a name that resembles it, with a hash. */
+/**
+ * Returns the collection name for a table: the table's own name if that is valid and free, and otherwise a similar name
+ * with a hash.
+ */
 export function collectionNameOf({ schema, name }: TableName, taken: ReadonlySet<string>): string {
   const plain = schema === 'public' ? name : `${schema}_${name}`;
   if (/^[a-z][a-z0-9_]{0,47}$/.test(plain) && !taken.has(plain)) return plain;
@@ -59,8 +62,8 @@ export function fixed(table: ExistingTable): { statements: string[]; table: Exis
   const columns = table.columns.map((one) => (always.includes(one) ? { ...one, identity: 'd' } : one));
   const after = { ...table, replicaIdentity: 'd', columns };
   if (table.key !== null) return { statements, table: after };
-  // Describe the new key too. Another node may have it already from an interrupted job, and the two tables must then
-  // compare as equal.
+  // Include the new key in the returned table. Another node may have that key already from an interrupted job, and the
+  // two tables must then compare as equal.
   const parts = [addedKey.name, ...table.partitionColumns.flatMap((name) => name ?? [])];
   const key = { name: '', columns: parts, deferrable: false, definition: '' };
   const keyed = columns.map((one) => (parts.includes(one.name) ? { ...one, notNull: true } : one));
@@ -145,7 +148,9 @@ function planTable(
   };
 }
 
-/** No trigger is refused here. If pgquorum may not switch triggers off, the plan asks for that right (plan.pg.ts). */
+/**
+ * Allows all triggers of the table. If pgquorum may not switch triggers off, the plan asks for that right (plan.pg.ts).
+ */
 const harmlessTriggers = ({ nodes }: Surveyed, { allowTriggers = [] }: SchemaRequest): string[] => [
   ...allowTriggers,
   ...nodes.flatMap(({ table }) => table?.triggers ?? []),
@@ -188,7 +193,10 @@ export const isReplicated = ({ action }: TableWork): boolean => action !== 'loca
 export const modelOf = ({ nodes }: Surveyed): ExistingTable =>
   nodes.find(({ table }) => table !== null)!.table!;
 
-/** Puts parents before their children. `circle` has the tables that refer to each other, and their descendants. */
+/**
+ * Sorts the tables by their foreign keys, referenced tables first. `circle` has the tables that refer to each other in
+ * a cycle, and all tables that depend on them.
+ */
 export function inTiers(tables: readonly TableWork[]): { tiers: TableWork[][]; circle: TableWork[] } {
   const tiers: TableWork[][] = [];
   for (let left = [...tables]; ;) {

@@ -1,9 +1,9 @@
 /**
  * Changes one entry of the shard map, by a command that names the epoch on which it is based.
  *
- * A node refuses writes of a newer epoch until it has adopted the entry, and it cannot do that while a transaction
- * holds the shard. So a change is proposed only after the nodes of the shard have shown that no long transaction holds
- * it.
+ * A node refuses writes of a newer epoch until it has adopted the entry, and it cannot adopt the entry while a
+ * transaction holds the shard's lock. So a change is proposed only after the nodes of the shard have shown that no long
+ * transaction holds that lock.
  *
  * First the shard is closed to the transactions of gateways, which does not delay plain writes. If the shard gets other
  * replicas, the change is proposed only after they have applied all such transactions. So the locks and conditions of
@@ -23,14 +23,17 @@ export interface ChangeEntryOptions {
   readonly to: Pick<ShardEntry, 'replicas' | 'next'>;
   /** Names of nodes that must be reachable for this change. */
   readonly needed?: readonly string[];
-  /** A node that has copied the shard under `from`, and was verified. It becomes a replica. */
+  /** The node that becomes a replica. It has copied the shard while the entry was `from`, and its copy was verified. */
   readonly newReplica?: string;
-  /** Who asked for it, for the history. */
+  /** Who asked for the change. Recorded in the history of the cluster's decisions. */
   readonly by?: string | undefined;
   readonly signal?: AbortSignal | undefined;
 }
 
-/** How long the new replicas may take to apply the transactions. `closed` is short, because new transactions wait. */
+/**
+ * How long the new replicas may take to apply the transactions of gateways: first while the shard is still `open` to
+ * such transactions, then while it is `closed`. The second limit is short, because new transactions wait meanwhile.
+ */
 const catchUpMs = { open: 30_000, closed: 3000 };
 const triesMax = 8;
 
@@ -54,7 +57,7 @@ export async function changeEntry<R extends ShardReplica>(
   );
 }
 
-/** Returns null if a writer holds the shard for too long. */
+/** Returns null if a writing transaction holds the shard's lock for too long. */
 async function tryChange<R extends ShardReplica>(
   cluster: ShardCluster<R>,
   options: ChangeEntryOptions,
@@ -76,7 +79,8 @@ async function tryChange<R extends ShardReplica>(
   // Settles transactions in doubt first. An old replica may lack its part of a committed transaction, and the new
   // replicas could then not get that part from its log.
   if (isSwitch) await cluster.settleTransactions(live, collection, signal);
-  // Plain writes go on, and arrive by replication. So the switch waits only for the logs of nodes with transactions.
+  // Plain writes go on, and arrive by replication. So the switch waits only for the change logs of those replicas that
+  // have lately run transactions of gateways.
   const origins = async (): Promise<R[]> => {
     const found = isSwitch ? await awaitAll(before.map((one) => one.hasTransactions())) : [];
     return before.filter((_, at) => found[at] === true);
@@ -121,9 +125,9 @@ async function isFree(
 }
 
 /**
- * Makes sure that the future replicas and at least half of the present ones have adopted the entry. The decision alone
- * is not enough: until these nodes have the entry, a write may reach a majority of the old replicas and none of the new
- * ones.
+ * Makes sure that the future replicas and at least half of the present replicas have adopted the entry. The decision
+ * alone is not enough: until these nodes have the entry, a write may reach a majority of the old replicas and none of
+ * the new ones.
  */
 export async function requireAdopted(cluster: ShardCluster, entry: ShardEntry): Promise<void> {
   const holders = cluster.nodes.filter(({ name }) => holdersOf(entry).includes(name));

@@ -2,16 +2,16 @@
  * Copies a shard to a node whose role for the shard is `joining`. The copy brings the changes that the node has skipped
  * before it had that role. Then the copy is verified against the replicas of the shard.
  *
- * The rule: the role of the node was committed before this begins, so replication applies all later changes to the
+ * The rule: the role `joining` is committed before the copy begins, so replication applies all later changes to the
  * node. The changes that it skipped were read from their origins before that commit. So they lie before a barrier (an
  * LSN) that is taken on each origin now. A source may be used only when it has applied everything up to the barriers of
  * all origins, and has no parked changes of the collection.
  *
- * The origins are the holders of the shard, also the former ones. If one cannot be reached, the copy waits until the
- * leader has declared it down. Then the target records that it has missed changes of that origin, and copies them when
- * the origin is back (docs/internals/decisions.md, "Shards"). A node that is lost forever is retired, and then it does
- * not count. A source may lack changes that became dead letters, or that were lost because its triggers did not run.
- * The verification finds these, because it merges what any replica has.
+ * The origins are the holders of the shard, also the former ones. If an origin cannot be reached, the copy waits until
+ * the leader has declared it down. Then the target records that it has missed changes of that origin, and copies them
+ * when the origin is back (docs/internals/decisions.md, "Shards"). A node that is lost forever is retired, and then it
+ * does not count. A source may lack changes that became dead letters, or that were lost because its triggers did not
+ * run. The verification finds such changes, because it merges what any replica has.
  */
 import type { KeyTexts } from '../../model/changes/change.ts';
 import { everyHolder, type ShardEntry } from '../../model/shards/entry.ts';
@@ -24,7 +24,7 @@ import type { ShardCluster, ShardCopier, ShardReplica } from './port.ts';
 export interface ShardCopyOptions {
   readonly shards: ShardCluster;
   readonly copier: ShardCopier;
-  /** The entry under which the shard is copied. */
+  /** The entry of the shard map that is in force during the copy. */
   readonly entry: ShardEntry;
   readonly target: string;
   readonly signal: AbortSignal;
@@ -33,8 +33,8 @@ export interface ShardCopyOptions {
 export interface CopyPlace {
   readonly source: string;
   /**
-   * The epoch of the entry under which the shard was copied. Under another epoch, the data on the target may have been
-   * deleted in the meantime.
+   * The epoch of the shard's entry during the copy. If the epoch has changed since, the copy starts again, because the
+   * target may have deleted the copied rows.
    */
   readonly epoch: number;
   /** Continue after this key. Null: from the beginning. */
@@ -52,8 +52,8 @@ export const sourcesOf = ({ shards, entry }: Pick<ShardCopyOptions, 'shards' | '
   entry.replicas.filter((name) => shards.nodes.some((node) => node.name === name));
 
 /**
- * Copies from the first source that is usable. `begun` is the position of an earlier run. `onStep` gets each position
- * when everything before it is durable on the target.
+ * Copies from the first source that is usable. `begun` is the position of an earlier run. `onStep` is called with each
+ * new position, once all keys before that position are durable on the target.
  */
 export async function copyShard(
   options: ShardCopyOptions,
@@ -63,8 +63,8 @@ export async function copyShard(
   const { epoch } = options.entry;
   if (begun?.complete === true && begun.epoch === epoch) return begun;
   const source = await usableSource(options, begun);
-  // The position of one source is not valid for another one, because other changes may have arrived there. So start
-  // from the beginning.
+  // Start from the beginning if the source or the epoch has changed. A position is valid only for its own source,
+  // because another source may have received other changes.
   const from =
     begun?.source === source && begun.epoch === epoch ? begun : { source, epoch, after: null, keys: 0 };
   return { source, epoch, after: null, keys: await copyFrom(options, from, onStep), complete: true };

@@ -1,6 +1,6 @@
 /**
  * Empties a node before it leaves the cluster. Deletes its remaining rows of shards that other nodes hold. A row stays
- * only if a replica has not received it yet, or if a foreign key of a user keeps it.
+ * only if a replica has not received it yet, or if a user's foreign key prevents the delete.
  */
 import type pg from 'pg';
 import { listCollections } from '../../collections/catalog.pg.ts';
@@ -15,7 +15,7 @@ import { newestMaps } from './shards.pg.ts';
 const withinMs = 30_000;
 const everyMs = 200;
 
-/** The node must already be closed to writes. Throws `not_ready` if something is left. */
+/** The node must already be closed to writes. Throws `not_ready` if rows are left. */
 export async function emptyNode(
   node: ClusterNode,
   others: readonly ClusterNode[],
@@ -38,7 +38,7 @@ export async function emptyNode(
     );
 }
 
-/** Returns the names of collections of which something is left. */
+/** Returns the names of collections of which the node still has data. */
 async function cleanOnce(client: pg.Client, sessions: Sessions<ClusterNode>): Promise<string[]> {
   const left: string[] = [];
   for (const { name, table, map } of await listCollections(client)) {

@@ -14,7 +14,8 @@ const heldStatement = statement(
 );
 
 /**
- * Throws `stale_shard_map` if the node no longer holds all of the shards. Does nothing for a collection without a map.
+ * Throws `stale_shard_map` if the node no longer holds all of the shards. Does nothing for a collection without a shard
+ * map.
  */
 export async function checkStillHeld(
   client: Querying,

@@ -3,9 +3,10 @@
  * releases the node. During that time it replicates to the current replicas. So writes that it has accepted while it
  * was cut off still reach them.
  *
- * Invariant: a node is released only if it refuses writes to the shard, has deleted its rows, and its log is applied.
- * It deletes a row only when all replicas have it (replication/purging/cleaner.pg.ts). A node that has rows again,
- * because it was restored from a backup, becomes a holder again.
+ * Invariant: a node is released only if it refuses writes to the shard, has deleted its rows, and the current replicas
+ * have applied its change log. The node deletes a row only when all replicas have that row
+ * (replication/purging/cleaner.pg.ts). A node that has rows again, because it was restored from a backup, becomes a
+ * holder again.
  */
 import { collectionNamed, shardMaps, type Topology } from '../../cluster/topology/door.ts';
 import { everyHolder, holdersOf, shardText, type ShardEntry } from '../../model/shards/entry.ts';
@@ -19,8 +20,8 @@ export const isFormerHolder = (topology: Topology, name: string): boolean =>
   [...shardMaps(topology).values()].some((map) => map.some(({ former }) => former?.includes(name)));
 
 /**
- * `topology` must be the one that the node is reconciled with. Then the node already has its roles in that topology,
- * and the triggers that refuse writes.
+ * Releases the node `own` from shards that it has cleaned, and makes it a holder again of shards of which it has rows.
+ * The node must be reconciled with `topology`, so that it has its shard roles and the triggers that refuse writes.
  */
 export async function reconcileHolder(
   cluster: ShardCluster,

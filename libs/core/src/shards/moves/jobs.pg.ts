@@ -25,7 +25,10 @@ import { shardsOn } from './shards.pg.ts';
 
 export type ShardJobSettings = MoverSettings & RebalanceSettings;
 
-/** Makes a job wait for as long as a node is down, instead of failing. No other job would finish its started moves. */
+/**
+ * Makes a job wait for as long as a node is down, instead of failing. If the job failed, no other job would finish the
+ * moves that it has begun.
+ */
 function waitIfNodeDown(cause: unknown): never {
   if (!isUnreachable(cause) && !hasCode(cause, 'replicas_unavailable')) throw cause;
   throw jobWaits('a node is away: the job continues when that node is back', cause);
@@ -49,7 +52,8 @@ export const moveWork =
       return job.report({ done: keys, unit: 'keys' }, { copies, keys });
     };
     await mover.run(goal, { copies, onCopied: report });
-    // Releases the lease before the cleaning, which waits for every replica. Other shards may move in the meantime.
+    // Release the mover's lease before the old replica deletes its rows, because that step waits for every replica.
+    // Other shards may move in the meantime.
     await mover.release();
     await awaitCleaning({ shards: shardsOn(nodes), move, signal, onPhase: report });
     return move;
@@ -79,8 +83,8 @@ export const takeShardsWork =
     if (job.isRollback) await mover.rollBack(goal);
     // A job that has begun finishes, even if the rebalance mode is no longer `on`.
     else if (job.checkpoint !== null || modeOf(await newestTopology(nodes), settings) === 'on') {
-      // Counts from the map, because it also shows switches that were decided after an earlier run had failed or
-      // stopped.
+      // Count the taken shards in the shard map. Unlike the checkpoint, the map also shows moves that were completed
+      // after an earlier run had failed or stopped.
       const onRound = (topology: Topology): Promise<void> => {
         const held = [...shardMaps(topology).values()]
           .flat()
@@ -103,8 +107,8 @@ export const takeShardsWork =
 // -----------------------------------------------------------------------------
 
 /**
- * The job waits this long before it moves shards. For a second, gateways may still use the former definition, and read
- * from any node (data/collections/directory.pg.ts).
+ * The job waits this long before it moves shards. For a second after the replication factor has changed, gateways may
+ * still use the former definition, and read from any node (data/collections/directory.pg.ts).
  */
 const formerDefinitionMs = 3000;
 
@@ -175,7 +179,10 @@ export const rebalanceWork =
     };
   };
 
-/** Takes the lease, and makes the topology name this job. Throws `rebalance_running` if another job was first. */
+/**
+ * Takes the mover's lease, and records in the topology that this job is the current rebalance. Throws
+ * `rebalance_running` if another job was first.
+ */
 async function beginRebalance(
   job: JobHandle<RebalanceJob>,
   mover: Mover,
@@ -203,7 +210,10 @@ async function beginRebalance(
   );
 }
 
-/** Reports the progress in keys. The last key of a step counts only when the shard is switched. */
+/**
+ * Reports the progress in keys. A step stays one key short of its total until its shard has switched to the new
+ * replica.
+ */
 function trackSteps(job: JobHandle<RebalanceJob>) {
   const { steps } = job.arguments;
   const copies = job.checkpoint?.copies ?? {};

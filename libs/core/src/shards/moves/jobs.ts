@@ -10,7 +10,7 @@ export type CopyPlaces = Record<string, CopyPlace>;
 export interface MoveArguments extends ShardChange {
   readonly from: string;
   readonly to: string;
-  /** Who asked for it, for the history. */
+  /** Who asked for the move. Recorded in the history of the cluster's decisions. */
   readonly by?: string | undefined;
 }
 
@@ -25,7 +25,7 @@ export const moveJob = defineJob<MoveJob>({ kind: 'move-shard', unit: 'keys', ro
 export interface TakeShardsJob {
   readonly arguments: { readonly nodes: readonly string[] };
   readonly unit: 'shards';
-  /** The nodes had `heldBefore` replicas when the job began. */
+  /** `heldBefore`: how many replicas the new nodes had when the job began. */
   readonly checkpoint: { readonly copies: CopyPlaces; readonly taken: number; readonly heldBefore: number };
   readonly result: { readonly nodes: readonly string[]; readonly shards: number };
 }
@@ -43,7 +43,10 @@ export interface ChangeFactorJob {
   readonly result: { readonly collection: string; readonly moves: number };
 }
 
-/** Gives the shards of a collection the replicas of its new factor. If it is cancelled, the request can be repeated. */
+/**
+ * Gives the shards of a collection the replicas that its new replication factor asks for. If the job is cancelled, the
+ * request can be repeated.
+ */
 export const changeFactorJob = defineJob<ChangeFactorJob>({
   kind: 'change-factor',
   unit: 'moves',
@@ -60,13 +63,14 @@ export interface RebalanceJob {
     readonly revision: number;
   };
   readonly unit: 'keys';
-  /** `finished` only shows that the job makes progress. */
+  /** `finished` counts the finished steps. It only shows progress, and is not used to resume the job. */
   readonly checkpoint: { readonly copies: CopyPlaces; readonly finished: number };
   readonly result:
     ({ readonly by: Measure } & Record<'moved' | 'bytes' | 'preferred' | 'skipped', number>) | null;
 }
 /**
- * Executes the steps of a plan. The topology names the last rebalance that has begun, and a plan that is older than
- * that is refused. A job that is stored on a node that is down cannot be queried, so a later job may take its place.
+ * Executes the steps of a plan. The topology records the last rebalance job that has begun, and a plan that was made
+ * before that job began is refused. If the node that stores that job is down, the job's state cannot be read, so a
+ * later job may replace it.
  */
 export const rebalanceJob = defineJob<RebalanceJob>({ kind: 'rebalance', unit: 'keys', rollsBack: true });

@@ -3,11 +3,11 @@
  * continue during the whole move. The mover (mover.pg.ts) decides when a move runs.
  *
  * The state of a move is read from the shard map itself. So any process can continue after a kill at any step, and two
- * processes that do the same do no harm:
+ * processes that run the same step do no harm:
  * - planned: the entry names the old replicas, and the new ones in `next`. Replication to the target starts first. The
  *   target gets the role `joining` before anything is copied (copy-shard.ts explains the rule).
  * - switching: the target becomes a replica, and the old replica becomes `leaving`. From then on, the old replica
- *   refuses gateways because of the epoch, and they go to the new one.
+ *   refuses requests of gateways that have the old epoch, and the gateways turn to the new replica.
  * - cleaning: the replicator of the old replica deletes the rows that all replicas have
  *   (replication/purging/cleaner.pg.ts). The old replica goes on replicating until it is released (holders.ts).
  *
@@ -120,7 +120,7 @@ async function plan(options: MoveOptions, topology: Topology, entry: ShardEntry)
 async function copyTo(copying: MoveOptions & ShardCopyOptions): Promise<void> {
   const { onPhase, copied } = copying;
   await onPhase('copying', copied);
-  // All replicas are lost forever. What other nodes still have of the shard is all that is left.
+  // If all replicas are lost forever, copy whatever the other nodes still have of the shard.
   if (sourcesOf(copying).length === 0) return copyLeftovers(copying);
   const all = await copyShard(copying, copied, (at) => onPhase('copying', at));
   await onPhase('verifying', all);
@@ -128,8 +128,8 @@ async function copyTo(copying: MoveOptions & ShardCopyOptions): Promise<void> {
 }
 
 /**
- * Call it after the switch. Resolves when the old replica has nothing of the shard any more. A node that is not a
- * member any more has nothing to delete.
+ * Call this after `switchShard`. Resolves when the old replica has nothing of the shard any more. A node that has left
+ * the cluster has nothing to delete.
  */
 export async function awaitCleaning(
   options: Pick<MoveOptions, 'shards' | 'move' | 'signal' | 'onPhase'>,

@@ -1,9 +1,9 @@
 /**
  * The mover brings the shard map to a goal. In each round it asks the planner (plan/planner.ts), and executes the
- * answer. Jobs use it, and so does the leader for shards with too few replicas.
+ * planned steps. Jobs use it, and so does the leader for shards with too few replicas.
  *
  * Invariant: only the holder of the lease `pgquorum:shard-mover` begins moves. A more urgent task takes the lease away.
- * The moves of the former holder then stay in the map, and it continues them when it has the lease again.
+ * The moves of the former holder then stay in the map, and that holder continues them when it has the lease again.
  *
  * The lease keeps tasks from working against each other. The safety of the data does not depend on it: each change of
  * the map names the epoch on which it is based (change.ts). So a rollback needs no lease.
@@ -65,14 +65,14 @@ export interface MoverOptions extends MoverSettings {
   /** All nodes that are not lost. */
   readonly nodes: readonly ClusterNode[];
   readonly signal: AbortSignal;
-  /** Who asked for it, for the history. */
+  /** Who asked for the moves. Recorded in the history of the cluster's decisions. */
   readonly by?: string | undefined;
 }
 
 export const copyKey = ({ collection, shard, to }: ShardChange): string => `${collection} ${shard} ${to}`;
 
 export interface MoveTracker {
-  /** The mover continues the copies from these positions, and keeps them up to date. */
+  /** The positions of the shard copies that have begun. The mover resumes from these positions, and updates them. */
   readonly copies?: CopyPlaces;
   readonly onRound?: (topology: Topology) => Promise<void>;
   readonly onCopied?: () => Promise<void>;
@@ -80,7 +80,7 @@ export interface MoveTracker {
   readonly onSwitched?: (move: ShardChange, left: number) => Promise<void>;
 }
 
-/** Several moves run at once, because a move spends most of its time waiting for logs. */
+/** Several moves run at once, because a move spends most of its time waiting for replication to catch up. */
 const atOnceMax = 4;
 const failuresMax = 20;
 const ttlMs = 15_000;
@@ -120,7 +120,7 @@ export class Mover implements AsyncDisposable {
     }
   }
 
-  /** Returns a signal that also aborts when the lease is lost. */
+  /** Takes the mover's lease. Returns a signal that aborts with the caller's signal, or when the lease is lost. */
   async acquire(): Promise<AbortSignal> {
     while (this.#held === null) {
       const outcome = await this.#leases
@@ -170,13 +170,17 @@ export class Mover implements AsyncDisposable {
   async #readFacts(kept: KeptConnections): Promise<ClusterFacts> {
     const { nodes, placement } = this.#options;
     await using store = new TopologyStore(nodes, kept);
-    // Reconciles the nodes first: a new replica must know of its switch before its shard changes again (`roleAfter`).
+    // Reconciles the nodes first: a node must know that it has become a replica before the shard's entry changes again
+    // (`roleAfter`).
     if (this.#held !== null) await store.reconcileNodes();
     const reachable = (await store.members()).map(({ name }) => name);
     return { topology: await store.read(), reachable, placement, nowMs: wallClockMs() };
   }
 
-  /** Asks the nodes, because the signal of the lease aborts only some seconds after it was taken away. */
+  /**
+   * Throws if the lease is lost. This asks the nodes, because the signal of the lease aborts only some seconds after
+   * the lease was taken away.
+   */
   async #checkLease(): Promise<void> {
     const { lease, lost, signal } = this.#held!;
     if (!signal.aborted && (await lease.check()).kind === 'fenced') lost.abort(leaseLost());
@@ -238,15 +242,16 @@ export class Mover implements AsyncDisposable {
   }
 
   /**
-   * Returns null if the collection was dropped. If the error will not go away, this rolls the move back, because writes
-   * to a moving shard also go to its new replicas.
+   * Returns the error to report for a failed move, or null if the collection was dropped. If the error will not go
+   * away, this rolls the move back, because writes to a moving shard also go to its new replicas.
    */
   async #failureOf(goal: Goal, move: ShardChange, cause: unknown): Promise<unknown> {
     const { nodes } = this.#options;
     if (!isPgquorumError(cause) || cause.entry.retry) return cause;
     if (cause.code === 'membership_busy' && goal.kind !== 'move')
       return new PgquorumError('not_ready', `${cause.message}: another node will be chosen`, { cause });
-    // Slots become free in a moment, when the edges of earlier moves close. If not, an operator must allow more slots.
+    // Replication slots become free in a moment, when the edges of earlier moves close. If they do not, an operator
+    // must allow more slots.
     if (cause.code === 'too_few_slots' && goal.kind !== 'move') return jobWaits(cause.detail, cause);
     if (cause.code === 'collection_not_found')
       return shardMaps(await newestTopology(nodes)).has(move.collection)

@@ -1,6 +1,6 @@
 /**
  * What a move asks of the cluster, beyond cluster/edges/port.ts. shards.pg.ts implements it with Postgres, and the
- * simulation in memory.
+ * simulation implements it in memory.
  */
 import type { ClusterPort, EdgeReplica } from '../../cluster/edges/door.ts';
 import type { KeyTexts } from '../../model/changes/change.ts';
@@ -23,9 +23,9 @@ export interface ShardReplica extends EdgeReplica {
   stateOf(place: ShardPlace): Promise<ShardState | null>;
   /** Like `stateOf`, at a moment when no transaction writes to the shard. Returns `busy` if a writer takes too long. */
   stateUnlocked(place: ShardPlace): Promise<ShardState | null | 'busy'>;
-  /** The shards that the node does not hold, but has not finished cleaning. */
+  /** The shards that the node does not hold, but whose data it has not yet deleted completely. */
   leftovers(): Promise<readonly (ShardPlace & { readonly epoch: number })[]>;
-  /** Records that the node has missed changes of an origin. It copies the collection from that origin when it can. */
+  /** Records that the node has missed changes of an origin. The node resyncs the collection from that origin later. */
   recordMissed(missed: {
     readonly collection: string;
     readonly origin: number;
@@ -42,7 +42,7 @@ export interface ShardCluster<R extends ShardReplica = ShardReplica> extends Clu
   reconcile(): Promise<void>;
   /** Adds the round trips between these nodes to a time limit. */
   withTravel(nodes: readonly R[], ms: number): number;
-  /** Ends the transactions of the collection that are in doubt. */
+  /** Settles the transactions of the collection that are in doubt. */
   settleTransactions(nodes: readonly R[], collection: string, signal?: AbortSignal): Promise<void>;
   /** Runs `work` while the shard is closed to the transactions of gateways (cluster/transactions/gate.pg.ts). */
   withoutTransactions<T>(
@@ -57,15 +57,16 @@ export interface ShardCluster<R extends ShardReplica = ShardReplica> extends Clu
 
 export interface ShardCopier {
   /**
-   * Merges the states of a shard into the target. Each step is durable there, and a later call can resume with `after`.
+   * Merges the states of a shard into the target. Each step is durable on the target, and a later call can resume with
+   * `after`.
    */
   copy(
     place: ShardPlace,
     way: { readonly source: string; readonly target: string; readonly after: KeyTexts | null },
   ): AsyncIterable<{ readonly keys: number; readonly after: KeyTexts | null | 'end' }>;
   /**
-   * Compares the target with those sources that answer, and merges what differs. `compared` is their number, and 0 if
-   * the target does not answer.
+   * Compares the target with those sources that answer, and merges what differs. `compared` is the number of these
+   * sources, or 0 if the target does not answer.
    */
   compare(
     place: ShardPlace,

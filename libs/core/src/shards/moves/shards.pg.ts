@@ -1,4 +1,4 @@
-/** The ports of port.ts with Postgres. */
+/** Implements the interfaces of port.ts for Postgres. */
 import { newestTopology, TopologyStore } from '../../cluster/control/door.pg.ts';
 import { PostgresCluster, PostgresEdges } from '../../cluster/edges/cluster.pg.ts';
 import { entryOf, shardMaps } from '../../cluster/topology/door.ts';
@@ -21,7 +21,8 @@ import type { Logger } from 'pino';
 import type { KeptConnections } from '../../postgres/kept-connections.pg.ts';
 
 /**
- * How long to wait for the writers of a shard. The time is short, because new writers queue behind our lock request.
+ * How long to wait for the transactions that write to a shard. The time is short, because new writes queue behind our
+ * lock request.
  */
 const briefWait = { settings: { lock_timeout: 2000, statement_timeout: 2000 } };
 
@@ -63,7 +64,10 @@ export class PostgresShardReplica extends PostgresEdges implements ShardReplica 
     await recordMissed(this.client, missed);
   }
 
-  /** Whether the node has had transactions recently. Their markers stay in the table for many minutes. */
+  /**
+   * Whether the node has had transactions recently. The marker of a transaction stays in pgquorum.transaction_marker
+   * for many minutes.
+   */
   async hasTransactions(): Promise<boolean> {
     return (await this.client.query('select from pgquorum.transaction_marker limit 1')).rows.length > 0;
   }
@@ -124,7 +128,7 @@ export interface CopierSettings {
   readonly limiters?: Limiters | undefined;
 }
 
-/** After this time, keys that still change are merged in their current state. */
+/** How long a comparison waits for changes in flight. Keys that still change then are merged in their current state. */
 const inFlightMs = 5000;
 
 export function shardCopier(settings: CopierSettings): ShardCopier {
@@ -171,13 +175,14 @@ export function shardCopier(settings: CopierSettings): ShardCopier {
         ? pass.nodes.filter((node) => node.name !== target && node.holds(shard)).length
         : 0;
       if (compared * 2 >= sources.length) await pass.compare([shard]);
-      // Keys that are written all the time were merged in their current state. Their later changes arrive by the logs.
+      // Keys that are written all the time were merged in their current state. Their later changes arrive through the
+      // change logs.
       return { compared, isEqual: report.differences === report.byOutcome.repaired };
     },
   };
 }
 
-/** Returns the maps by collection. */
+/** Returns the shard maps of the newest topology, by collection name. */
 export const newestMaps = async (nodes: readonly ClusterNode[]): Promise<Map<string, ShardMap>> =>
   shardMaps(await newestTopology(nodes));
 

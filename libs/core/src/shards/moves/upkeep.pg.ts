@@ -1,13 +1,14 @@
 /**
  * The loop `shards` of a replicator makes one node agree with the shard map. Only one process runs it for a node.
- * - It deletes the data of shards that the node does not hold, and then proposes that the node is no longer their
- *   holder (holders.ts).
+ * - It deletes the data of shards that the node does not hold, and then proposes to release the node from these shards,
+ *   so that it stops replicating them (holders.ts).
  * - The map may name the node as a replica of a shard that it has never copied, because a change of the map was
- *   interrupted, or because the node was restored to an earlier state. The node then gives up its place at once.
- *   Otherwise others would ask it for data that it does not have. The other replicas serve the shard, until the leader
- *   has added another one (rebalance/automatic.pg.ts).
- * - A mover may have died after it has closed a shard to transactions for a switch of replicas. That switch could still
- *   be decided. So the loop gives the entry a new epoch, which rules out the switch and opens the shard again.
+ *   interrupted, or because the node was restored to an earlier state. The node then removes itself from the shard's
+ *   replicas at once. Otherwise it would be asked for data that it does not have. The other replicas serve the shard,
+ *   until the leader has added a new replica (rebalance/automatic.pg.ts).
+ * - A process that moves a shard may have died after it has closed the shard to transactions, in order to switch its
+ *   replicas. Raft could still decide that switch. So the loop gives the shard's map entry a new epoch, which rules out
+ *   the switch and opens the shard again.
  */
 import type pg from 'pg';
 import { readTopology } from '../../cluster/control/door.pg.ts';
@@ -34,20 +35,26 @@ import { PostgresShardReplica, shardCopier, shardsOn } from './shards.pg.ts';
 
 export interface ShardUpkeepOptions extends MoverSettings {
   readonly node: ClusterNode;
-  /** All members. */
+  /** All nodes of the cluster. */
   readonly nodes: readonly ClusterNode[];
 }
 
 /** The pause while there is nothing to do. */
 const idleMs = 2000;
-/** How often to search for rows of shards for which the node has no role. A cancelled copy may have left them. */
+/**
+ * How often to search for rows of shards that have no entry in pgquorum.shard_role. A cancelled copy may have left such
+ * rows.
+ */
 const strayEveryMs = 60_000;
 /**
  * Releasing this node from a shard needs a Raft decision. So all shards cleaned within this time share one decision.
  */
 const releaseEveryMs = 2000;
 
-/** SQL: the index of the topology, or -1 if the node has something to do anyway, or null if no collection has a map. */
+/**
+ * SQL for the log index of the topology that the node has reconciled. It gives -1 if the node has work to do whatever
+ * that index is, and null if no collection has a shard map.
+ */
 const dueSql = `(select case when exists (select from pgquorum.shard_role r where r.role in ('joining', 'leaving'))
     or exists (select from pgquorum.collection c where c.definition ? 'nonHostWrites')
     or exists (select from pgquorum.transaction_gate g where g.sealed_epoch is not null) then -1
@@ -88,7 +95,7 @@ async function keepUp(
     signal,
     trouble: 'could not have this node released from its shards',
   });
-  /** Nothing was left to do at this index of the topology. */
+  /** The log index of the topology at which nothing was left to do. The loop idles until it changes, or `untilMs`. */
   let done = { index: NaN, untilMs: 0 };
   let releaseAtMs = 0;
   try {
@@ -124,7 +131,10 @@ async function keepUp(
   }
 }
 
-/** Returns the node's topology with only the collections that are reconciled with it. Null if there are none. */
+/**
+ * Returns the node's topology, with only the collections whose current revision the node has reconciled. Null if there
+ * is no such collection.
+ */
 async function reconciledTopology(client: pg.Client): Promise<Topology | null> {
   const topology = await readTopology(client);
   const { rows } = await client.query<{ collection: string; revision: number }>(
@@ -159,7 +169,8 @@ async function renew({ nodes }: ShardUpkeepOptions, entry: ShardEntry, signal: A
 // -----------------------------------------------------------------------------
 
 /**
- * Returns the shards that list this node as a replica, but are not copied to it. `shared` ones have another replica.
+ * Returns the shards that list this node as a replica, but were not copied to it. The shards in `shared` also have a
+ * replica on another node, and those in `sole` do not.
  */
 async function uncopiedShards(
   client: pg.Client,
@@ -208,14 +219,14 @@ async function recover(options: ShardUpkeepOptions, entry: ShardEntry, signal: A
 // Shards that the node does not hold
 // -----------------------------------------------------------------------------
 
-/** How often to try again to delete rows that a foreign key of a user keeps. */
+/** How often to try again to delete rows whose deletion a user's foreign key or trigger has prevented. */
 const keptAgainMs = 60_000;
 
 class Cleaning {
   readonly #options: ShardUpkeepOptions;
   readonly #peers: Sessions<ClusterNode>;
   readonly #work: Background;
-  /** Shards with rows that triggers or foreign keys of users keep here, and when that was found. */
+  /** Shard -> when a user's trigger or foreign key last prevented the deletion of its rows. */
   readonly #keeping = new Map<string, number>();
 
   constructor(options: ShardUpkeepOptions, signal: AbortSignal) {
@@ -302,7 +313,10 @@ interface Task {
 /** The pause after a failure. */
 const againMs = 5000;
 
-/** Runs tasks one after the other beside the loop, because a large shard takes long. They end with the loop. */
+/**
+ * Runs tasks one after the other in the background, so that a large shard does not block the loop. The tasks are
+ * aborted when the loop ends.
+ */
 class Background {
   readonly #logger: Logger;
   /** The text for the log when a task fails. */

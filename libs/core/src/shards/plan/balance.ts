@@ -1,7 +1,7 @@
 /**
  * Computes the steps of a rebalance, which the planner (planner.ts) then follows. It first replaces the replicas of
- * failed nodes, and spreads replicas that share a zone without need. Then it takes from nodes that have more than their
- * share, and gives to nodes that have less. A shard stays within its replica set, or moves to another set as a whole.
+ * failed nodes, and spreads replicas that share a zone without need. Then it moves shards from nodes that have more
+ * than their share to nodes that have less. A shard stays within its replica set, or moves to another set as a whole.
  * The sets are balanced in the same way as nodes are. Pure.
  *
  * Invariants: no step spreads a shard over fewer zones, unless it replaces a failed node. No replica moves twice. The
@@ -29,7 +29,9 @@ export interface PlanShard {
   readonly bytes: number;
   readonly writesPerSecond: number;
   readonly readsPerSecond: number;
-  /** Another job moves this shard. It counts for the load of its nodes, but the plan has no step for it. */
+  /**
+   * True if another job moves this shard. The shard counts for the load of its nodes, but the plan has no step for it.
+   */
   readonly isMoving?: boolean;
   /** The replica sets of its collection. Default: all nodes are one set. */
   readonly sets?: readonly ReplicaSet[];
@@ -45,11 +47,11 @@ export interface PlanInput {
 
 interface Placed extends PlanShard {
   replicas: readonly string[];
-  /** The nodes that a step for this shard has named. They take part in no further step for it. */
+  /** The `from` and `to` nodes of the steps planned for this shard. No further step for the shard uses these nodes. */
   readonly used: Set<string>;
   /**
-   * The nodes that may hold the shard, in three lists by preference: its own replica set, the set that fills the vacant
-   * places of its own, and all sets.
+   * The nodes that may hold the shard, in three lists by preference: its own replica set, the set that lends nodes if
+   * its own set has too few, and all sets.
    */
   readonly circles: Circles;
 }
@@ -68,7 +70,10 @@ const tolerance: Readonly<Record<Measure, number>> = { count: 0, bytes: 0.05, lo
 /** Differences below this come from rounding. */
 const tiny = 1e-6;
 
-/** Every replica applies the writes. The primary also coordinates them, and answers the reads. */
+/**
+ * What a shard costs each replica, in the measure `by`. Every replica applies the writes. The primary also coordinates
+ * the writes and answers the reads, which `ofPrimary` adds.
+ */
 const ofReplica = (shard: PlanShard, by: Measure): number =>
   by === 'count' ? 1 : by === 'bytes' ? shard.bytes : shard.writesPerSecond;
 const ofPrimary = (shard: PlanShard, by: Measure): number =>
@@ -135,7 +140,8 @@ class Balancer {
 
   #replaceFailed(shard: Placed): void {
     for (const from of shard.replicas.filter((name) => this.#nodes.get(name)!.state === 'failed')) {
-      // If fewer than half of the replicas are up, all of these may lack a write that was acknowledged at QUORUM.
+      // Replaces nothing if fewer than half of the replicas are up: all live replicas may then lack a write that was
+      // acknowledged at QUORUM.
       if (shard.replicas.filter((name) => this.#up.includes(name)).length * 2 < shard.replicas.length) return;
       const others = shard.replicas.filter((name) => name !== from);
       const to = this.#bestTaker(shard, others);
@@ -162,7 +168,7 @@ class Balancer {
     }
   }
 
-  /** Brings the replicas of a shard into its set, as far as the zones allow. */
+  /** Moves the replicas of a shard into its replica set, unless that would spread them less evenly over the zones. */
   #gather(shard: Placed): void {
     for (const from of shard.replicas.toReversed()) {
       if (shard.used.has(from)) continue;
@@ -178,8 +184,8 @@ class Balancer {
   }
 
   /**
-   * Chooses a node in a zone with the fewest of these replicas, as near to the shard's set as possible, and furthest
-   * below its share.
+   * Chooses the node for a new replica. The criteria, in order: its zone has the fewest of `replicas`, it has the
+   * lowest `distance` from the shard's replica set, and it is furthest below its share.
    */
   #bestTaker(shard: Placed, replicas: readonly string[]): string | undefined {
     return this.#up
@@ -338,14 +344,20 @@ class Balancer {
 export const replicasAfter = (replicas: readonly string[], { kind, from, to }: Pair): string[] =>
   kind === 'move' ? replaced(replicas, from, to) : [to, ...replicas.filter((name) => name !== to)];
 
-/** Moves between two sets need edges between all their nodes. So only one pair of sets is handled at a time. */
+/**
+ * Sorts shards by their target set and their present replicas, so that one pair of replica sets is handled at a time.
+ * Moves between two sets need edges between all their nodes.
+ */
 function byRoute(a: Placed, b: Placed): number {
   const routeOf = ({ circles, replicas }: Placed): string =>
     `${circles[0].join()} ${replicas.toSorted().join()}`;
   return routeOf(a).localeCompare(routeOf(b), 'en');
 }
 
-/** Chooses the replica set of each shard: the set that has most of its replicas, unless the sets must be balanced. */
+/**
+ * Chooses the replica set of each shard: the set that has most of its replicas, unless the shard must move to balance
+ * the sets.
+ */
 function circlesOf({ nodes, shards, by, repairsOnly = false }: PlanInput): Map<PlanShard, Circles> {
   const names = nodes.map(({ name }) => name);
   const whole = [{ name: '', nodes: names, weight: 1 }];

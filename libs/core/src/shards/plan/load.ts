@@ -15,7 +15,7 @@ interface Counter {
 export class ReadRates {
   readonly #counters = new Map<string, Counter>();
 
-  /** `shard` is null for reads of all shards of the collection. They are counted only once, for the collection. */
+  /** Counts a read. `shard` is null for a read of all shards. Such a read is stored once, for the whole collection. */
   note(collection: string, shard: number | null, nowMs: number): void {
     const key = keyOf(collection, shard);
     const weight = this.#weight(key, nowMs) + 1;
@@ -49,7 +49,7 @@ const perSecondMin = 5;
 export const requestsOf = ({ writesPerSecond, readsPerSecond }: Rates): number =>
   (writesPerSecond ?? 0) + readsPerSecond;
 
-/** `othersPerSecond` is the average of the other shards. */
+/** Returns the shards with far more requests than `othersPerSecond`, which is the average of the other shards. */
 export function hotShards<S extends Rates>(shards: readonly S[]): (S & { othersPerSecond: number })[] {
   if (shards.length < 2) return [];
   const total = sum(shards, requestsOf);

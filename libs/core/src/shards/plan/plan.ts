@@ -33,7 +33,7 @@ export interface Holdings {
 }
 
 export interface PlannedNode extends PlanNode {
-  /** The node should hold this much, in the measure of the plan. */
+  /** How much the node should hold, in the measure `by` of the plan: shards, bytes or load. */
   readonly share: number;
   readonly before: Holdings;
   readonly after: Holdings;
@@ -42,9 +42,9 @@ export interface PlannedNode extends PlanNode {
 export interface RebalancePlan {
   readonly by: Measure;
   readonly summary: string;
-  /** The least that must move until every node has its share, in the measure of the plan. */
+  /** The smallest amount that must move so that every node has its share, in the measure `by`. */
   readonly needed: number;
-  /** The steps move this much, in the same measure. */
+  /** The amount that the steps move, in the measure `by`. */
   readonly moved: number;
   readonly steps: readonly PlanStep[];
   readonly nodes: readonly PlannedNode[];

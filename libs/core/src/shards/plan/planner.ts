@@ -40,7 +40,7 @@ export type Goal =
   | { readonly kind: 'leave'; readonly nodes: readonly string[]; readonly successors: readonly string[] }
   /** The shards of a collection go to the sets of its new replication factor. */
   | { readonly kind: 'factor'; readonly collection: string }
-  /** Each shard has as many replicas as its collection asks for. */
+  /** Shards with fewer replicas than their replication factor get the missing replicas. */
   | { readonly kind: 'repair' }
   | { readonly kind: 'move'; readonly move: ShardChange }
   /** The steps come from balance.ts. They are never planned again, so the job makes only the moves of the dry run. */
@@ -58,13 +58,18 @@ export interface ClusterFacts {
   readonly nowMs: number;
 }
 
-/** A change that copies nothing: the rollback of a move, or another primary. It ends any move of the shard. */
+/**
+ * A change that copies nothing: the rollback of a move, or a change of the primary. Either ends any move of the shard.
+ */
 export interface EntryUpdate {
   readonly entry: ShardEntry;
   readonly replicas: readonly string[];
 }
 
-/** If there are updates, the mover makes only these, and plans again. No two moves are for the same shard. */
+/**
+ * What the mover does next. If there are `updates`, it makes only the updates, and then plans again. No two moves are
+ * for the same shard.
+ */
 export interface Round {
   readonly updates: readonly EntryUpdate[];
   readonly moves: readonly ShardChange[];
@@ -91,7 +96,7 @@ export function planRound(goal: Goal, facts: ClusterFacts): Round {
   }
 }
 
-/** Rolls back the moves towards a goal that have begun. Shards that were switched stay where they are. */
+/** Rolls back the moves towards a goal that have begun. Shards whose move is complete stay on their new replicas. */
 export function planRollback(goal: Exclude<Goal, { kind: 'repair' }>, topology: Topology): EntryUpdate[] {
   const isOfGoal = (entry: ShardEntry): boolean => {
     switch (goal.kind) {
@@ -165,8 +170,8 @@ interface Placing {
 }
 
 /**
- * A shard moves if a new node should have it, if it has a node that leaves, or if its replicas lie in several sets. It
- * stays in its set if it can.
+ * A shard moves if a new node should have it, if one of its replicas is on a leaving node, or if its replicas lie in
+ * several replica sets. The shard stays in its replica set if it can.
  */
 function planPlacing(goal: PlacingGoal, { topology, placement }: ClusterFacts): Round {
   const joined = goal.kind === 'join' ? goal.nodes : [];
@@ -181,8 +186,8 @@ function planPlacing(goal: PlacingGoal, { topology, placement }: ClusterFacts): 
       leaving,
     };
     return map.map((entry) => {
-      // Other nodes that take no shards have their own jobs, or got their shards by hand. A removal leaves their shards
-      // alone, unless a leaving node is a replica too.
+      // A replica may be on a node that takes no new shards and is not in `leaving`. That node has its own job, or got
+      // the shard by hand. A removal leaves such a shard alone, unless the shard is also on a leaving node.
       const isOthers = entry.replicas.some((name) => !takers.includes(name) && !leaving.includes(name));
       const isOwn =
         !isOthers || goal.kind !== 'leave' || entry.replicas.some((name) => leaving.includes(name));
@@ -197,7 +202,8 @@ function planPlacing(goal: PlacingGoal, { topology, placement }: ClusterFacts): 
         ? goal.kind === 'leave' || joined.some((name) => name === addedBy(entry))
         : !hasBegun(entry, move)),
   );
-  // Moves between two sets need edges between all their nodes. So only one pair of sets is handled at a time.
+  // A route is a pair of replica sets. Moves between two sets need edges between all their nodes, so a round handles
+  // only one route.
   const [route] = planned.flatMap((one) => (one.move === null ? [] : one.route)).toSorted();
   return {
     updates: inTheWay.map(({ entry }) => rollbackOf(entry)),
@@ -273,8 +279,9 @@ export function underReplicated(topology: Topology): ShardEntry[] {
 }
 
 /**
- * A copy costs more while a node is down (moves/copy-shard.ts), so no copy begins then. A move to a node that stays
- * down is rolled back, because writes to a moving shard also go to its new replicas.
+ * Plans new replicas for shards that have too few. No copy begins while a node is down, because it would cost more
+ * (moves/copy-shard.ts). A move to a node that stays down is rolled back, because writes to a moving shard also go to
+ * its new replicas.
  */
 function planRepair(facts: ClusterFacts): Round {
   const { topology, reachable, placement, nowMs } = facts;
@@ -321,8 +328,9 @@ export function isStepDone(topology: Topology, step: RebalanceStep): boolean {
 }
 
 /**
- * A step is skipped if its shard has other replicas than it expects, or if its nodes have failed or come back. Of the
- * moves of one shard, only one is due at a time, because each expects the result of the one before.
+ * A step is skipped if its shard has other replicas than the step expects, if its target has failed, or if the failed
+ * node that it replaces is back. Of the moves of one shard, only one is due at a time, because each expects the result
+ * of the one before.
  */
 function isDue(topology: Topology, step: RebalanceStep, failed: readonly string[]): boolean {
   const entry = entryOfStep(topology, step);
@@ -344,7 +352,8 @@ function planSteps(topology: Topology, steps: readonly RebalanceStep[], failed: 
     });
   const isSkipped = (entry: ShardEntry): boolean =>
     steps.some((step) => step.kind === 'move' && !due.has(step) && hasBegun(entry, step));
-  // Another move of the shard may be stuck on the failed node. It is rolled back, and its job plans it again.
+  // A move of another job may be stuck on the failed node, and block the replacement of that node. Such a move is
+  // rolled back, and its job plans it again.
   const blocksReplacement = (entry: ShardEntry): boolean =>
     moves.some(
       (step) => step.cause === 'failure' && shardText(step) === shardText(entry) && !hasBegun(entry, step),

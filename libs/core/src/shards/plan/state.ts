@@ -22,11 +22,11 @@ export interface Situation {
   readonly away: readonly string[];
 }
 
-/** Settings of the topology. */
+/** The rebalance settings that are stored in the topology, by name. */
 interface Stored {
   /** Overrides the rebalance mode in the settings of the processes, unless it is null. */
   readonly 'rebalance-mode': RebalanceMode | null;
-  /** The last job that has begun. */
+  /** The last rebalance job that has begun. */
   readonly 'rebalance-job': { readonly job: string; readonly ended: boolean };
   /** The last situation for which a leader has planned. */
   readonly 'rebalance-situation': Situation;
@@ -38,7 +38,7 @@ export const stored = <N extends keyof Stored>({ settings }: Topology, name: N):
 export const revisionOf = ({ settings }: Topology, name: keyof Stored): number =>
   settings.get(name)?.revision ?? 0;
 
-/** The command that stores a setting. It is refused if the setting has changed since this topology. */
+/** The command that stores a setting. It is refused if the setting has changed since `topology` was read. */
 export const storing = <N extends keyof Stored>(topology: Topology, name: N, value: Stored[N]): Command => ({
   kind: 'set',
   name,
@@ -79,7 +79,7 @@ export function situationOf(topology: Topology, settings: RebalanceSettings, now
 }
 
 export interface Occasion {
-  /** Empty for the first situation of a cluster, unless a node has failed. */
+  /** What has changed, in words. Empty when a cluster is checked for the first time, unless a node has failed. */
   readonly causes: readonly string[];
   /**
    * If true, the plan only replaces failed nodes and spreads replicas over zones. A join or a leave has already moved
@@ -89,7 +89,7 @@ export interface Occasion {
   readonly repairsOnly: boolean;
 }
 
-/** Null if nothing has changed. */
+/** Compares two situations, and returns the reasons for a new plan. Null if nothing has changed. */
 export function occasionOf(known: Situation | null, now: Situation): Occasion | null {
   const before = known ?? { ...now, failed: [], away: [] };
   const added = (list: 'nodes' | 'failed' | 'away', from: Situation, to: Situation): string[] =>

@@ -1,10 +1,10 @@
 /**
- * The loop `rebalance` of a replicator. It works only while its node leads, and has three duties:
+ * The loop `rebalance` of a replicator. It works only while its node is the leader, and has three duties:
  * - It closes the edges that nothing needs any more.
- * - It lets the mover add replicas to shards that have too few, in every mode.
+ * - It adds replicas to shards that have too few, whatever the rebalance mode is.
  * - It plans a rebalance once for each change of the situation: a node has joined or left, has been down for long, or
- *   is back. So a job that an operator cancels does not start again. The topology has the last situation, so the next
- *   leader continues from there.
+ *   is back. So a job that an operator cancels does not start again. The last situation is stored in the topology, so a
+ *   new leader does not plan for it again.
  */
 import { closeEdges } from '../../cluster/edges/door.ts';
 import { noTopology, surplusEdges } from '../../cluster/topology/door.ts';
@@ -34,7 +34,7 @@ export interface AutomaticOptions extends ShardJobSettings {
 
 const hasWorkSql = `(exists (select from pgquorum.topology t where t.leader = t.member)
   and exists (select from pgquorum.shard_map))`;
-/** An event has only the first steps of a large plan. */
+/** A `rebalance` event contains at most this many steps of the plan. */
 const eventStepsMax = 100;
 /**
  * The pause between attempts to add missing replicas. Each attempt interrupts a running rebalance, so the pause is
@@ -96,14 +96,15 @@ async function repair(options: AutomaticOptions, copies: CopyPlaces, signal: Abo
 
 async function react(options: AutomaticOptions, signal: AbortSignal): Promise<void> {
   const { node, nodes } = options;
-  // The lease prevents planning while shards move, or while a former leader plans.
+  // Takes the mover's lease, which prevents planning while shards move, or while a former leader plans.
   await using mover = new Mover({ ...options, task: 'planning', owner: node.name, signal });
   await mover.acquire();
   const survey = await RebalanceSurvey.of(nodes);
   const { topology } = survey;
   const situation = situationOf(topology, options, wallClockMs());
   const occasion = occasionOf(stored(topology, 'rebalance-situation'), situation);
-  // This process may not know a new node yet. Its loops restart when it learns of the node, and it plans then.
+  // Does not plan while this process does not know a new node. The process restarts its loops when it learns of the
+  // node, and plans then.
   if (occasion === null || !situation.nodes.every((name) => nodes.some((one) => one.name === name))) return;
   if (situation.mode !== 'off' && occasion.causes.length > 0) {
     if (survey.obstacle !== null) return;

@@ -1,6 +1,6 @@
 /**
- * Asks the nodes, measures the shards, and plans a rebalance from that. Gateways and the leader both use this survey.
- * It also reads the open jobs once, to refuse a rebalance that could not run.
+ * Queries the state of the nodes, measures the shards, and plans a rebalance from the results. Gateways and the leader
+ * both use this survey. It also reads the open jobs once, to refuse a rebalance that could not run.
  */
 import { shardConnection } from '../../collections/shard-map.pg.ts';
 import type { JobRequest } from '../../jobs/job.ts';
@@ -32,7 +32,7 @@ export interface PlanRequest extends Pick<RebalanceSettings, 'rebalanceAfterMs'>
   readonly readsPerSecond?: (collection: string, shard: number) => number;
 }
 
-/** The timeout is long, because measuring reads all versions of a collection. */
+/** The timeout is long, because measuring reads the version of every row of a collection. */
 const measuring = { ...shardConnection, answerWithinMs: 300_000 };
 
 export class RebalanceSurvey {
@@ -50,7 +50,7 @@ export class RebalanceSurvey {
     return new RebalanceSurvey(topology, await Promise.all(nodes.map(reportOf)));
   }
 
-  /** Why no rebalance can start now. */
+  /** The reason why no rebalance can start now. Null if a rebalance can start. */
   get obstacle(): PgquorumError | null {
     const [rebalancing] = this.#jobsOf(rebalanceJob);
     if (rebalancing !== undefined)
@@ -91,7 +91,7 @@ export class RebalanceSurvey {
       .filter((job) => kinds.some(({ kind }) => kind === job.kind));
   }
 
-  /** Leaves out the nodes that join or leave, or whose removal was requested. */
+  /** The nodes for the plan, without those that join or leave, or whose removal was requested. */
   #nodes(request: PlanRequest): PlanNode[] {
     const { topology } = this;
     const failed = failedNodes(topology, request, wallClockMs());
@@ -105,7 +105,10 @@ export class RebalanceSurvey {
     });
   }
 
-  /** Leaves out the shards of nodes that join or leave, because the jobs of those nodes move them. */
+  /**
+   * The shards for the plan. Shards on joining or leaving nodes are left out, because the jobs of those nodes move
+   * them.
+   */
   #shards(
     { map, definition }: LiveCollection,
     measured: readonly ShardMeasure[],
@@ -114,7 +117,8 @@ export class RebalanceSurvey {
   ): PlanShard[] {
     const states = new Map(nodes.map(({ name, state }) => [name, state]));
     const sizes = new Map(measured.map((one) => [one.shard, one]));
-    // The next job rolls back the moves of a job that has not ended properly (moves/jobs.pg.ts).
+    // If the last rebalance job has not ended properly, the next job rolls back its moves (moves/jobs.pg.ts). So these
+    // shards do not count as moving.
     const isAbandoned =
       this.#jobsOf(rebalanceJob).length === 0 && stored(this.topology, 'rebalance-job')?.ended === false;
     return map.flatMap((entry) => {

@@ -1,11 +1,13 @@
 /**
- * Which node should write a shard of a leased collection, and what a node does about that. Pure.
+ * Which node should write a shard of a leased collection, and whether a node takes the shard's lease, queues for it, or
+ * hands it over. Pure.
  *
  * The replicas of a shard have an order: the desired writer, if an operator has named one, then the order of placement.
  * Any replica takes a shard that has no writer. A replica that ranks before the writer queues for the lease, and the
- * writer hands it over. So a shard returns to its node when that node is back.
+ * writer hands it over. So after an outage, the lease returns to the first replica in this order.
  *
- * Transaction leases (collections/writers.ts) follow the same rules. Their order is the oldest replica first.
+ * Transaction leases (collections/writers.ts) follow the same rules. For them, the replica on the oldest node ranks
+ * first.
  */
 import {
   groupText,
@@ -28,7 +30,7 @@ export type LeasedCollection = DecidedCollection & { readonly live: LiveCollecti
 export const isLeased = (collection: DecidedCollection): collection is LeasedCollection =>
   collection.live?.definition.writes === 'leased';
 
-/** Leases that nodes claim, open and hand over together: one for each shard. */
+/** A group of leases, one for each shard. Nodes claim the leases of a group, and hand them over, in batches. */
 export interface LeaseGroup {
   /** What only the holder of such a lease may run. */
   readonly kind: 'writes' | 'transactions';
@@ -70,7 +72,10 @@ export function leaseGroups(topology: Topology): LeaseGroup[] {
 
 /** The writers that an operator has chosen for a collection. Stored as a setting in the topology. */
 export interface DesiredWriters {
-  /** The epoch of the collection. It keeps the choices for a dropped collection of the same name from counting. */
+  /**
+   * The epoch of the collection. Choices with another epoch were made for a dropped collection of the same name, and
+   * are ignored.
+   */
   readonly epoch: number;
   /** The writer of the shards that `shards` does not name. Null if none is desired. */
   readonly all: string | null;
@@ -138,7 +143,10 @@ export function writerOrder(
 const rankOf = (order: readonly string[], node: string): number =>
   order.includes(node) ? order.indexOf(node) : Infinity;
 
-/** Before it takes a free shard, a node waits this long for each node that ranks before it. That avoids a hand-over. */
+/**
+ * Before a node takes a free lease, it waits this long for each node that ranks before it. So the best node usually
+ * gets the lease first, and no hand-over is needed.
+ */
 const headStartMs = (shards: number): number => Math.max(300, shards);
 
 /**
@@ -175,7 +183,7 @@ export function wantOf(
   return lease.holder === node || (isUp && rank < rankOf(order, lease.holder)) ? 'wait' : null;
 }
 
-/** Returns the node to which the holder should hand the shard. */
+/** Returns the node to which the holder `node` should hand the lease: the best waiting node that ranks before it. */
 export const successorOf = (node: string, order: readonly string[], { waiting }: Lease): string | undefined =>
   order.find(
     (name) => rankOf(order, name) < rankOf(order, node) && waiting.some(({ holder }) => holder === name),

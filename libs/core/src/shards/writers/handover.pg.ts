@@ -1,14 +1,16 @@
 /**
- * How the holder of a shard's lease takes over the shard, as its writer or as the node of its transactions.
+ * How the holder of a shard's lease takes over the shard, as its writer or as the node that runs its transactions. To
+ * open a shard means to start accepting these writes or transactions.
  *
  * Invariant: a node opens a shard only when it has every write that was acknowledged at QUORUM.
  * - After a hand-over, the node has these writes from the previous writer. That writer has closed the shard first, and
- *   has waited until the change log had brought its last writes. The lease then stays in its writer generation.
- * - Otherwise the lease begins a new writer generation, and the node first merges what half of the replicas have. A
- *   majority of the nodes knows the new lease by then. So a write of the old writer generation that arrives later is
- *   not acknowledged any more (data/writes/fencing.ts). The node also redoes the old writer's parts of committed
- *   transactions. It knows which transactions are committed, because their decisions precede the new lease in the Raft
- *   log.
+ *   has waited until the change log had brought its last writes. The writer generation of the lease then stays the
+ *   same.
+ * - Otherwise the lease begins a new writer generation, and the node first merges the rows of at least half of the
+ *   replicas. A majority of the nodes knows the new lease by then. So a write of the old writer generation that arrives
+ *   later is not acknowledged any more (data/writes/fencing.ts). The node also redoes the old writer's parts of
+ *   committed transactions. It knows which transactions are committed, because their decisions precede the new lease in
+ *   the Raft log.
  *
  * A transaction lease needs no merge of whole shards. Plain writes go to other replicas too, so a transaction always
  * compares its keys with a majority (data/writes/catch-up.ts).
@@ -73,9 +75,9 @@ export async function openShards(
 ): Promise<void> {
   const { node, group } = context;
   const taken = held.flatMap(({ shard, lease }) => (lease.generation!.epoch === lease.epoch ? shard : []));
-  // Redoes the missing parts of committed transactions before the merge: a part that is finished meanwhile is then on
-  // the other replicas. This is also needed after a hand-over, because the earlier holder may have failed, or this node
-  // may have been away since.
+  // Redoes this node's missing parts of committed transactions. The redo comes before the merge, so that a part that
+  // finishes meanwhile is found on the other replicas. The redo is also needed after a hand-over, because the earlier
+  // holder may have failed, or this node may have been away since.
   const shards = group.collection === null ? null : held.map(({ shard }) => shard);
   await onNode(context, node, (client) =>
     redoLacking(client, { ...context, collections: group.collections, shards }),
@@ -152,8 +154,8 @@ async function putOpen(
 }
 
 /**
- * Hands open shards to a node that waits for their leases. If this throws, the shards may be closed. The caller opens
- * those again whose leases it still has.
+ * Hands open shards to a node that waits for their leases. If this throws, the shards may be closed. The caller then
+ * reopens each shard whose lease it still holds.
  */
 export async function handOver(
   context: WriterContext,
@@ -189,7 +191,8 @@ async function transfer(held: readonly HeldShard[], target: ClusterNode): Promis
   await awaitAll(
     held.map(({ own }) =>
       own.transfer(target.name).catch((cause: unknown) => {
-        // The transfer may still be decided. So this node must not write the shard again under this lease.
+        // Raft may still decide the transfer, despite the error. So the lease is released: this node must not write the
+        // shard under it again.
         if (!hasCode(cause, 'lease_holder_unknown')) void own.release();
         throw cause;
       }),

@@ -1,4 +1,4 @@
-/** Operators use this to list the writers of a leased collection, and to give shards another writer. */
+/** The requests with which operators list the writers of a leased collection, and give shards another writer. */
 import { peerConnection } from '../../collections/shard-map.pg.ts';
 import { shardLease, shardLeasesOf } from '../../collections/writers.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
@@ -27,7 +27,7 @@ export interface WriterView {
   readonly since: string | null;
   /** False while the writer catches up, hands over, or cannot be reached. */
   readonly open: boolean;
-  /** The node that an operator has chosen. */
+  /** The writer that an operator has chosen for the shard. Null if there is none. */
   readonly desired: string | null;
 }
 
@@ -156,7 +156,7 @@ async function watch(
   return { writers, isReached };
 }
 
-/** Returns each open shard with its epoch, as a text. */
+/** Returns the shards that are open for writes on the node, each as the text `<shard> <lease epoch>`. */
 async function openOn(sessions: Sessions<Place>, node: string, collection: string): Promise<string[]> {
   try {
     const { rows } = await (

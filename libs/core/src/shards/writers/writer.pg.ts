@@ -2,8 +2,8 @@
  * The loop `writer` of a replicator. It holds the leases of the shards that its node writes, or whose transactions it
  * runs (desired.ts says which). It opens and hands over these shards (handover.pg.ts).
  *
- * The leases last as long as the connection to the node. If that fails, or the node cannot write, the loop ends with an
- * error, and other nodes take over at once.
+ * The leases last as long as the connection to the node. If the connection fails, or the node cannot write, the loop
+ * ends with an error, and other nodes take over at once.
  */
 import type pg from 'pg';
 import { commitStatement } from '../../postgres/transaction.pg.ts';
@@ -58,13 +58,16 @@ export interface WriterOptions {
 
 /**
  * The pause between two polls. `idle`: while nothing changes. `busy`: while shards change their writers. `perShard`:
- * the minimum pause for each shard.
+ * multiplied by the number of shards, this gives the minimum pause.
  */
 const pollMs = { idle: 250, busy: 20, perShard: 0.1 };
 /** The pause after a failure. It is long for a hand-over, because each attempt makes writers wait. */
 const retryPauseMs = { opening: 300, handing: 5000 };
 
-/** The `leaseGroups` that this node has reconciled: the `text` of each, and its `collection` unless it is shared. */
+/**
+ * SQL for the `leaseGroups` whose collections this node has reconciled. `text` is the `groupText` of the group.
+ * `collection` is null for the transaction lease that several collections share.
+ */
 const groupsSql = `select g.text, g.collection from (
     select case when c.definition ->> 'writes' = 'leased' then '' else '${transactionsPrefix}' end
       || c.name || ' ' || o.epoch, c.name, c.definition ->> 'writes' = 'leased'
@@ -95,7 +98,9 @@ export async function runWriter(options: WriterOptions, schedule: Schedule): Pro
   });
 }
 
-/** The leases are returned only if they have changed. $1 is the `leaseIndex` of the previous poll. */
+/**
+ * The query of each poll. It returns the leases only if they have changed. $1 is the `leaseIndex` of the previous poll.
+ */
 const pollSql = `select t.index::float8, t.lease_index::float8 as "leaseIndex", ${unwritableSql} as unwritable,
     case when t.lease_index <> $1 then array(select ${leaseJsonSql} from pgquorum.lease l
       where l.resource > '${shardLeasePrefix}' and l.resource < '${shardLeasePrefix}~') end as leases,
@@ -110,18 +115,18 @@ interface PollRow {
   readonly leaseIndex: number;
   readonly unwritable: Unwritable | null;
   readonly leases: readonly Lease[] | null;
-  /** The text of each group -> the shards whose leases the node could hold. */
+  /** The `groupText` of each lease group -> the shards whose leases the node could hold. */
   readonly held: Readonly<Record<string, readonly number[]>> | null;
 }
 
-/** The claim of this node for one shard. */
+/** This node's request for the lease of one shard. `own` is set once the lease is granted. */
 interface Claim {
   readonly giveUp: AbortController;
   own?: WriterLease;
   isOpen?: boolean;
 }
 
-/** The opening or handing over of shards. A group has one task at a time. */
+/** The opening or handing over of shards. A lease group has one task at a time. */
 interface Task {
   readonly stop: AbortController;
   readonly yields: AbortController;
@@ -140,7 +145,7 @@ class NodeWriter implements AsyncDisposable {
   /** The transaction leases that have had a holder. */
   readonly #everHeld = new Set<string>();
   readonly #tasks = new Map<string, Task>();
-  /** A kind of task and its group -> its last failure. The same reason is logged only once. */
+  /** `<kind of task> <group name>` -> the last failure of such a task. The same reason is logged only once. */
   readonly #failures = new Map<string, { readonly reason: string; readonly retryAtMs: number }>();
   #topology = noTopology;
   #leaseIndex = -1;
@@ -203,8 +208,8 @@ class NodeWriter implements AsyncDisposable {
 
   /**
    * Gives up all leases and closes the shards, because the node cannot write. Such a node will not learn of the new
-   * writers, and may still accept small writes. The table is unlogged, so the delete needs no disk space, and does not
-   * wait for the disk or a standby.
+   * writers, and may still accept small writes. pgquorum.shard_writer is unlogged, so the delete needs no disk space,
+   * and does not wait for the disk or a standby.
    */
   async #resign(why: Unwritable): Promise<never> {
     for (const { stop } of this.#tasks.values()) stop.abort();
@@ -220,7 +225,10 @@ class NodeWriter implements AsyncDisposable {
     this.#wake.abort();
   }
 
-  /** Deletes the rows of ended leases. Such a row allows no write, but would still make gateways read on this node. */
+  /**
+   * Deletes the rows of ended leases from pgquorum.shard_writer. Such a row allows no write, but would still make
+   * gateways read on this node.
+   */
   async #forgetEnded(): Promise<void> {
     if (!this.#hasEnded) return;
     this.#hasEnded = false;
@@ -269,7 +277,8 @@ class NodeWriter implements AsyncDisposable {
       void own.release();
       this.#hasEnded = true;
     } catch (cause) {
-      // A failed claim ends the loop only if the node holds no lease, because the valid leases would end with the loop.
+      // A failed claim ends the loop only if the node holds no lease, because ending the loop would also end all its
+      // valid leases.
       const holdsAny = [...this.#claims.values()].some(({ own }) => own?.isHeld === true);
       if (!signal.aborted && !holdsAny) this.#failure = cause;
     } finally {
@@ -277,7 +286,10 @@ class NodeWriter implements AsyncDisposable {
     }
   }
 
-  /** Opens the shards whose leases this node has newly got. If there are none, hands shards over to one successor. */
+  /**
+   * Opens the shards whose leases this node has just acquired. If there are no such shards, hands shards over to one
+   * successor.
+   */
   #workOn(group: LeaseGroup, able: ReadonlySet<number>): void {
     const { node, nodes, placement } = this.#options;
     const canServe = (peer: string): boolean => this.#options.canServe(peer, group.collections);

@@ -48,7 +48,10 @@ const results = { won: 'VoteWon', lost: 'VoteLost', pending: 'VotePending' } as 
 const unsaid = '_';
 const shownIndex = (index: number): string => (index === Infinity ? '∞' : String(index));
 
-/** `committed` and `vote`. They have voters in `cfg` and `cfgj`, and what each said in their order. */
+/**
+ * Runs the commands `committed` and `vote`. `cfg` and `cfgj` list the voters. `idx` or `votes` lists their answers in
+ * the same order.
+ */
 export function calculateMajority({ name, args }: Command): string {
   const valuesOf = (key: string): readonly string[] =>
     args.filter((argument) => argument.key === key).flatMap(({ values }) => values);
@@ -94,7 +97,7 @@ function shownCommitted(sets: VoterSets, indexes: ReadonlyMap<NodeId, number>): 
   return `${shownIndexes(sets, indexes)}${shown}${shownIndex(result)}`;
 }
 
-/** One line for each voter, with a bar that is longer the further it is. */
+/** One line for each voter, with a bar that is longer for a higher index. */
 function shownIndexes(sets: VoterSets, indexes: ReadonlyMap<NodeId, number>): string {
   const voters = [...new Set(sets.flat())].toSorted((a, b) => a - b);
   if (voters.length === 0) return '<empty majority quorum>';

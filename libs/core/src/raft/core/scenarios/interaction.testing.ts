@@ -1,6 +1,6 @@
 /**
- * Runs the commands with which etcd's scenario files drive a Raft group, and prints what they print.
- * Asynchronous storage writes are not built: `usesAsynchronousWrites` finds the files that need them.
+ * Runs the commands with which etcd's scenario files drive a Raft group, and prints the same output as etcd.
+ * Asynchronous storage writes are not implemented: `usesAsynchronousWrites` finds the files that need them.
  */
 import type { MembershipChange } from '../membership.ts';
 import type { Message } from '../message.ts';
@@ -194,7 +194,7 @@ export class Interaction {
     return ids.map((id) => `> ${id} ${what}\n${indented(run(this.#nodes[id - 1]!))}`).join('');
   }
 
-  /** Such work exists only with asynchronous storage writes. */
+  /** Storage threads have work only with asynchronous storage writes, so this always reports none. */
   #processThread(args: readonly Argument[], work: string): string {
     return this.#each(args, `processing ${work} thread`, () => `no ${work} work to perform`);
   }
@@ -261,5 +261,5 @@ export class Interaction {
   }
 }
 
-/** For commands that only have an effect. */
+/** For commands that print nothing. */
 const nothing = (_: unknown): string => '';

@@ -77,7 +77,7 @@ export class ScenarioNode {
     }
   }
 
-  /** False if this was compacted before. */
+  /** Returns false if the log no longer has the entry at `index`. */
   compact(index: number): boolean {
     const last = this.#entries.find((entry) => entry.index === index);
     if (last === undefined) return false;

@@ -16,7 +16,7 @@ export interface Argument {
 }
 
 export interface Command {
-  /** Where it begins in the file, from 1. */
+  /** The line on which the command begins, counted from 1. */
   readonly line: number;
   readonly name: string;
   readonly args: readonly Argument[];
@@ -48,7 +48,7 @@ export function parseScenario(text: string): Command[] {
       at += 1;
     }
     const [, name, rest] = /^(\S+)(.*)$/.exec(directive)!;
-    // It only groups commands.
+    // `subtest` only groups commands.
     if (name === 'subtest') continue;
     const input = takeUntil((one) => one === separator).join('\n');
     const isDouble = lines[at] === separator;
@@ -109,7 +109,7 @@ export const booleanOf = (text: string | undefined): boolean => {
   throw new Error(`${text ?? 'nothing'} is neither true nor false`);
 };
 
-/** Log lines are not compared: every library has words of its own. */
+/** Log lines are not compared, because each library words them differently. */
 const logLine = /^\s*(DEBUG|INFO|WARN|ERROR|FATAL) /;
 
 /** Returns the output as it is compared. Commands that print nothing else say "ok". */

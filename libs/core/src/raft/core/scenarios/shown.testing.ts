@@ -58,7 +58,7 @@ function shownSnapshot({
   return `Index:${index} Term:${term} ConfState:${sets} ${next}`;
 }
 
-/** The name of the message, the position that it speaks of, and what follows. */
+/** The type of the message, the log position that it refers to, and the rest of its line. */
 function shownBody(message: Message): [type: string, log: string, rest: string] {
   switch (message.kind) {
     case 'append': {
@@ -117,7 +117,7 @@ function inBrackets(entries: readonly string[]): string {
 
 export const typeOf = (message: Message): string => shownBody(message)[0];
 
-/** A request to hand over names the next leader as its sender. */
+/** etcd prints a request to transfer the leadership with the next leader as its sender. */
 export const senderOf = (message: Message): NodeId =>
   message.kind === 'transfer' ? message.target : message.from;
 

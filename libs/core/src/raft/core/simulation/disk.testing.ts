@@ -90,7 +90,7 @@ export class Disk {
     this.#written = this.#durable;
   }
 
-  /** Puts back what was durable before the last writes, at least one. */
+  /** Goes back `count` durable writes, as a restored backup does. `count` is at least 1. */
   loseWrites(count: number): void {
     this.#written = this.#backups.at(-count)!;
     this.#durable = this.#written;

@@ -12,15 +12,15 @@ function textOf(entry: Entry): string {
 export class Laws {
   readonly #votes = new Map<string, NodeId>();
   readonly #leaders = new Map<number, NodeId>();
-  /** The entry at `index/term`, and the term before it. */
+  /** By `index/term`: the entry, and the term of the entry before it. */
   readonly #entries = new Map<string, string>();
-  /** Each committed entry, and the term of the node that knew first. */
+  /** By index: the committed entry, and the term of the node that first knew it to be committed. */
   readonly #committed = new Map<number, { readonly text: string; readonly knownIn: number }>();
   readonly #states = new Map<number, number>();
   /** The greatest index that any node knows to be committed. */
   committed = 0;
 
-  /** Votes from before a start do not count after it (recovery.ts). */
+  /** A node votes once per term. Its votes from before a restart of its server do not count (recovery.ts). */
   oneVotePerTerm(node: NodeId, { hardState, starts }: Written): void {
     if (hardState?.vote === undefined) return;
     const { term, vote } = hardState;
@@ -36,7 +36,10 @@ export class Laws {
     this.#leaders.set(term, node);
   }
 
-  /** Logs that have the same term at one index are the same up to there. It is enough that neighbours agree. */
+  /**
+   * Logs with the same term at an index are equal up to that index. By induction, it is enough to compare each entry
+   * and the term before it.
+   */
   logsMatch(node: NodeId, { entries }: Ready, { base, entries: log }: Written): void {
     for (const entry of entries) {
       const at = entry.index - base.index - 1;
@@ -49,7 +52,7 @@ export class Laws {
     }
   }
 
-  /** A committed entry stays, on every node. */
+  /** A committed entry never changes, on any node. */
   committedStays(node: NodeId, { base, entries, hardState }: Written, from: number, to: number): void {
     for (let index = Math.max(from, base.index) + 1; index <= to; index += 1) {
       const entry = entries[index - base.index - 1];
@@ -63,7 +66,10 @@ export class Laws {
     this.committed = Math.max(this.committed, to);
   }
 
-  /** A new leader has everything that was committed in earlier terms. It may come late, when others lead already. */
+  /**
+   * A new leader has everything that was committed in earlier terms. Later terms do not count, because a node may learn
+   * of its election late.
+   */
   leaderIsComplete(node: NodeId, term: number, { base, entries }: Written): void {
     for (const [index, { text, knownIn }] of this.#committed) {
       if (index <= base.index || knownIn >= term) continue;

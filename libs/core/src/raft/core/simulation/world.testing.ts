@@ -30,11 +30,11 @@ class Node {
   readonly id: NodeId;
   readonly disk: Disk;
   running: Process | undefined;
-  /** Its server has started since the node took part. */
+  /** The node's server has restarted since the node last took part in the group. */
   mayHaveLost = false;
   hasLost = false;
   resumes = false;
-  /** Up to here this node's committed entries are checked. */
+  /** The index up to which this node's committed entries have been checked. */
   checked = 0;
 
   constructor(id: NodeId, disk: Disk) {
@@ -53,7 +53,10 @@ export class World {
   readonly #settings: RaftSettings;
   readonly #resumes: boolean;
   readonly #first = new Laws();
-  /** If a node resumes while writes are lost, committed entries may be lost. The laws begin anew with its term. */
+  /**
+   * If a node resumes while some node has lost writes, committed entries may be lost. So the invariants are checked
+   * separately from the term of that node on.
+   */
   #afterLoss: { readonly term: number; readonly laws: Laws } | undefined;
   readonly #nodes: readonly Node[];
   #envelopes: Envelope[] = [];
@@ -64,7 +67,9 @@ export class World {
   confirmedReads = 0;
   resumed = 0;
 
-  /** `asks: false`: a node takes part at once after its server has started, whatever that has lost. */
+  /**
+   * With `asks: false`, a node skips recovery (recovery.ts) after a restart of its server, even if it has lost writes.
+   */
   constructor(random: Chance, { asks = true } = {}) {
     this.#random = random;
     this.#asks = asks;
@@ -127,7 +132,7 @@ export class World {
       const leader = this.#nodes.find(({ running }) => running!.raft.softState.role === 'leader')?.running!
         .raft;
       if (leader === undefined) continue;
-      // Whoever sends a snapshot must find out whether it has arrived.
+      // The caller of the core must report the outcome of each snapshot. Reporting a failure makes the leader retry.
       for (const id of round % 20 === 0 ? leader.followers.keys() : []) leader.reportSnapshot(id, false);
       const { committed } = this.#lawsOf(leader.hardState.term);
       const isNew = (entry: Entry): boolean =>
@@ -142,9 +147,10 @@ export class World {
   }
 
   /**
-   * A leader that removes itself stops leading when it has applied that. If nobody else has learned that it is
-   * committed, they still need its vote, and do not get it if its log is longer than theirs. etcd's library has the
-   * same limit. So a leader must hand over before it is removed, which random changes do not care about.
+   * Whether the group is stuck because of a removed leader. A leader that removes itself steps down when it has applied
+   * the removal. If the others have not learned that the removal is committed, they still need its vote, and do not get
+   * it if its log is longer than theirs. etcd's library has the same limit. So a leader must hand over before it is
+   * removed, but the random changes of this simulation do not do that.
    */
   #waitsForRemoved(): boolean {
     const views = this.#nodes.map(({ id, running }) => ({ id, membership: running!.raft.membership }));
@@ -155,8 +161,8 @@ export class World {
   }
 
   /**
-   * A node that started again waits for an entry that it may have confirmed, and the only voter with this entry has
-   * lost it. Perhaps it was committed, so nobody may go on without it.
+   * Whether a restarted node waits for an entry that it may have confirmed, but that no voter has any more. That entry
+   * may have been committed, so the group must not continue without it.
    */
   #waitsForLost(): boolean {
     const voters = this.#nodes.filter(({ id, running }) => isVoter(running!.raft.membership, id));
@@ -189,7 +195,7 @@ export class World {
     else if (dice < 980) {
       if (!node.running.recovery.isWaiting) raft.campaign();
     } else this.#compact(node);
-    // Otherwise more comes together before it is written.
+    // Sometimes the node is not drained, so that several steps are written together.
     if (random.chance(80)) this.#drain(node);
   }
 
@@ -226,7 +232,7 @@ export class World {
     node.hasLost = true;
   }
 
-  /** Two nodes must not lose writes at the same time. What a node has decided alone, nobody else can know. */
+  /** Whether this node may lose writes now. Recovery requires that no two nodes lose writes at the same time. */
   #mayLose({ disk }: Node): boolean {
     for (const node of this.#nodes) node.hasLost &&= node.mayHaveLost || !node.disk.isComplete;
     return this.#afterLoss === undefined && disk.backups > 0 && this.#nodes.every(({ hasLost }) => !hasLost);
@@ -260,7 +266,9 @@ export class World {
     }
   }
 
-  /** The node answers others, and takes part again when enough of them have answered. */
+  /**
+   * Runs the recovery of a restarted node. It answers other nodes, and takes part again when enough have answered it.
+   */
   #wait(node: Node): void {
     const { disk, running } = node;
     const { raft, recovery } = running!;
@@ -345,7 +353,7 @@ export class World {
     if (this.#envelopes.length === 0) return;
     const at = this.#random.below(Math.min(this.#envelopes.length, 20));
     const envelope = this.#envelopes[at]!;
-    // Some arrive again later.
+    // Some messages stay in the queue and arrive twice. Some are lost.
     if (!this.#random.chance(5)) this.#envelopes.splice(at, 1);
     if (!this.#random.chance(5)) this.#deliver(envelope);
   }

@@ -6,7 +6,7 @@ interface Cost {
   readonly eachMs: number;
 }
 
-/** Sizes of transactions while there is more to do than fits. A tenth of the time is chance. */
+/** The batch sizes that the sizer chooses under a constant backlog. The durations vary by 5% in each direction. */
 function sizes(limiter: BatchSizer, count: number, { fixedMs, eachMs }: Cost): number[] {
   return Array.from({ length: count }, (_, at) => {
     const changes = Math.min(1000, limiter.changesMax);

@@ -5,8 +5,8 @@
  *
  * The fixed cost of a transaction does not count, however high it is (a distant node, a slow disk, a synchronous
  * standby): smaller transactions would only be slower there. Only transactions of different sizes can separate the
- * fixed cost from the cost per change. So every eighth limit ignores the time, and is twice the size of the last
- * transaction. Pure.
+ * fixed cost from the cost per change. So after every eighth transaction, the limit ignores the time and is twice the
+ * size of that transaction. Pure.
  */
 const changesMsMax = 250;
 const changesMin = 16;

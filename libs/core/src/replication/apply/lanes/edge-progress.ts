@@ -8,9 +8,10 @@ import { advance, type ReachedByStream, type Watermark, type Reached } from '../
 /** How often an edge that applies changes writes its progress. */
 const busyMsMax = 100;
 /**
- * After `expedite`: how often an edge writes its progress, and for how long. A barrier (drain/drain.ts) ends with a
- * commit, so the position of a commit is written at once. Other positions wait for `everyMs`: each write of progress
- * moves the WAL position of this node, and the edge in the opposite direction would then write its progress too.
+ * For `forMs` after a call of `expedite`, an edge writes its progress every `everyMs`. A barrier (drain/drain.ts) ends
+ * with a commit, so the position of a commit is written at once. Other positions wait for `everyMs`: each write of
+ * progress moves the WAL position of this node, and the edge in the opposite direction would then write its progress
+ * too.
  */
 const expedited = { everyMs: 25, forMs: 1000 };
 
@@ -23,7 +24,7 @@ export interface ProgressOptions {
 
 export class EdgeProgress {
   readonly #options: ProgressOptions;
-  /** Positions that are reached but not written. */
+  /** By stream: the positions that the edge has reached, but has not yet written to pgquorum.progress. */
   readonly #pending = new Map<number, Reached>();
   /** Changes that are applied but not counted in pgquorum.progress. */
   #uncounted = 0;
@@ -43,7 +44,7 @@ export class EdgeProgress {
     return Math.max(0, this.#writtenMs + everyMs - monotonicMs());
   }
 
-  /** Whether progress should be written now by an edge that writes rows anyway. */
+  /** Whether the next apply transaction should write the progress along with its rows. */
   get isDue(): boolean {
     return this.isExpedited || monotonicMs() >= this.#writtenMs + this.#busyMs;
   }

@@ -1,7 +1,7 @@
 /**
- * The session on the target for the statements of an edge that no lane runs. They read the start position, and store
- * problems, gaps in the log, and the records of requests. The session shares the lock of the edge. It is opened on
- * demand, and closed when it is not used.
+ * The session on the target for the statements of an edge that no lane runs. These statements read the start position,
+ * and store problems, gaps in the log, and the records of requests. The session shares the lock of the edge. It is
+ * opened on demand, and closed when it is not used.
  */
 import type pg from 'pg';
 import type { NodeAddress } from '../../../platform/config/settings.ts';

@@ -62,7 +62,10 @@ export interface EdgeOptions {
 /** How long the lanes may take to empty the queue when the edge ends. */
 const drainMs = 10_000;
 
-/** The payload names an origin whose edge should store its progress without the usual pause. */
+/**
+ * The NOTIFY channel that makes an edge write its progress sooner than usual. The payload is the name of the edge's
+ * origin.
+ */
 export const expediteChannel = 'pgquorum_progress';
 
 /** Runs the edge once: until the signal aborts or something breaks. The caller starts it again. */
@@ -90,7 +93,7 @@ async function runUnderLock(options: EdgeOptions, lock: NodeLock, signal: AbortS
   let reader: ChangeLogReader | null = null;
   try {
     const preparing = options.prepare?.(control, AbortSignal.any([signal, hard.signal]));
-    preparing?.catch(() => undefined); // a lost lock ends the edge first; ignore this error then
+    preparing?.catch(() => undefined); // if the lock is lost first, nobody awaits this error
     await Promise.race([preparing, lock.whenLost()]);
     const start = await control.use((client) => readStart(client, { origin: origin.number, log }));
     reader = await options.openReader(start, control);
@@ -98,7 +101,7 @@ async function runUnderLock(options: EdgeOptions, lock: NodeLock, signal: AbortS
     const flushed = new FlushedPositions(lock, (stream, position) => confirmed.confirm(stream, position));
     const running = new RunningEdge({ ...options, lock, flushed }, start, reader, hard.signal);
     const work = Promise.all([running.run(signal, control), flushed.run(running.stopped)]);
-    work.catch(() => undefined); // a lost lock ends the edge first; ignore this error then
+    work.catch(() => undefined); // if the lock is lost first, nobody awaits this error
     await Promise.race([work, lock.whenLost()]);
   } catch (cause) {
     if (!signal.aborted)
@@ -125,7 +128,7 @@ class RunningEdge {
   private readonly lanes: Lanes;
   private readonly hard: AbortSignal;
   private readonly ended = new AbortController();
-  /** The gaps of the topic that were recorded already. The partitions pass a gap at different times. */
+  /** The gaps in the Kafka topic that are already recorded. Each partition reports the same gap, at different times. */
   private readonly topicGaps = new Set<string>();
 
   constructor(options: RunningOptions, start: EdgeStart, reader: ChangeLogReader, hard: AbortSignal) {
@@ -206,9 +209,9 @@ class RunningEdge {
   }
 
   /**
-   * Lets the lanes apply the queued changes and write their progress. This matters most if the log has broken off. The
-   * origin may be lost permanently. Or its server may come back without the end of its WAL, and the origin then detects
-   * that loss from the progress on this node (membership/identity/identity.ts).
+   * Lets the lanes apply the queued changes and write their progress. This matters most if the origin's change log can
+   * no longer be read. The origin may be lost permanently. Or its server may come back without the end of its WAL, and
+   * the origin then detects that loss from the progress on this node (membership/identity/identity.ts).
    */
   private async drain(lanes: Promise<void>): Promise<void> {
     this.lanes.drain();
@@ -252,8 +255,9 @@ class RunningEdge {
   }
 
   /**
-   * Records that the log lacks changes. Call this before any lane can pass the position of the batch. The record of the
-   * gap reaches the disk before the lanes' progress does, because progress is written later to the same WAL.
+   * Records on the target that the origin's change log lacks changes. Call this before any lane can pass the position
+   * of the batch. The record of the gap reaches the disk before the lanes' progress does, because progress is written
+   * later to the same WAL.
    */
   private async recordGaps({ changes, afterGap }: LogBatch, control: EdgeSession): Promise<void> {
     if (afterGap !== undefined && !this.topicGaps.has(afterGap)) await this.recordTopicGap(afterGap, control);

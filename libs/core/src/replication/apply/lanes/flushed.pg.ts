@@ -49,7 +49,7 @@ export class FlushedPositions {
         const isIdle = !this.#idle.signal.aborted;
         this.#idle = new AbortController();
         pauseMs = isIdle ? Math.min(idlePollMs, 1.5 * pauseMs) : firstPollMs;
-        // On an idle node, no other commit would flush the WAL.
+        // On an idle node, force the flush at once: no other commit would flush the WAL.
         if (!signal.aborted) await this.#round(isIdle ? 0 : forceFlushAfterMs);
       }
     } finally {

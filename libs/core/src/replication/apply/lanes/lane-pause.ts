@@ -1,8 +1,7 @@
 /**
- * Pauses a lane after work that took much longer than the fastest recent work. On a busy machine this lets the lane do
- * more per transaction, and leaves users' writes the processor time that many small transactions would take. There is
- * no pause if the work is always slow (a slow machine, a distant target) or if the machine has time to spare: a pause
- * would only delay changes.
+ * Pauses a lane after work that took much longer than the fastest recent work. On a busy machine the lane then applies
+ * fewer and larger transactions, which leaves more CPU time for users' writes. There is no pause if the work is always
+ * slow (a slow machine, a distant target) or if the machine has time to spare: a pause would only delay changes.
  */
 import { monotonicMs } from '../../../platform/runtime.ts';
 
@@ -18,8 +17,8 @@ const slowFactor = 2;
  */
 const samples = 3;
 /**
- * The time of the fastest work grows by this factor with each run, because the machine may have been faster when that
- * time was measured.
+ * The remembered time of the fastest work grows by this factor with each run. So an old measurement, from a time when
+ * the machine was faster, is slowly forgotten.
  */
 const growth = 1.001;
 

@@ -20,7 +20,10 @@ export interface LaneSessionOptions {
   readonly logger: Logger;
 }
 
-/** How often the node may refuse to store a change before the change counts as missed. */
+/**
+ * How often the node may refuse to store a parked change or dead letter. After that the change counts as missed, and
+ * its collection is copied from the origin.
+ */
 const refusalsMax = 20;
 
 export class LaneSession {
@@ -50,7 +53,7 @@ export class LaneSession {
     return this.#session;
   }
 
-  /** Runs `work` as soon as the node is reachable and accepts it, unless the signal aborts. */
+  /** Runs `work` on the session. Retries after a lost connection or a temporary error, until the signal aborts. */
   async use(work: (session: ApplySession) => Promise<unknown>, signal: AbortSignal): Promise<void> {
     while (!signal.aborted)
       try {

@@ -52,8 +52,8 @@ export interface LaneOptions extends LaneSessionOptions {
   readonly log: string;
   readonly edge: EdgeState;
   /**
-   * The lock of the edge. The session that holds it also writes the progress of an idle edge, so that no lane needs a
-   * session.
+   * The lock of the edge. The session that holds this lock also writes the progress of an idle edge, so an idle lane
+   * needs no session of its own.
    */
   readonly lock: NodeLock;
   /**
@@ -90,7 +90,7 @@ const blocksSql =
   'select from unnest($1::int[]) p(pid) where pg_backend_pid() = any(pg_blocking_pids(p.pid))';
 /**
  * How long a run waits for the drain (unparking/transaction-drain.pg.ts) to apply the parked transactions that block
- * the run. The run does not wait if these have `changes` changes or more.
+ * the run. The run does not wait if the drain has at least `changes` changes to apply.
  */
 const movingWait = { everyMs: 10, withinMs: 1000, changes: 5000 };
 
@@ -105,7 +105,10 @@ export class Lane {
     this.#connection = new LaneSession(options);
   }
 
-  /** From now on the lane writes progress with each run, and skips waits for work that the next start can do. */
+  /**
+   * Called when the edge stops. From now on the lane writes progress with each run, and no longer waits for a reconnect
+   * or for parked transactions.
+   */
   drain(): void {
     this.#connection.isDraining = true;
   }
@@ -120,7 +123,7 @@ export class Lane {
    */
   async apply(run: Run, signal: AbortSignal): Promise<number | null> {
     if (!run.isHead) {
-      // If the cause of a failure remains, the run meets it again when it is the head, and handles it then.
+      // Ignore the error. If its cause remains, the run fails again when it is the head, and handles the error then.
       const tookMs = await this.#workAhead(run).catch(() => null);
       if (tookMs !== null) return tookMs;
       run.trouble();
@@ -312,7 +315,7 @@ export class Lane {
       flushedLater: mayBeFlushedLater(changes, wallClockMs()),
       ...(turn === undefined ? {} : { turn }),
     }).catch(async (cause: unknown) => {
-      // If the connection is lost, the next attempt reports it.
+      // Ignore an error of `refresh`: if the connection is lost, the next attempt reports that.
       if (hasCondition(cause, 'lock_not_available'))
         await edge.lockedTables.refresh(session, collectionsOf(changes)).catch(() => undefined);
       throw cause;
@@ -361,7 +364,7 @@ export class Lane {
     return true;
   }
 
-  /** Applies the rows of a transaction that can never be applied whole. Those that are refused become dead letters. */
+  /** Applies a transaction row by row, because it can never be applied whole. Refused rows become dead letters. */
   async #divide(head: Head, one: SourceTransaction, cause: Obstacle): Promise<void> {
     const { session, log, logger, onSetAside } = this.#options;
     const items = itemsOf(one);
@@ -454,7 +457,7 @@ async function waitForTurn(run: Run, session: ApplySession): Promise<void> {
   if (run.isTroubled) throw turnLost;
 }
 
-/** A table counts as locked for this time. Then the next change tries the table again. */
+/** How long a table counts as locked. After this time the lanes try to write it again. */
 const validMs = 1000;
 
 /**

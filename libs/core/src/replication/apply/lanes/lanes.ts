@@ -39,7 +39,10 @@ export class Lanes {
   readonly #pause = new LanePause();
   readonly #sizer = new BatchSizer();
   readonly #failed = new AbortController();
-  /** Concurrent runs get the same size. Otherwise the smaller ones would wait long before they may commit. */
+  /**
+   * Runs that start in one round, one per lane, get the same size limit. Runs commit in order, so a smaller run would
+   * wait long for a larger one before it.
+   */
   #round = { runsLeft: 0, changesMax: 0 };
   /** True if the next queued transactions share a key with a run that is not finished. */
   #sharesKeys = false;
@@ -120,8 +123,8 @@ export class Lanes {
   }
 
   /**
-   * Returns true once in each `idleMs` without a change. Heartbeats wake the loop of `run`, so it is called on an idle
-   * edge too.
+   * Returns true once in each `idleMs` without a change. Heartbeats wake the loop of `run`, so this method is called on
+   * an idle edge too.
    */
   #isLongIdle(): boolean {
     const nowMs = monotonicMs();
@@ -151,7 +154,8 @@ export class Lanes {
       progress.reach(queue.takeWatermarks());
       waitMs = progress.dueInMs;
     } else if (queue.changes < limit.changes) {
-      // Callers that wait for this edge write nothing meanwhile, so a pause would not make the next run larger.
+      // Do not pause while callers wait for this edge (`isExpedited`). They write nothing meanwhile, so a pause would
+      // not make the next run larger.
       const pauseMs = queue.changes < fullRunChanges && !progress.isExpedited ? this.#pause.leftMs : 0;
       waitMs = Math.max(0, this.#oldestMs + syncIntervalMs - monotonicMs(), pauseMs);
     }
@@ -194,7 +198,7 @@ export class Lanes {
     const done = (run.isHead && taken.changes > 0 ? this.#pause.after(work) : work())
       .catch((cause: unknown) => this.#failed.abort(cause))
       .then(() => {
-        // A run that was aborted may not be applied, so the later ones must not commit.
+        // An aborted run may not have applied its changes, so the later runs must not commit.
         if (signal.aborted) run.trouble();
         run.finish();
         this.#busy.delete(lane);

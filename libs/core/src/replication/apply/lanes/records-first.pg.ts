@@ -1,7 +1,7 @@
 /**
- * Stores the records of requests that an edge reads, before the lanes get the batches that contain them. So a node that
- * has the rows of a transaction from the log also has the record of its request. And no position is confirmed before
- * the records up to that position are stored.
+ * Stores the request records that an edge reads from the change log, before the lanes get the batches with these
+ * records. So a node that has the rows of a transaction from the log also has the record of its request. And no
+ * position is confirmed before the records up to that position are stored.
  *
  * Batches keep their order. The records that arrive during one statement are stored together by the next statement.
  */
@@ -41,7 +41,7 @@ export class RecordsFirst {
     if (this.#held.length >= heldMax.batches || this.#bytes >= heldMax.bytes) return this.passed();
   }
 
-  /** Resolves when the lanes have all batches. */
+  /** Resolves when all added batches have been passed to the lanes. */
   async passed(): Promise<void> {
     await this.#storing;
   }

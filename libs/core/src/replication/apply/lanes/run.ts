@@ -14,7 +14,7 @@ export class Run {
   readonly taken: Taken;
   /** The process id of the session that applies the run, once it is known. */
   pid: number | null = null;
-  /** Whether this run, or one before it, has met an obstacle. While that is so, no further run starts. */
+  /** Whether this run, or one before it, has met an obstacle. While this is true, no further run starts. */
   isTroubled = false;
   /** The runs of the edge that are not finished, in their order. All of them share this array. */
   readonly #line: Run[];

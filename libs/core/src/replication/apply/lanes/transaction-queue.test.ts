@@ -4,7 +4,7 @@ import type { NodeNumber } from '../../../model/clocks/dot.ts';
 import { TransactionQueue } from './transaction-queue.ts';
 
 const origin = 1 as NodeNumber;
-/** The queue needs only the key of a change. Each counts as 200 bytes. */
+/** The queue needs only the key of a change. Each change counts as 200 bytes. */
 const changeOf = (key: string): DataChange => ({ kind: 'write', collection: 'docs', key: [key] }) as never;
 
 const batch = (keys: string, position: number | null, rowByRow?: RowByRow): LogBatch => ({

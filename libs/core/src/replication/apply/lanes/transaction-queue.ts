@@ -56,8 +56,8 @@ interface Incomplete {
 }
 
 /**
- * Whether a transaction is applied row by row for this reason. `fetched` is the exception: fetched states may be newer
- * than their transaction, but can still be applied together with it.
+ * Whether the `reason` makes the queue divide a transaction into single changes. Every reason does, except `fetched`:
+ * states that were fetched from the table may be newer than their transaction, but can still be applied with it.
  */
 const isDivided = (reason: RowByRow | undefined): boolean => reason !== undefined && reason !== 'fetched';
 
@@ -108,8 +108,8 @@ export class TransactionQueue {
     if (position !== null || isDivided(open.rowByRow)) this.#enter(open, { origin, commitTimeMs, commitLsn });
     if (position === null) return void this.#incomplete.set(stream, open);
     this.#incomplete.delete(stream);
-    // A Kafka topic continues when its node takes another number. LSNs of the earlier number may belong to another WAL
-    // and cannot be compared.
+    // A node keeps its Kafka topic when it gets a new node number. LSNs from the time of the earlier number may belong
+    // to another WAL and cannot be compared, so they are replaced by 0.
     this.#watermark(stream, {
       position,
       commitTimeMs,

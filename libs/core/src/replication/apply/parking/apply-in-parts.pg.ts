@@ -36,13 +36,13 @@ export interface ApplyInPartsOptions<T> {
   readonly retries: number;
   /** How to divide a batch. Default: into halves. If it returns a single part, the items are not divided further. */
   readonly partsOf?: (items: readonly T[], obstacle: Obstacle) => readonly (readonly T[])[];
-  /** Called for items that cannot be applied, before anything else is tried. */
+  /** Called for items that cannot be applied and are not divided further. The remaining items wait for this call. */
   readonly left: (items: readonly T[], obstacle: Obstacle, cause: unknown) => Promise<unknown> | void;
 }
 
 /**
- * The parts of a divided batch get fewer retries than the whole batch. Each retry may wait for a lock, so fewer retries
- * find a key that stays locked sooner.
+ * The number of retries for a part of a divided batch. It is lower than for the whole batch: each retry may wait for a
+ * lock, which delays finding the key that stays locked.
  */
 const retriesOfPart = 1;
 /** The number of retries if a referenced row is missing. Another session may be writing it right now. */
@@ -123,7 +123,7 @@ export function deletesLast<T extends Item>(items: readonly T[]): readonly (read
 
 /**
  * Divides by collection, so that one collection does not block another. Within one collection deletes come last,
- * because the other changes may include those of rows that refer to the deleted ones.
+ * because the other changes may update rows that still refer to the deleted rows.
  */
 function splitByCollection<T extends Item>(items: readonly T[]): readonly (readonly T[])[] {
   const collections = [...Map.groupBy(items, ({ change }) => change.collection).values()];

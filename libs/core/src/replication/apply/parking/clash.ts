@@ -5,7 +5,7 @@
 import type { KeyTexts } from '../../../model/changes/change.ts';
 import { msSql } from '../../../postgres/expressions.ts';
 
-/** A clash as one node has noted it. */
+/** A clash as one node has recorded it in pgquorum.clash. */
 export interface NotedClash {
   readonly id: string;
   readonly collection: string;
@@ -28,7 +28,7 @@ export interface Clash {
   /** The keys of the two rows. */
   readonly keys: readonly string[];
   readonly since: string;
-  /** Why the rule of the collection has not resolved the clash. */
+  /** Why the collection's rule for clashes has not resolved this clash. */
   readonly problem: string | null;
 }
 
@@ -44,8 +44,8 @@ export const clashColumns = `${clashIdSql} as id, x.collection,
   x.index_name as index, ${msSql('x.since')} as "sinceMs", x.problem`;
 
 /**
- * SQL: the clash `x` needs a decision. It needs none yet if the blocking row has a clash of its own. That happens when
- * rows exchange their unique values.
+ * SQL: whether the clash `x` needs a decision. It needs no decision yet if the blocking row has a clash of its own.
+ * That happens when rows exchange their unique values.
  */
 export const needsDecisionSql = `not exists (
   select from pgquorum.clash y where (y.collection, y.key) = (x.collection, x.other))`;

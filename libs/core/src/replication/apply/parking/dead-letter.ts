@@ -132,8 +132,8 @@ function afterCondition(after: DeadLetterPosition, node: string, bind: (value: u
 }
 
 /*
- * The statements that store, replay and discard dead letters. Each one also writes its event, so that neither exists
- * without the other.
+ * The statements that store, replay and discard dead letters. Each statement also inserts the event that reports it, so
+ * both commit together.
  */
 
 const body = (happened: string, further = ''): string =>

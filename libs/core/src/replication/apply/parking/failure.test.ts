@@ -54,7 +54,7 @@ test('a value that its origin took and that does not fit here means that the def
   expect(kindOf({ code: '22P02', routine: 'enum_recv' })).toBe('operator');
   expect(kindOf({ code: '22001', routine: 'varchar' })).toBe('operator');
   expect(kindOf({ code: '23514', dataType: 'small', constraint: 'small' })).toBe('operator');
-  expect(kindOf({ code: '23514', table: 'docs' })).toBe('operator'); // no partition for it
+  expect(kindOf({ code: '23514', table: 'docs' })).toBe('operator'); // no partition for the row
   // A constraint of the table, and whatever a user's function raises.
   expect(kindOf({ code: '23514', table: 'docs', constraint: 'small' })).toBe('poison');
   expect(kindOf({ code: '22P02', routine: 'exec_stmt_raise' })).toBe('poison');

@@ -3,9 +3,9 @@
  * the drain of the node applies them (unparking/transaction-drain.pg.ts).
  *
  * A transaction that has failed itself is a root: its `behind` is 0, and the drain tries it in each round. Every other
- * transaction waits for a root, and has the number of that root in `behind`. It is not read again until the root is
- * gone. So a long queue costs nothing while it waits. `behind` only saves work: before a transaction is applied,
- * `readWaits` checks what it must wait for.
+ * transaction waits for a root, and has the number of that root in `behind`. A waiting transaction is not read again
+ * until the root is gone. So a long queue costs nothing while it waits. `behind` only saves work: before a transaction
+ * is applied, `readWaits` checks what it must wait for.
  *
  * The statements use row comparisons, such as `(a, b) > ($1, $2)`. Then the planner can choose only one index, even if
  * it plans a statement while the table is empty.
@@ -64,7 +64,7 @@ export async function storeBehind(session: ApplySession, { held }: Waits<ParkedT
   );
 }
 
-/** Takes changes out of their transaction. They stay parked, and nothing waits behind them any more. */
+/** Detaches parked changes from their transaction. They stay parked, but no longer block later changes. */
 export const loosen = (session: ApplySession, rows: readonly ParkedChange[]): Promise<unknown> =>
   session.run(
     'loosen',
@@ -99,7 +99,7 @@ export async function readTies(
 const isGoneSql = (number: string): string =>
   `(${number} > 0 and (select true from pgquorum.parked r where r.transaction = ${number} limit 1) is null)`;
 
-/** Finds the first parked transaction of each key and of each collection. */
+/** SQL: finds the earliest parked transaction for each given key ($2, $3) and for each given collection ($4). */
 const blockersSql = `select b.name, b.transaction::float8 as order, ${isGoneSql('b.behind')} as "isMoving",
     coalesce(nullif(b.behind, 0), b.transaction)::float8 as root
   from (
@@ -123,8 +123,8 @@ export interface WaitsWanted<T> {
   /** Whether the transactions are already parked. If not, they are later than everything that is parked. */
   readonly areParked: boolean;
   /**
-   * Collections whose tables are locked. Each counts as tied to itself (waits.ts). The node does not store these ties,
-   * so the caller passes them.
+   * Collections whose tables another session has locked. Transactions that write such a collection must keep their
+   * order (a tie, see waits.ts). The node does not store these ties, so the caller passes them.
    */
   readonly locked?: readonly string[];
 }
@@ -174,7 +174,10 @@ const queuedSql = (condition: string): string => `with recursive queue (behind) 
         and p.transaction <> all($3::bigint[])
       order by 1, 2, 3 limit $2) p order by p.transaction limit $2)`;
 
-/** Counts, up to a limit, the parked changes that the drain is about to apply because their root is gone. */
+/**
+ * Counts, up to a limit, the parked changes that the drain is about to apply because the failed transaction that they
+ * waited for (their root) is no longer parked.
+ */
 export async function countMoving(session: ApplySession, origin: number, limit: number): Promise<number> {
   const sql = `${queuedSql(isGoneSql('q.behind'))} select count(*)::int as changes from queued`;
   const { rows } = await session.run<{ changes: number }>('moving', sql, [origin, limit, numbersOf([])]);
@@ -190,11 +193,14 @@ const pageSql = (condition: string): string => `${queuedSql(condition)}
 
 interface PageWanted {
   readonly origin: number;
-  /** A transaction that begins within the limit is read to its end. */
+  /** The size limit of a page. A transaction that begins within the limit is still read to its end. */
   readonly limit: ParkedLimit;
 }
 
-/** Reads the first transactions that are roots, or whose root is gone. */
+/**
+ * Reads the first parked transactions that can be tried: those that failed themselves (roots), and those whose root is
+ * no longer parked.
+ */
 export const readReady = (
   session: ApplySession,
   { origin, limit }: PageWanted,

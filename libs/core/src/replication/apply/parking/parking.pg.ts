@@ -34,8 +34,8 @@ const encode = (item: ApplyItem | UnsentKey): Buffer =>
   changeCodec().encode(item.change, item.commit, String(item.commit.origin)).value;
 
 /**
- * `origin` is the number of the edge's origin. The changes are retried under this number. Their commit may have another
- * number: a topic can still hold changes that a node made under an earlier number.
+ * Parks changes under `origin`, the node number of the edge's origin. Their `commit.origin` may differ: a Kafka topic
+ * can still hold changes that the node made under an earlier node number.
  */
 export async function park(
   session: ApplySession,
@@ -95,14 +95,14 @@ export async function recordMissed(
   return rows[0]!.times === '1';
 }
 
-/** A key whose row could not be sent. */
+/** A key whose row could not be copied from another node, because a value is too long for Postgres to send. */
 export interface UnsentKey {
   readonly key: KeyTexts;
   readonly change: GapChange;
   readonly commit: Commit;
 }
 
-/** The stored position is null if the change did not come from a log. */
+/** Stores a dead letter. Its `position` is null if the change did not come from a change log. */
 export async function storeDeadLetter(
   session: ApplySession,
   log: string,
@@ -146,8 +146,8 @@ export interface Flow {
   /** Whether some of the changes are parked with their transactions. */
   readonly hasTransactions: boolean;
   /**
-   * The id of the newest loose change. Changes that are parked later belong to the next round; otherwise a round might
-   * never end.
+   * The id of the newest change that is parked without its transaction. A round of retries stops at this id; otherwise
+   * newly parked changes might keep the round from ever ending.
    */
   readonly upTo: string;
 }
@@ -185,7 +185,7 @@ export interface ParkedLimit {
   readonly bytes: number;
 }
 
-/** How many changes are tried at once. */
+/** How many parked changes are retried at once. */
 export const parkedLimit: ParkedLimit = { changes: 200, bytes: 64 * 1024 * 1024 };
 /**
  * How many changes are tried at once if they wait for one another, for example rows that exchange unique values: these
@@ -193,7 +193,10 @@ export const parkedLimit: ParkedLimit = { changes: 200, bytes: 64 * 1024 * 1024 
  */
 export const oneTransactionLimit = { changes: 5000, bytes: 64 * 1024 * 1024 };
 
-/** The oldest loose changes of a flow. `after` skips those that were tried in this round. */
+/**
+ * Reads the oldest changes of a flow that are parked without their transaction. Ids up to `after` are skipped, because
+ * this round has tried them.
+ */
 export async function readParked(
   session: ApplySession,
   { collection, origin, upTo }: Pick<Flow, 'collection' | 'origin' | 'upTo'>,
@@ -211,7 +214,7 @@ export async function readParked(
   return rows.rows.map(decodeParked);
 }
 
-/** The payload is in base64. */
+/** A row of pgquorum.parked, with the payload in base64. */
 export type ParkedRow = { readonly id: string; readonly payload: string; readonly at: Date };
 
 export function decodeParked({ id, payload, at }: ParkedRow): ParkedChange {

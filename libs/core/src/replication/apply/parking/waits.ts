@@ -35,7 +35,7 @@ export const collectionsOf = (changes: readonly DataChange[]): Set<string> =>
   new Set(changes.map(({ collection }) => collection));
 
 export class Waits<T extends Ordered> {
-  /** The transactions that are not applied, and what each waits behind. Null means that it has failed itself. */
+  /** The transactions that are not applied, each with its blocker. Null: the transaction itself has failed. */
   readonly held = new Map<T, Blocker<T> | null>();
   /** Maps the name of a key or of a collection to the earliest transaction that writes it and is not applied. */
   readonly #claims = new Map<string, Blocker<T>>();
@@ -69,7 +69,7 @@ export class Waits<T extends Ordered> {
     });
   }
 
-  /** If there are several blockers, prefers one without `isMoving`, because the wait for such a blocker is longer. */
+  /** Finds an earlier transaction that blocks this one. Prefers a blocker without `isMoving`, which blocks longer. */
   #blockerOf({ order, changes }: T): Blocker<T> | null {
     const tied = [...collectionsOf(changes)].flatMap((collection) => [...(this.#ties.get(collection) ?? [])]);
     let found: Blocker<T> | null = null;

@@ -37,7 +37,10 @@ export interface CatchUpOptions {
 
 const connection = { application: 'pgquorum schema change', answerWithinMs: 60_000 };
 const pageChanges = 100;
-/** The wait for another edge to bring a schema change. After `withinMs` it ends with an error, which health shows. */
+/**
+ * How long to wait for another edge to deliver a schema change. After `withinMs` the wait ends with an error, which
+ * health shows.
+ */
 const otherEdge = { everyMs: 50, withinMs: 15_000 };
 
 /** Returns when the target has the schema changes that the origin has, up to this number. */
@@ -72,7 +75,10 @@ async function readPage(source: pg.Client, after: number): Promise<SchemaChangeR
 const hasEdgeSql = `select from pgquorum.source s join pgquorum.member m on m.number = s.origin
   where m.name = $1 and s.log <> 'capture' and not m.retired and m.change is distinct from 'lost'`;
 
-/** Returns when the target has this change: it waits for the edge that brings it, or runs it. */
+/**
+ * Returns when the target has this schema change. Waits if another edge will deliver the change; otherwise runs the
+ * change on the target.
+ */
 export async function obtain(change: SchemaChangeRow, options: CatchUpOptions): Promise<void> {
   const { origin, target, control, logger, signal } = options;
   if (await hasSchemaChange(control, change)) return;
@@ -100,8 +106,8 @@ const differingSql = `select to_jsonb(s)::text as json, l.name from (
   where l.value is distinct from pgquorum.table_fingerprint(to_regclass(l.name)) limit 1`;
 
 /**
- * A joining node was given a recent copy of the schema. It stores the history of schema changes without running them,
- * if its tables match the result of that history.
+ * Copies the history of schema changes to a joining node without running them, because that node was given a recent
+ * copy of the schema. Fails if its tables do not match the result of that history.
  */
 async function adoptHistory(source: pg.Client, { target }: CatchUpOptions): Promise<void> {
   await withConnection(target.address, connection, (client) =>

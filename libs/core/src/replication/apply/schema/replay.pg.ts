@@ -55,14 +55,17 @@ interface OpenTransaction {
 
 /**
  * Finds parked changes of the origin $1 for the tables $2. A schema change must wait for them. Paused collections do
- * not count: their changes do not fit the table, and are fetched again when the tables are equal.
+ * not count: their changes do not fit the table, and are fetched again when the table is the same on both nodes.
  */
 const parkedSql = `select c.name from pgquorum.collection c
   where format('%I.%I', c.table_schema, c.table_name) = any($2::text[])
   and exists (select from pgquorum.parked p where p.collection = c.name and p.origin = $1 and p.transaction > 0)
   and not exists (select from pgquorum.pause u where u.collection = c.name and u.origin = $1 and not u.missed)`;
 
-/** Well below the time that a session with the lock of an edge may be idle (postgres/node-lock.pg.ts). */
+/**
+ * How often a waiting transaction sends a keepalive. This is well below the idle timeout of a session that shares the
+ * lock of an edge (postgres/node-lock.pg.ts).
+ */
 const awakeEveryMs = 2000;
 
 export class SchemaReplay {
@@ -71,7 +74,7 @@ export class SchemaReplay {
   #open: OpenTransaction | null = null;
   /** Set while the open transaction waits for its next batch, which a slow link may delay. */
   #awake: Disposable | undefined;
-  /** The schema change at which the edge has stopped before, or 0. */
+  /** The number of the schema change at which the edge stopped last time, or 0. */
   readonly #stoppedAt: number;
 
   constructor(options: ReplayOptions) {
@@ -88,7 +91,10 @@ export class SchemaReplay {
     return this.#stoppedAt === 0 || (await readSchemaNumber(this.#options.control)) >= this.#stoppedAt;
   }
 
-  /** Call this before the log is read. After a lost position, the target may lack schema changes. */
+  /**
+   * Call this before the change log is read. If the edge needs a resync, this runs the schema changes that the target
+   * has missed.
+   */
   async start(): Promise<void> {
     if (this.#options.start.source.state === 'resync') await catchUp(this.#options);
   }
@@ -127,7 +133,8 @@ export class SchemaReplay {
   }
 
   /**
-   * Catches up with earlier schema changes first, so that the transaction does not hold locks while it waits for them.
+   * Begins the transaction. Missing earlier schema changes are obtained first, so that the transaction holds no locks
+   * while it waits for them.
    */
   async #begin({ number }: SchemaChangeRow): Promise<void> {
     if ((await readSchemaNumber(this.#options.control)) < number - 1)
@@ -174,7 +181,8 @@ export class SchemaReplay {
           kind === 'operator'
             ? [...Map.groupBy(some, ({ change }) => change.collection).values()]
             : splitBatch(some),
-        // Rows that were read again may have the columns of a later schema.
+        // A row that does not fit the table may have been read from the origin after a later schema change. Record it
+        // as missed, so that its collection is copied. Park all other failed rows.
         left: (some, { kind, message: reason }) =>
           kind === 'operator'
             ? recordMissed(session.client, {

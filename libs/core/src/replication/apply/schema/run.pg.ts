@@ -13,7 +13,10 @@ import { ApplySession, type SessionOptions } from '../target/session.pg.ts';
 import { findStatement, type StatementPlace } from './statement.ts';
 import { replaceTriggerFunctions } from '../../../collections/renew-triggers.pg.ts';
 
-/** The columns of pgquorum.schema_change that are read here. The others are passed on. */
+/**
+ * The columns of pgquorum.schema_change that this code reads. The object also carries the other columns, for
+ * pgquorum.run_schema_change.
+ */
 export interface SchemaChangeRow extends StatementPlace {
   readonly number: number;
   /** The name of the node where a client has run the statement. */
@@ -37,7 +40,7 @@ export async function readSchemaNumber(client: Querying): Promise<number> {
     .number;
 }
 
-/** Health recognizes the texts of these two errors (health/problems/causes.ts), and so does `stoppedAt`. */
+/** Health (health/problems/causes.ts) and `stoppedAt` parse the messages of `failed` and `awaited`. */
 export const failed = ({ number, tag }: SchemaChangeRow, why: string, cause?: unknown): PgquorumError =>
   new PgquorumError('schema_drift', `schema change ${number} (${tag}) has failed: ${why}`, { cause });
 export const awaited = ({ number }: SchemaChangeRow, what: string): PgquorumError =>
@@ -53,8 +56,8 @@ const statementMsMax = 7 * 24 * 3_600_000;
 export const lockTimeoutMs = 2000;
 
 /**
- * The session has no replication origin, so that the schema changes appear in this node's change log. Other nodes must
- * find them there.
+ * Opens a session for schema changes. It has no replication origin, so that the schema changes appear in this node's
+ * change log, where other nodes must find them.
  */
 export const openSchemaSession = (
   options: Pick<SessionOptions, 'node' | 'join' | 'started'>,
@@ -84,7 +87,8 @@ export async function runSchemaChange(session: ApplySession, change: SchemaChang
     const values = [JSON.stringify(change), await statementOf(client, change)];
     const run = () => client.query('select pgquorum.run_schema_change($1::jsonb, $2::text)', values);
     await client.query(plansSql('on'));
-    // The values of a new enum can be used before the commit only if they were not created inside a savepoint.
+    // Run `... TYPE` statements without a savepoint. Otherwise the values of a new enum could not be used before the
+    // commit.
     const failure = change.tag.endsWith(' TYPE') ? await run().then(() => null) : await attempt(client, run);
     if (failure !== null) {
       // Rows of this transaction have deferred checks pending. Run them now, as the client on the origin did.
@@ -114,8 +118,9 @@ async function statementOf(client: pg.Client, change: SchemaChangeRow): Promise<
 }
 
 /**
- * Throws if the node has a different change under this number. This happens if a change was lost together with the
- * schema node (the node on which clients run schema changes), and the next schema node has used the number again.
+ * Whether the node has this schema change. Throws if it has a different change under the same number. This happens if a
+ * change was lost together with the schema node (the node on which clients run schema changes), and the next schema
+ * node has used the number again.
  */
 export async function hasSchemaChange(client: Querying, change: SchemaChangeRow): Promise<boolean> {
   const { rows } = await client.query<{ node: string; isSame: boolean }>(

@@ -28,8 +28,8 @@ const isSignedSql = `select from pgquorum.signing_key k,
   jsonb_populate_record(null::pgquorum.schema_change, $1::jsonb) c where c.signature = pgquorum.signature_of(c, k.key)`;
 
 /**
- * Returns null if the change is forged. If the target lacks the key, the change is looked up in the origin's table.
- * `control` is a session on the target.
+ * Verifies the signature, and returns null if the schema change is forged. If the target lacks the signing key, the
+ * change is looked up in the origin's table. `control` is a session on the target.
  */
 export async function authentic(
   change: SchemaChangeRow,

@@ -52,8 +52,8 @@ function firingStatements(parser: Parser, query: string): readonly string[] {
 
 /**
  * The error context of Postgres shows a nested statement in double quotes, and does not escape the quotes inside it. So
- * each double quote at the end of a line may end the statement. The right one is the first up to which the text parses;
- * an earlier one is inside a string.
+ * each double quote at the end of a line may end the statement. The statement ends at the first such quote up to which
+ * the text parses; earlier quotes are inside a string.
  */
 function nestedStatements(parser: Parser, context: string): readonly string[] {
   for (const { index } of context.matchAll(/"(?=\n|$)/g))
@@ -66,8 +66,9 @@ function nestedStatements(parser: Parser, context: string): readonly string[] {
 }
 
 /**
- * The statement has to run in a transaction, so `concurrently` is removed from it. A concurrent build that fails leaves
- * an index that only the schema node has. So `drop index` gets `if exists`.
+ * Returns the statement of a schema change, adapted for other nodes. `concurrently` is removed, because the statement
+ * must run in a transaction. `drop index` gets `if exists`, because a failed concurrent build leaves an index that only
+ * the schema node has.
  */
 export async function findStatement({ tag, query, nested, ordinal }: StatementPlace): Promise<string> {
   const parser = await import('libpg-query');

@@ -4,8 +4,8 @@ import { textArray } from '../../../postgres/binary-array.ts';
 import type { TargetTable } from './target-table.ts';
 
 /**
- * Caches a hash of each table's definition, for the names of prepared statements. Their SQL contains type names, so it
- * changes when the table is altered.
+ * Caches a hash of each table's definition, for the names of prepared statements. The SQL of a statement contains type
+ * names, so an altered table needs new statement names.
  */
 const tableHashes = new WeakMap<TargetTable, string>();
 

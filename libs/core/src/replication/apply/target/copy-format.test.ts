@@ -7,7 +7,7 @@ const written = (data: CopyData, start = 0): Buffer => {
   return target.subarray(start, end);
 };
 
-/** What the messages carry, as the server puts it together. */
+/** Joins the payloads of CopyData messages, as the server does. */
 function carried(messages: Buffer): { content: Buffer; sizes: number[] } {
   const parts: Buffer[] = [];
   for (let at = 0; at < messages.length;) {

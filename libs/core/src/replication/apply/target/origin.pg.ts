@@ -19,8 +19,8 @@ const originsMax = 1000;
 const resetMs = 2000;
 
 /**
- * A tagged commit gets the time that this function sets, not the real commit time. The backup archive needs that time
- * to find the transactions before a given moment.
+ * Sets the commit time. A commit with a replication origin records the time that is set here, not the real commit time.
+ * The backup archive needs the commit time to find the transactions before a given moment.
  */
 const setTime = `pg_replication_origin_xact_setup('0/0', clock_timestamp())`;
 const resetSql = 'select pg_replication_origin_session_reset()';
@@ -49,7 +49,7 @@ function takeSql({ prefix, count }: Origins): string {
   return `do ${quoteText(block)}; select current_setting('pgquorum.tagged', true) = 'on' as tagged`;
 }
 
-/** The role of the connection must be permitted to use replication origins. */
+/** The replication origin of one session. The session's database role must be permitted to use replication origins. */
 export class ReplicationOrigin {
   readonly #client: pg.Client;
   readonly #node: NodeAddress;
@@ -67,7 +67,10 @@ export class ReplicationOrigin {
     return this.#isSet;
   }
 
-  /** Call this between transactions. If the server allows no further origin, the session stays untagged. */
+  /**
+   * Tags the session with the first free replication origin. Call this between transactions. If the server allows no
+   * further origin, the session stays untagged.
+   */
   async take(prefix: string, count = originsMax): Promise<void> {
     this.#origins = { prefix, count };
     const results: unknown = await this.#client.query(takeSql(this.#origins));
@@ -104,7 +107,7 @@ export class ReplicationOrigin {
     return runPrepared(this.#client, { name: 'origin time', text: `select ${setTime}`, values: [] });
   }
 
-  /** Leaves the rest of the transaction untagged. */
+  /** Removes the replication origin for the rest of the transaction, so that other nodes receive its later writes. */
   async lift(): Promise<void> {
     if (!this.#isSet) return;
     this.#lifted ??= runPrepared(this.#client, { name: 'publish', text: resetSql, values: [] }).then(() => {

@@ -7,9 +7,12 @@ export interface ApplyCounts {
   conflicts: number;
   /** How many of the written rows were merged from concurrent ones. Absent: none. */
   merged?: number;
-  /** One entry per conflict. */
+  /** One entry for each conflict that the transaction has found. */
   readonly found: { readonly collection: string; readonly kind: string }[];
-  /** Rows that were deleted without firing the triggers. No data was lost. */
+  /**
+   * How many rows had been deleted without firing the triggers. Newer incoming versions replace them, so no data was
+   * lost.
+   */
   vanished: number;
   /**
    * `fast`: in one pipeline. `slow`: lock, read, plan, write. `refused`: the slow path, after the server had refused
@@ -34,8 +37,8 @@ export class CopyRefused extends Error {
 }
 
 /**
- * This node's roles in the shard map differ from what this session knew. The transaction was rolled back. Repeat it at
- * once: it then uses the new roles.
+ * This node's roles in the shard map differ from the roles that the session had cached. The transaction was rolled
+ * back. Repeat it at once: the session now has the new roles.
  */
 export class ShardRolesChanged extends Error {
   override readonly name = 'ShardRolesChanged';
@@ -50,7 +53,8 @@ export class RowsStillReferenced extends Error {
 }
 
 /**
- * A constraint had refused the rows, and another way of writing them has not helped. The transaction was rolled back.
+ * A constraint refused the rows, and so the transaction tried another way of writing them (`RowWriting`). That attempt
+ * failed too, and was rolled back.
  */
 export class AttemptUnfit extends Error {
   override readonly name = 'AttemptUnfit';
@@ -73,7 +77,7 @@ export class UnversionedRows extends Error {
 
 /** A change that cannot be applied without its whole row. */
 export interface NeededRow {
-  /** The same object as in the request. */
+  /** The same object as in `ApplyRequest.changes`, so callers can compare by identity. */
   readonly change: WriteChange;
   /** If true, the base version of the change may still arrive by another edge, and it is worth waiting a moment. */
   readonly baseUnseen: boolean;

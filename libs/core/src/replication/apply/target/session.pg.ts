@@ -24,11 +24,11 @@ export interface SessionOptions {
   readonly application: string;
   /** The name prefix of the replication origins that may tag this session. Null: the session has no permanent tag. */
   readonly originName: string | null;
-  /** Adds the session to those that share the lock of its work. Throws if that lock is lost. */
+  /** Makes the new session share the caller's lock, such as the lock of an edge. Throws if that lock is lost. */
   readonly join?: ((client: pg.Client) => Promise<void>) | undefined;
   /**
-   * The start time that the server must have. After a restart, the server may have another database. If omitted, any
-   * start time is accepted.
+   * The value that `pg_postmaster_start_time()` must have. After a restart, the server may have different data. If
+   * omitted, any start time is accepted.
    */
   readonly started?: string;
   /** The server cancels a statement that takes longer. This must happen before the client gives up the connection. */
@@ -39,12 +39,12 @@ export interface SessionOptions {
 
 /**
  * Lock timeout for statements outside an apply transaction. Reading a table's catalog takes a lock, which waits while
- * somebody rewrites or truncates the table, and the lane has other collections to serve.
+ * somebody rewrites or truncates the table, and the lane must not keep its other collections waiting.
  */
 const catalogLockMs = 1000;
 /** Statements of an apply transaction take milliseconds, or seconds if the target has an ANN index. */
 const statementMsDefault = 25_000;
-/** How much longer than the longest statement an answer may take. */
+/** The client waits for an answer this much longer than the statement timeout. */
 const answerSlackMs = 5000;
 
 /** A session is replaced at this age, even if it is never idle. */
@@ -175,9 +175,10 @@ export class ApplySession {
   }
 
   /**
-   * Publishes what the transaction writes from now on, by removing the tag of the replication origin. Other nodes do
-   * not receive what is tagged. The WAL stores the tag for each row and for the commit. So the transaction is sent,
-   * because its commit has no tag, but the rows written before this call are still left out.
+   * Makes other nodes receive what the transaction writes from now on, by removing the replication origin from the
+   * session. Other nodes do not receive what is tagged with a replication origin, and the WAL stores the tag for each
+   * row and for the commit. So the transaction is sent, because its commit has no tag, but without the rows written
+   * before this call.
    */
   async publish(): Promise<void> {
     await this.replicationOrigin?.lift();
@@ -196,8 +197,8 @@ export class ApplySession {
   }
 
   /**
-   * Tags only the transactions of `work`. This is for sessions without a permanent tag: there may be more such sessions
-   * than the server has replication origins.
+   * Sets a replication origin only for the transactions of `work`. This is for sessions without a permanent tag: there
+   * may be more such sessions than the server has replication origins.
    */
   withReplicationOrigin<T>(work: () => Promise<T>): Promise<T> {
     return this.replicationOrigin === null || this.replicationOrigin.isSet

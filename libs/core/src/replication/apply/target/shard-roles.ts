@@ -8,7 +8,7 @@ import { PgquorumError } from '../../../platform/errors/error.ts';
 import type { ShardRole } from '../../../model/shards/entry.ts';
 import { ShardRolesChanged } from './outcomes.ts';
 
-/** The roles that a session read last. They may be outdated, so every use is verified. */
+/** A session's cache of this node's role in each shard. The cache may be outdated, so every use is verified. */
 export class KnownRoles {
   readonly #roles = new Map<string, Map<number, ShardRole>>();
 

@@ -12,8 +12,8 @@ export interface TargetColumn extends Column<'name' | 'sqlType' | 'modifier'> {
   /** The type's binary output function, schema-qualified. */
   readonly send: string;
   /**
-   * Values of this type are sent as one parameter each. Postgres has no arrays of arrays, and `unnest` splits
-   * composites into columns.
+   * True for arrays and composites, whose values are sent as one parameter each, not in one array per column. Postgres
+   * has no arrays of arrays, and `unnest` splits composites into columns.
    */
   readonly goesAlone: boolean;
   readonly generated: boolean;
@@ -41,16 +41,17 @@ export interface TargetTable extends StampedTable {
   readonly columns: readonly TargetColumn[];
   /** The epoch of the collection that has these columns: see collections/epoch.ts. */
   readonly epoch: number;
-  /** See columnsFingerprintSql. */
+  /** A fingerprint of the table's columns, to detect that the table was altered. See columnsFingerprintSql. */
   readonly columnsFingerprint: string;
   /** Whether rows can be added by `copy`. */
   readonly copyable: boolean;
-  /** Whether apply writes unique columns besides the key, or equal keys can be spelled differently (1.0 and 1.00). */
+  /** Whether the table has a unique index besides the key, or equal keys can be spelled differently (1.0 and 1.00). */
   readonly otherUnique: boolean;
   /** The deferrable unique constraints. `same` is an SQL condition: the rows `t` and `o` violate the constraint. */
   readonly deferrable: readonly { readonly name: string; readonly same: string }[];
   /**
-   * Whether the losers of conflicts stay open until a call resolves them (siblings), and are published to other nodes.
+   * Whether the losers of conflicts are kept as siblings: they stay open until a user resolves them, and are sent to
+   * other nodes.
    */
   readonly keepsSiblings: boolean;
 }
@@ -74,7 +75,7 @@ export function whenMissing({ identity, notNull, defaultSql }: ColumnFacts): Mis
 }
 
 /**
- * Like `whenMissing`, for clusters that replicate schema changes. The origin added the column after it wrote the row.
+ * Like `whenMissing`, for clusters that replicate schema changes. The origin wrote the row before it added the column.
  * So on the origin the row has the value from `add column`, whatever the default is now. The catalog keeps that value
  * until the table is rewritten. If it is not known, the row is fetched again when the origin has the column
  * (drift-recovery.pg.ts).

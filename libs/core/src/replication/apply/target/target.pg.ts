@@ -191,7 +191,7 @@ export class TargetCatalog {
     if (base !== '0') return this.shapeOf(Number(base));
     if (element !== null) {
       const elementOid = Number(element);
-      // A user-defined domain over an array of a built-in type.
+      // An array of a built-in type has no oid to replace, even under a user-defined domain.
       return elementOid < firstOwnOid
         ? null
         : { kind: 'array', elementOid, element: await this.shapeOf(elementOid) };

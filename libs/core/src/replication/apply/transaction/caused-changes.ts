@@ -23,11 +23,11 @@ export interface WatchedStatement {
   readonly kind: 'remove' | 'write' | 'together';
   /** Whether foreign keys that reference the collection have actions, such as `on delete cascade`. */
   readonly acting: boolean;
-  /** The report of the triggers, as text. */
+  /** The rows that the statement touched, as the triggers have reported them: one `ReportLine` per line, in JSON. */
   readonly report: string;
 }
 
-/** The keys that the transaction writes itself, as texts. */
+/** The keys that the apply transaction writes itself, as texts. */
 export interface WrittenKeys {
   readonly removed: ReadonlySet<string>;
   readonly upserted: ReadonlySet<string>;
@@ -48,7 +48,8 @@ export function causedRows(
     const own = new Set<string>();
     for (const line of report.split('\n').slice(1)) {
       const [collection, depth, keys] = JSON.parse(line) as ReportLine;
-      // The action of a foreign key runs at the level of the statement, a trigger's own statement one level deeper.
+      // The action of a foreign key runs at the trigger depth of the statement. A statement in a user's trigger runs
+      // one level deeper.
       if (depth > 1 && keys.length > 0)
         throw new PgquorumError(
           'schema_drift',

@@ -81,9 +81,9 @@ export class CollectionWork {
   readonly watched: WatchedStatement[] = [];
   /** Whether writes were skipped because they belong to a dropped collection. */
   hasDropped = false;
-  /** Rows of versions that had lost earlier and win now. */
+  /** The rows of versions that lost a conflict earlier and win now. They are rebuilt from the conflict records. */
   private readonly returning = new Map<KeyWork, RowImage>();
-  /** Winners for which only the received columns are written. */
+  /** The winning deltas that are written as an update of only their columns, not as a whole row. */
   private readonly deltas = new Map<KeyWork, RowDelta>();
   /** Assignments that give rows temporary unique values before the rows are written. Null if that is not needed. */
   private freeing: string | null = null;
@@ -143,7 +143,7 @@ export class CollectionWork {
     this.skipDropped(epoch);
     checkHeld(collection, this.local.roles, [...this.keys.values(), ...this.conflictChanges]);
     await this.local.check(this.keys);
-    // Users' triggers may change what is written. Only the statements other than `copy` check for that.
+    // Do not use `copy` if users' triggers may change the rows: only the other statements check for such changes.
     if (!this.local.userTriggers) this.order = order;
   }
 
@@ -189,7 +189,8 @@ export class CollectionWork {
   /** Decides what to write. Returns the changes that cannot be applied without their whole rows. */
   async decide(): Promise<readonly NeededRow[]> {
     let planned = this.plan();
-    // Requests are read only if there is a new loser, because only a new loser can be a repeat of an earlier request.
+    // Read the stored requests only if there is a new loser with a request id. Only such a loser can be a retry of an
+    // earlier request.
     const maybeRepeated = planned.some(({ plan }) =>
       plan.newLosers.some(({ loser }) => loser.version.request !== null),
     );
@@ -213,7 +214,10 @@ export class CollectionWork {
     return userTriggers || (acting && this.writing.winners.some(({ plan }) => plan.winner!.version.deleted));
   }
 
-  /** Reads the rows that the writes need. `disturbed`: see mayChangeOtherRows. */
+  /**
+   * Reads the rows that the writes need. `disturbed` is true if any collection of the transaction has
+   * `mayChangeOtherRows`.
+   */
   async prepare(counts: ApplyCounts, { disturbed }: { readonly disturbed: boolean }): Promise<void> {
     const { planned, winners } = this.writing;
     const needsWholeRows = disturbed || this.writes === 'replace' || this.writes === 'together';
@@ -233,8 +237,8 @@ export class CollectionWork {
   }
 
   /**
-   * Replaces the deltas that the plans need by whole rows. With `keeping`, a delta that wins is not replaced. That is
-   * safe only if nothing changes or deletes its row before the update.
+   * Replaces the deltas that the plans need by whole rows. With `keeping`, a winning delta is kept and written as an
+   * update. That is safe only if nothing changes or deletes its row before the update.
    */
   private async fillRows(
     planned: readonly Planned[],
@@ -299,7 +303,10 @@ export class CollectionWork {
     return true;
   }
 
-  /** Deletes and writes the rows of all collections, instead of `remove`. Returns whether there are any. */
+  /**
+   * Deletes and writes the rows of all collections in one statement. Call it instead of `remove`. Returns whether there
+   * are any rows.
+   */
   static writeTogether(works: readonly CollectionWork[], sent: Promise<unknown>[]): boolean {
     const tables = works.map((work) => ({
       statements: work.statements,
@@ -363,7 +370,7 @@ export class CollectionWork {
     if (winners.length > 0) failpoint('apply-rows-written');
     writeVersions(this.statements, planned, sent, { copying: this.order !== null });
     if (planned.length > 0) failpoint('apply-versions-written');
-    // Other nodes must receive the new records of siblings and of purged rows that have returned: see
+    // Other nodes must receive the new conflict records of siblings, and of purged rows that have arrived again: see
     // upsertConflictsSql.
     if (records.some(({ kind }) => kind === 'returned' || this.statements.table.keepsSiblings))
       sent.push(this.statements.session.publish());
@@ -381,7 +388,10 @@ export class CollectionWork {
     return !this.local.userTriggers && !this.local.acting;
   }
 
-  /** Whether the transaction must be published: it writes a merged row, or a record that other nodes cannot derive. */
+  /**
+   * Whether the transaction must be sent to other nodes: it writes a merged row, or a conflict record that other nodes
+   * cannot derive.
+   */
   private get isPublished(): boolean {
     return (
       this.local.merging !== null &&
@@ -391,7 +401,10 @@ export class CollectionWork {
     );
   }
 
-  /** The conflict records from other nodes. If columns merge, this includes those that came with whole states. */
+  /**
+   * The conflict records from other nodes. In a table with counters or merged columns, this includes the records that
+   * came with whole states.
+   */
   private get received(): ConflictRecord[] {
     const planned = this.local.merging === null ? [] : [...this.keys.values()];
     return [
@@ -402,8 +415,8 @@ export class CollectionWork {
 
   /**
    * Checks the deferrable unique constraints. Postgres checks them with a trigger, which does not fire under
-   * session_replication_role = replica. This check misses a conflicting row that is not committed yet. But that row
-   * later reaches the origin of the applied row, and that node notes the clash.
+   * session_replication_role = replica. This check misses a conflicting row that is not committed yet. But the missed
+   * row is later replicated to the origin of the applied row, which then records the clash.
    */
   private checkDeferrable(sent: Promise<unknown>[]): void {
     const { session, table } = this.statements;
@@ -438,8 +451,8 @@ export class CollectionWork {
   }
 
   /**
-   * The ids of records that may be lost writes. Leaves out records that came with a copy, because the source node has
-   * counted them already.
+   * The ids of the conflict records that may count as lost writes. Leaves out records that came with a copied state,
+   * because the source node has counted them already.
    */
   private maybeLost(records: readonly ConflictRecord[]): string[] {
     const isReceived = ({ id, key }: ConflictRecord): boolean =>
@@ -557,7 +570,7 @@ function inOrder<T>(order: KeyOrder, items: readonly T[], keyOf: (item: T) => re
 /**
  * Handles rows from an origin whose table lacks a column that exists here. The column gets its default, as it would on
  * the origin. But that default must not overwrite a value that is already stored here. The writer did not know of the
- * column and did not intend that, and no conflict record would keep the value.
+ * column and did not mean to reset it, and no conflict record would keep the value.
  */
 class IncompleteRows {
   readonly #statements: CollectionStatements;
@@ -617,8 +630,8 @@ class IncompleteRows {
 
 /**
  * Rebuilds the row of a version that had lost before and wins now. This happens if the former winner is superseded by a
- * version that is lower than both, for example after a table was created again on its node. The row is stored as text
- * in the conflict record.
+ * version that sorts below both the former winner and the loser, for example after a table was created again on its
+ * node. The row is stored as text in the conflict record.
  */
 async function returningRow(
   session: ApplySession,

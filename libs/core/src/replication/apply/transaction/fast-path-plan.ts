@@ -50,7 +50,7 @@ const follows = ({ base, version }: WriteChange, before: Version): boolean =>
   version.dot.origin === before.dot.origin &&
   includes(version.clock, before.clock);
 
-/** Returns null if the writes of this key need a merge, whatever the target has. */
+/** Returns the writes of one key as a chain. Null if they need a merge, whatever state the target has. */
 export function chainOf(writes: readonly WriteChange[]): Chain | null {
   let row: RowDelta | null = null;
   let before: Version | undefined;
@@ -71,7 +71,10 @@ export function chainOf(writes: readonly WriteChange[]): Chain | null {
   return { key, shard, writes, base: base?.dot ?? null, version: before!, write, row };
 }
 
-/** How a key column sorts. Only the server knows the order of other types and collations. */
+/**
+ * The sort orders of a key column that this process can reproduce. For other types and collations, only the server
+ * knows the order.
+ */
 export type KeySort = 'number' | 'bytes';
 
 export function inKeyOrder<T extends { readonly key: KeyTexts }>(
@@ -99,7 +102,7 @@ const bytesOf = (text: string): string =>
 
 const refusalBackoff = { firstMs: 100, maxMs: 30_000 };
 const refusalsMax = 10;
-/** The count of refusals drops by one for each such interval without a refusal. */
+/** The count of refusals drops by one each time that this long passes without a refusal. */
 const forgetMs = 10_000;
 
 /**

@@ -96,7 +96,7 @@ const uuid: Type<string> = {
   oid: 2950,
   encode: (id) => Buffer.from(id.replaceAll('-', ''), 'hex'),
 };
-/** The binary form is a version byte and the text. */
+/** The binary form of jsonb is a version byte, followed by the JSON text. */
 const jsonb: Type<object> = {
   sql: 'jsonb',
   oid: 3802,
@@ -133,7 +133,10 @@ class Parameters {
     return () => `$${number}::${sql}`;
   }
 
-  /** `listed`: each value is a parameter. Otherwise each field is an array, and the text serves any number of items. */
+  /**
+   * Passes the items as a relation. With `listed`, each value is a parameter. Otherwise each field is one array
+   * parameter, and the same SQL text serves any number of items.
+   */
   relation<T>(
     alias: string,
     fields: readonly Field<T>[],
@@ -238,8 +241,8 @@ const requestFields: readonly Field<Request>[] = [
 ];
 
 /**
- * The requests to store in pgquorum.request. Those with `place` 0 are always stored. Each of the others is the request
- * of the last write of the key at `place`. It is stored only if a newer version has already overwritten that write.
+ * The requests to store in pgquorum.request. A request with `place` 0 is always stored. Any other request belongs to
+ * the last write of the key at `place`, and is stored only if a newer version has already overwritten that write.
  */
 function requestsToRemember({ chains, copied }: FastPathWrites): Request[] {
   return [...chains, ...copied].flatMap(({ writes, version }, at) =>
@@ -252,7 +255,10 @@ function requestsToRemember({ chains, copied }: FastPathWrites): Request[] {
   );
 }
 
-/** The second statement. In its result, `keys` is the number of keys in `chains` that were written. */
+/**
+ * Builds the statement that checks and writes the keys, after `lockStatement`. In its result, `keys` is the number of
+ * keys in `chains` that were written.
+ */
 export function writeStatement(table: TargetTable, writes: FastPathWrites): FastPathStatement {
   const { chains, groups, copied } = writes;
   const given = new Parameters();
@@ -338,7 +344,7 @@ class WriteParts {
   readonly #lone: boolean;
   readonly #parts: string[] = [];
   readonly #branches: string[] = [];
-  /** The numbers of rows that were written for keys without a version. */
+  /** SQL terms that count the rows inserted for keys without a version. */
   readonly #inserted = ['0'];
   #hasKeys = false;
 
@@ -353,8 +359,8 @@ class WriteParts {
 
   /**
    * Adds the CTE `u`, which has one row for each key, with its `Step`. A refusal does not end the statement. So after a
-   * refusal, `u` must have no key whose step writes: the writes would be rolled back, but could fail or take long
-   * before that.
+   * refusal, `u` must have no key with the step `replace` or `add`: the writes would be rolled back, but could fail or
+   * take long before that.
    */
   checkKeys(source: string, checks: string): void {
     const table = this.#table;
@@ -460,7 +466,10 @@ class WriteParts {
       order by 2, 3 on conflict do nothing`);
   }
 
-  /** A commit without writes does not wait for the disk, so the last branch emits a message (flushSql). */
+  /**
+   * Returns the whole statement. A commit without writes does not wait for the disk, so in that case the last branch
+   * emits a logical message to force a flush, like `flushSql`.
+   */
   text(): string {
     const written = this.#hasKeys ? count(`u where u.step >= ${Step.replace}`) : '0';
     const flush = `else coalesce(nullif(${written}, 0), case when current_setting('synchronous_commit') = 'off' then 0

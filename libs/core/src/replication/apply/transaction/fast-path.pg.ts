@@ -46,21 +46,24 @@ export interface FastPathRequest {
   readonly flushedLater: boolean;
   /** Sends the statement that stores the progress. */
   readonly writeProgress?: (() => Promise<void>) | undefined;
-  /** See ApplyRequest. */
+  /** Resolves when the earlier transactions have committed. See `ApplyRequest.turn`. */
   readonly turn?: (() => Promise<void>) | undefined;
 }
 
 /**
- * The most statement shapes per collection, because the server keeps the plan of each until the session ends. Batches
- * that need a further shape take the slow path.
+ * The most prepared statements (one per `shape`) for a collection. The server keeps the plan of each until the session
+ * ends. A batch that needs a further shape takes the slow path.
  */
 const shapesMax = 48;
 /**
- * Rows with arrays or composites need a separate statement for each number of rows. More such rows than this take the
- * slow path.
+ * Rows with arrays or composites need a separate prepared statement for each number of rows. A batch with more of these
+ * rows than this limit takes the slow path.
  */
 const listedRowsMax = 8;
-/** After a session finds writes that a gateway has already delivered, it expects more of them for this long. */
+/**
+ * After a session finds writes that a gateway has already delivered to this node, it expects more for this long, and
+ * avoids `copy` for writes of gateways.
+ */
 const deliveredMs = 60_000;
 
 /** The statements of one collection, ready to be sent. */
@@ -87,13 +90,14 @@ export async function applyOnFastPath(
   try {
     written = await send(session, request, legs);
   } catch (cause) {
-    // After a refusal, the first statements of the slow path are sent together with the rollback.
+    // After `commit_refused`, do not await the rollback, so that the first statements of the slow path are sent
+    // together with it.
     const rolledBack = rollBack(session.client);
     if (!hasCondition(cause, 'commit_refused')) await rolledBack;
     if (isConnectionError(cause) || (sqlStateOf(cause) === null && !(cause instanceof CopyRefused)))
       throw cause;
     for (const { route } of legs) route.refused();
-    // The slow path would wait for the same lock.
+    // Do not fall back after a lock conflict: the slow path would wait for the same lock.
     if (isLockConflict(cause)) throw cause;
     return 'refused';
   }
@@ -243,7 +247,7 @@ class Route {
     if (all === null) return null;
     const fresh = all.filter(({ write }) => write === 'insert');
     const isCopying = fresh.length >= copyKeysMin && !this.#mayBeDelivered(fresh);
-    // The slow path asks the server for the order of the keys, and can then use `copy`.
+    // `copy` needs sorted keys, and only the server can sort these. The slow path asks it for the order.
     if (isCopying && sorts === null) return null;
     const copied = isCopying ? inKeyOrder(sorts!, fresh) : [];
     const chains = isCopying ? all.filter(({ write }) => write !== 'insert') : all;
@@ -303,7 +307,7 @@ class Route {
     this.#definition = definition;
     this.#facts = {
       table,
-      // Values that name objects of the database must be looked up first.
+      // Values that name database objects must be looked up first, which only the slow path does.
       plain: plain && table.columns.every(({ named }) => named === null),
       sorts: sorts.includes(null) ? null : (sorts as KeySort[]),
     };
@@ -311,7 +315,10 @@ class Route {
   }
 }
 
-/** Returns null unless one origin made all writes, in the current collection, and each key has a chain. */
+/**
+ * Groups the writes into one chain per key. Returns null unless one origin made all writes, all belong to the
+ * collection's current epoch, and the writes of each key form a chain.
+ */
 function chainsOf(table: TargetTable, writes: readonly WriteChange[]): Chain[] | null {
   const epoch = BigInt(table.epoch);
   const origin = writes[0]?.version.dot.origin;

@@ -24,7 +24,7 @@ export function groupByColumns<T>(items: readonly T[], rowOf: (item: T) => RowDe
   ]);
 }
 
-/** Returns the whole rows. Rows beyond the memory limit are left out. */
+/** Completes the deltas to whole rows. Rows beyond `keptBytesMax` are missing in the result. */
 export async function completeRows<T extends { readonly key: KeyTexts; readonly row: RowDelta }>(
   statements: CollectionStatements,
   deltas: readonly T[],

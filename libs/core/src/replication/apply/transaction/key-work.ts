@@ -26,7 +26,7 @@ export interface Planned extends WritesPlan {
   readonly work: KeyWork;
   readonly local: LocalVersion | undefined;
   readonly horizon: PurgeHorizon;
-  /** The winner is a merge that this node has made, so it is published. */
+  /** The winner is a merged version that this node has made, so it must be sent to other nodes. */
   readonly isOwn?: true;
 }
 
@@ -46,14 +46,16 @@ export function requestsOf(
 }
 
 /**
- * Whether the node must store a request of a key in pgquorum.request now. Usually it need not for the request of the
- * current version: the version contains that request, and a trigger stores it when the version is replaced
+ * Whether the node must store a request of a key in pgquorum.request now. This is usually not needed for the request of
+ * the current version: the version contains that request, and a trigger stores it when the version is replaced
  * (collections/install.ts).
  */
 export const isKeptApart = ({ request, dot, clock }: RememberedRequest, current: Dot | undefined): boolean =>
   isKeyedRequest(request) || clock !== undefined || current === undefined || !sameDot(dot, current);
 
-/** The clock is needed only for CRDT fields, which merge by their own rules. */
+/**
+ * What is remembered of a version's request. The clock is kept only for CRDT fields, which merge by their own rules.
+ */
 const rememberedOf = ({ request, dot, hlc, clock, crdt }: Version): RememberedRequest => ({
   request: request!,
   dot,

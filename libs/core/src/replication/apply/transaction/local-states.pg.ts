@@ -52,7 +52,7 @@ export class LocalStates {
   readonly openLosers = new Map<string, ConflictRecord[]>();
   readonly requests = new Map<string, Map<string, RequestWrite[]>>();
   horizons: ReadonlyMap<number, PurgeHorizon> = new Map();
-  /** Rows that were deleted without firing the triggers. No data was lost: see bypassedTriggers. */
+  /** How many rows were deleted without firing the triggers, but without loss of data: see bypassedTriggers. */
   vanished = 0;
   userTriggers = false;
   /** Whether foreign keys with actions, such as `on delete cascade`, refer to this table. */
@@ -182,10 +182,10 @@ export class LocalStates {
   }
 
   /**
-   * Reads the remembered requests of these keys that have a clock. Call this before an operation on CRDT fields is
-   * treated as undone because no write has seen it. A write that had seen the operation may have been dropped here as a
-   * repeat of its request. Then only the clock of the remembered request shows that the operation was seen. Returns
-   * false if there is no such request.
+   * Reads the remembered requests of these keys that have a clock. An operation on CRDT fields may be treated as undone
+   * because no write has seen it. Call this method before that decision. A write that had seen the operation may have
+   * been dropped here as a repeat of its request. Then only the clock of the remembered request shows that the
+   * operation was seen. Returns false if there is no such request.
    */
   async readRequestClocks(keys: readonly string[]): Promise<boolean> {
     const { session, table } = this.statements;
@@ -225,8 +225,8 @@ export class LocalStates {
    * Returns the keys that need a new version (stamp.pg.ts), among those whose row and version disagree. The row and the
    * version were read by two statements, so usually a user's transaction has committed in between: then start over. If
    * they also disagree within one snapshot, the row was inserted or deleted without firing the triggers. A deleted row
-   * loses nothing if an incoming write has seen its version. All other rows need a new version first; otherwise they
-   * would be overwritten without a conflict record.
+   * needs no new version if an incoming write has seen its version. All other rows need a new version first; otherwise
+   * they would be overwritten without a conflict record.
    */
   private async bypassedTriggers(works: readonly KeyWork[]): Promise<(readonly string[])[]> {
     const { session, table } = this.statements;
@@ -313,8 +313,8 @@ function readVersion(row: unknown[]): LocalVersion {
 }
 
 /**
- * Reads what a node remembers of data that no longer exists: the epoch that distinguishes dropped collections from the
- * current one (collections/epoch.ts), and the horizons of purged versions (model/versioning/purge.ts).
+ * Reads the epoch of a collection, which distinguishes the current collection from dropped collections of the same name
+ * (collections/epoch.ts).
  */
 export async function readEpoch(session: ApplySession, collection: string): Promise<bigint> {
   const { rows } = await session.run<{ epoch: string }>('epoch', `select ${epochSql('$1')}::text as epoch`, [
@@ -329,6 +329,6 @@ export interface HorizonRow {
   readonly hlc: string;
 }
 
-/** By shard. A shard in which nothing was ever purged has no entry. */
+/** The purge horizons by shard. A shard in which nothing was ever purged has no entry. */
 const horizonsOf = (rows: readonly HorizonRow[]): ReadonlyMap<number, PurgeHorizon> =>
   new Map(rows.map(({ shard, clock, hlc }) => [shard, { clock, hlc: BigInt(hlc) as HlcValue }]));

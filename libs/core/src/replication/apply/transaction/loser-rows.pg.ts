@@ -59,8 +59,8 @@ export class LoserRows {
       const { work, plan } = losing;
       for (const one of plan.newLosers) {
         const { version } = one.loser;
-        // The row was deleted without firing the triggers, and another write of the batch has seen its version. The
-        // record would be closed at once and would hold nothing to restore, so none is created.
+        // The row was deleted without firing the triggers, and another write of the batch has seen its version. Create
+        // no conflict record: it would be closed at once and would hold nothing to restore.
         if (one.loser.row.kind === 'local' && !version.deleted && !local.has(keyText(work.key)))
           if (plan.superseded.some((dot) => sameDot(dot, version.dot))) continue;
         const received = this.received(work.writes, version.dot);

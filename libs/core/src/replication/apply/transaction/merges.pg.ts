@@ -39,7 +39,7 @@ export async function completeMerges(
   return planned.map((one) => completed.get(one) ?? one);
 }
 
-/** Returns the merged rows. From the table it reads only the values of counters to which a merge adds an amount. */
+/** Returns the merged rows. Only counter columns to which a merge adds an amount are read from the table. */
 async function rowsOf(
   statements: CollectionStatements,
   pending: readonly Planned[],

@@ -1,7 +1,7 @@
 /**
  * Plans the changes of one key in a table with counters or merged columns (model/versioning/merge-columns.ts). If
- * concurrent versions meet, the plan ends in a write of this node that has seen them all. The apply transaction and the
- * simulation both run it. Pure.
+ * concurrent versions meet, the plan ends in a write of this node that has seen all these versions. The apply
+ * transaction and the simulation both use this code. Pure.
  *
  * A merged write must not close the conflicts that it has found. So the conflict records of such a table are left out
  * when versions are merged. Instead, the records are published, and a record is closed by a user's write that has seen
@@ -39,15 +39,15 @@ export interface Merging {
   /** For the columns of the type numeric: how many digits fit before the point. */
   readonly digits: ReadonlyMap<string, number>;
   /**
-   * The columns that derived writes fill, such as embeddings. The merge state of the columns does not show whether they
-   * were filled.
+   * The columns that derived writes fill, such as embeddings. The merge state does not record derived writes, so it
+   * cannot show whether two versions have the same value in these columns.
    */
   readonly derived?: readonly string[];
   /** If true, only an explicit call closes a conflict. */
   readonly keepsSiblings: boolean;
 }
 
-/** A merge that still needs its dot, and the values of local counters. */
+/** A planned merge that is not complete: it still needs its dot, and the values of the counters in the local row. */
 export interface PendingMerge extends Merge, Pick<Merging, 'columns' | 'digits'> {
   readonly versions: readonly Stamped<RowSource>[];
   readonly seen: Clock;
@@ -70,8 +70,8 @@ export function planMerge(
     .map(({ winner }) => winner!.version)
     .filter((one) => !isMerge(one) && !isDerived(one));
   const open = merging.keepsSiblings ? [] : state.losers.map(({ version }) => version);
-  // Leave out losers that a later write of the batch has seen. Such a loser is part of that write, or the node that
-  // made the write has its conflict record.
+  // Leave out losers that a later write of the batch has seen. Either that write includes the loser's changes, or the
+  // node that made the write has the loser's conflict record.
   const losers = found.newLosers
     .map(({ loser }) => loser)
     .filter(({ version }) => !found.superseded.some((dot) => sameDot(dot, version.dot)))
@@ -120,7 +120,7 @@ function replaced(
   return open.filter(isReplaced).map(({ dot }) => dot);
 }
 
-/** The columns of the merged row: those of the widest row that was received. */
+/** Returns the incoming row with the most columns. The merged row gets the same columns. */
 function imageOf({ versions }: PendingMerge, rows: readonly (RowDelta | null)[]): RowDelta | null {
   const came = versions.flatMap(({ row }) => (row.kind === 'incoming' ? (rows[row.at] ?? []) : []));
   return came.reduce<RowDelta | null>((a, b) => (a && a.values.length >= b.values.length ? a : b), null);
@@ -150,8 +150,8 @@ export interface Drawn {
 }
 
 /**
- * Makes the merge the winner of the plan, as a further write of the batch. `row` is the result of `chosenValues`, in
- * which the counters with amounts have their values.
+ * Makes the merge the winner of the plan, as a further write of the batch. `row` is the result of `chosenValues`, with
+ * the current value filled in for each counter to which the merge adds an amount.
  */
 export function withMerge(
   { plan, merge }: { readonly plan: KeyPlan; readonly merge: PendingMerge },
@@ -159,7 +159,7 @@ export function withMerge(
   { row, dot, floor }: Drawn & { readonly row: RowDelta | null },
 ): { readonly plan: KeyPlan; readonly write: WriteChange; readonly row: RowDelta | null } {
   const greatest = merge.versions[0]!.version;
-  // Do not use the current time: a delete or an insert that came after all merged versions must still win.
+  // Do not use the current time as hlc: a delete or an insert that came after all merged versions must still win.
   const next = hlcAfter(greatest.hlc);
   const state = { ...merge.state, of: dotText(dot), merged: dotText(dot) };
   const version: Version = {
@@ -187,7 +187,10 @@ export function withMerge(
   };
 }
 
-/** The same error as the server would report for such a value. The change becomes a dead letter. */
+/**
+ * The sum of a counter does not fit its type. Has the SQLSTATE that the server would report, so the change becomes a
+ * dead letter.
+ */
 class CounterOverflow extends Error {
   readonly code = sqlState('numeric_value_out_of_range');
 
@@ -212,7 +215,7 @@ const adding =
       return numericBytes(sum);
     }
     const bytes = integerBytes[type];
-    if (bytes === undefined) return value; // it was a counter before its type was changed
+    if (bytes === undefined) return value; // the column was a counter before its type was changed
     const old = BigInt.asIntN(8 * bytes, BigInt(`0x${value.toString('hex')}`));
     const sum = BigInt(addDecimals(String(old), amount).replace(/\..*/, ''));
     if (sum !== BigInt.asIntN(8 * bytes, sum)) throw new CounterOverflow(name);

@@ -1,6 +1,6 @@
 /**
  * Plans the incoming writes of one key, of which some may lack their rows (model/changes/delta.ts), and finds the rows
- * that the plan needs. The apply transaction and the simulation both run it. Pure.
+ * that the plan needs. The apply transaction and the simulation both use this code. Pure.
  */
 import type { RowDelta, WriteChange } from '../../../model/changes/change.ts';
 import { deltaStep, fillDelta, lacksRow, type DeltaStep } from '../../../model/changes/delta.ts';
@@ -29,11 +29,11 @@ export interface StoredKey {
 export interface WritesPlan {
   readonly plan: KeyPlan;
   /**
-   * The row of each write, or null if it has none or the row is unknown. A value that is still undefined stands for the
+   * The row of each write, or null if it has none or the row is unknown. An undefined value in a row stands for the
    * value in the local row.
    */
   readonly rows: readonly (RowDelta | null)[];
-  /** If this is not empty, the plan must not be executed. */
+  /** The writes whose rows are missing. If there are any, the plan must not be executed. */
   readonly needed: readonly NeededRow[];
   /** If set, `withMerge` must complete the plan. */
   readonly merge?: PendingMerge;
@@ -52,7 +52,8 @@ export function planWrites(stored: StoredKey, writes: readonly WriteChange[]): W
   // An operation on CRDT fields does not carry the losers that its `seen` covers. If it were merged before these losers
   // arrive, they would count as seen and never be recorded.
   const isEarly = (at: number): boolean => writes[at]!.base?.seen !== undefined && isOpen(at);
-  // A skipped write is merged too: it changes no row, but it may show that an open loser only repeated its request.
+  // A write with the step `skip` is merged too, unless it was purged. It changes no row, but it may show that an open
+  // loser was only a retry of the same request.
   const isPurged = (at: number): boolean =>
     steps[at] === 'skip' && covers(horizon.clock, writes[at]!.version.dot);
   const received = writes.flatMap((write, at) =>
@@ -133,6 +134,6 @@ const receivedOf = (write: WriteChange, at: number): ReceivedState => ({
   seen: write.seen ?? write.version.clock,
   losers: write.losers.map(({ loser }) => ({ version: loser, row: { kind: 'record', dot: loser.dot } })),
   requests: write.requests,
-  // If the origin had no losers, the operation is a whole state except for its row.
+  // If the origin had no losers, an operation on CRDT fields lacks only its row, and is merged like any other state.
   isOperation: write.base?.seen !== undefined && !sameClock(write.base.seen, write.version.clock),
 });

@@ -1,6 +1,6 @@
 /**
- * The plan against the plain fold of the merge, on states that a system can reach. What breaks it: `planFast` deciding
- * anything the merge would decide otherwise.
+ * Compares the plan with merging the states one by one, on states that a cluster can reach. Fails if `planFast` decides
+ * anything differently from the merge.
  */
 import { expect, test } from '@jest/globals';
 import fc from 'fast-check';
@@ -65,7 +65,7 @@ const requestSteps = stepsOf(fc.option(fc.nat({ max: 2 }), { nil: null }));
 const operationSteps = stepsOf(fc.constant(null), operationStep);
 const runs = { numRuns: histories(1000) };
 
-/** A state of the history and some that come in, single writes more often than whole states. */
+/** Picks a local state from a history, and some incoming changes. These are more often deltas than whole states. */
 const caseOf = (steps: fc.Arbitrary<HistoryStep[]>) =>
   fc
     .tuple(steps, pick, fc.array(fc.tuple(pick, pick), { minLength: 1, maxLength: 5 }))
@@ -96,7 +96,7 @@ const fromLog = (state: KeyState<Row>, at: number): KeyState<RowSource> => {
 const plan = (local: KeyState<Row>, incoming: readonly KeyState<Row>[], history: History) =>
   planKey(fromTables(local), incoming.map(fromLog), history.requests);
 
-/** Carries a plan out, taking each row from where the plan says. */
+/** Executes a plan, and takes each row from the source that the plan names. */
 function execute(local: KeyState<Row>, incoming: readonly KeyState<Row>[], planned: KeyPlan): KeyState<Row> {
   const fetch = ({ version, row }: Stamped<RowSource>): Stamped<Row> => {
     const held =
@@ -105,7 +105,7 @@ function execute(local: KeyState<Row>, incoming: readonly KeyState<Row>[], plann
         : row.kind === 'local'
           ? [local.winner!]
           : local.losers;
-    // An operation that was undone goes with the row that it was done to.
+    // An undone operation has no row of its own. It uses the row on which it was executed.
     const found = held.find((one) => isOperation(version) || sameDot(one.version.dot, version.dot));
     if (found === undefined) throw new Error(`no row of ${dotText(version.dot)} where the plan says it is`);
     return { version, row: found.row };
@@ -179,7 +179,7 @@ test('a plan names each new record once, none that is there, and closes only wha
       expect(new Set(closed).size).toBe(closed.length);
       expect(found.filter((dot) => before.includes(dot))).toEqual([]);
       expect(closed.filter((dot) => !before.includes(dot) && !found.includes(dot))).toEqual([]);
-      // A loser never comes to win: the winner only grows.
+      // A new winner is always an incoming version, never a former loser, because the winner only grows.
       if (planned.winner !== null) expect(planned.winner.row.kind).toBe('incoming');
     }),
     runs,

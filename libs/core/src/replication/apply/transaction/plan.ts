@@ -44,7 +44,7 @@ export interface NewLoser {
 export interface KeyPlan {
   /** The new row and version. Null if the local winner stays. */
   readonly winner: Stamped<RowSource> | null;
-  /** The new `seen`. Null if both `seen` and the winner stay. */
+  /** The new `seen` clock of the key. Null if neither `seen` nor the winner changes. */
   readonly seen: Clock | null;
   /** The new state of the CRDT fields. Undefined if it stays. */
   readonly crdt: CrdtState | undefined;
@@ -52,8 +52,8 @@ export interface KeyPlan {
   /** Dots of open conflict records that a newer write has seen. */
   readonly superseded: readonly Dot[];
   /**
-   * Dots of open records whose operations count again because the row is alive after all. Their records are deleted;
-   * the operations may be undone again later.
+   * Dots of operations on CRDT fields that were recorded as undone, but count again because the row is not deleted
+   * after all. Their open conflict records are deleted. The operations may be undone again later.
    */
   readonly withdrawn: readonly Dot[];
   /** Rows that were purged and have arrived again. They are not applied, but kept in conflict records. */
@@ -168,7 +168,7 @@ function planFast(state: KeyState<RowSource>, next: KeyState<RowSource>): KeySta
   if (state.losers.length > 0 || next.losers.length > 0 || next.winner === null) return null;
   if (state.winner === null) return Object.keys(state.seen).length === 0 ? next : null;
   const theirs = next.winner.version;
-  // The two are identical only if both are null. Otherwise the CRDT fields need a full merge.
+  // The two CRDT states are the same object only if both are null. Otherwise the CRDT fields need a full merge.
   if (withoutColumns(state.winner.version.crdt) !== withoutColumns(theirs.crdt)) return null;
   if (covers(state.seen, theirs.dot)) {
     const seen = join(state.seen, next.seen);

@@ -1,8 +1,8 @@
 /**
- * Makes the rows of one node the valid ones. Each key gets a new version that has seen everything that the node has. An
- * operator asks for this if rows were changed without firing the triggers, and no version shows which row is right. The
- * row itself is not written, so users' triggers do not run. The new versions must be published as writes of this node,
- * so this uses a plain session.
+ * Makes the rows of one node win over the rows of all other nodes. Each key gets a new version that has seen everything
+ * that the node has. An operator asks for this if rows were changed without firing the triggers, and no version shows
+ * which row is right. The row itself is not written, so users' triggers do not run. The new versions must be published
+ * as writes of this node, so this uses a plain session.
  */
 import type pg from 'pg';
 import { outlastsWritesSql, supersedeOpenSql } from '../../../model/changes/conflict-record.ts';
@@ -22,7 +22,9 @@ import { writeStep } from '../../../model/versioning/derived.ts';
 
 export interface PreferredKey {
   readonly key: KeyTexts;
-  /** The dot of the version that was compared. A key that was written since is not changed. */
+  /**
+   * The dot of the version that the caller has compared. If the key has another version by now, it is left as it is.
+   */
   readonly dot: string;
 }
 
@@ -87,7 +89,7 @@ export async function versionRows(
      returning ${keyTextSql(versions, 'v.')} as key`,
     [...values, table.collection],
   );
-  // As after any write, siblings stay open until a call resolves them.
+  // Close the open conflicts of these keys. As after any write, siblings stay open until a user resolves them.
   await client.query(supersedeOpenSql(`c.key = any($2::text[]) and not ${outlastsWritesSql('c')}`), [
     table.collection,
     written.rows.map((row) => row.key),

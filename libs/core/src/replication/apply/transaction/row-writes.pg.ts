@@ -13,7 +13,7 @@ import { matchColumns, valuesFor } from '../target/target.pg.ts';
 import { groupByColumns } from './kept-values.pg.ts';
 import * as sql from './statements.ts';
 
-/** The protocol counts parameters in 16 bits. */
+/** The most parameters in one statement. The protocol counts parameters in 16 bits. */
 export const parametersMax = 60_000;
 
 /** For this many keys or more, `copy` is cheaper than a prepared statement. */
@@ -172,7 +172,7 @@ type Values = readonly (Buffer | null)[];
 export const arraysOf = (rows: readonly Values[], columns: readonly TargetColumn[]): ColumnArray[] =>
   columns.map((column, at) => ({ elementOid: column.typeOid, values: rows.map((values) => values[at]!) }));
 
-/** Divides rows that need one parameter per value. */
+/** Divides rows that need one parameter per value, so that no statement has more than `parametersMax` parameters. */
 function* inStatements(rows: readonly Values[], columns: readonly TargetColumn[]): Generator<Values[]> {
   const perStatement = Math.max(1, Math.floor(parametersMax / columns.length));
   for (let at = 0; at < rows.length; at += perStatement) yield rows.slice(at, at + perStatement);
@@ -212,7 +212,10 @@ const columnsSql = `select i.indexrelid::int as index, a.name, a.type,
   where i.indrelid = $1::regclass and (i.indisunique or i.indisexclusion) and a.name <> all($2::text[])
   order by i.indexrelid, a.number`;
 
-/** A value that probably no other row has. If one has it, the transaction fails and is retried later. */
+/**
+ * SQL: a temporary value for the column that probably no other row has. If another row has it, the transaction fails
+ * and is retried later. Null if the type is not supported.
+ */
 function freeValue({ type, base, length, nullable }: IndexedColumn): string | null {
   if (nullable) return 'null';
   const cast = (value: string): string => `(${value})::${type}`;

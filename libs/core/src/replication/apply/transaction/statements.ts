@@ -33,7 +33,7 @@ const names = (count: number, prefix: string): string[] =>
 const parameters = (types: readonly string[], first = 1): string =>
   types.map((type, at) => `$${at + first}::${type}[]`).join(', ');
 
-/** Caches the text per table: for a batch of one row, building it would cost more than planning. */
+/** Caches an SQL text per table. For a batch of one row, building the text would cost more than planning the writes. */
 function perTable(make: (table: TargetTable) => string): (table: TargetTable) => string {
   const made = new WeakMap<TargetTable, string>();
   return (table) => {
@@ -60,7 +60,7 @@ function keySource(table: TargetTable): {
   };
 }
 
-/** A parameter has the collation of the database. With this suffix it sorts like the key column. */
+/** The `collate` clause that makes a parameter sort like the key column, instead of by the database's collation. */
 export const collateOf = ({ collation }: TargetTable['key'][number]): string =>
   collation === undefined ? '' : ` collate ${collation}`;
 
@@ -95,7 +95,7 @@ const triggersSql = (replicaRole: boolean, which: string): string =>
   `exists (select from pg_trigger g where ${which}
     and g.tgrelid = any (case r.relkind when 'p' then pgquorum.tree_of(r.oid) else array[r.oid] end)
     and g.tgenabled in ('A', '${replicaRole ? 'R' : 'O'}'))`;
-/** A rule can suppress a row or write another one. */
+/** SQL: whether the table `r` has an active rule. A rule can suppress a write, or write another row. */
 const rulesSql = (replicaRole: boolean): string =>
   `exists (select from pg_rewrite w where w.ev_class = r.oid and w.ev_enabled in ('A', '${replicaRole ? 'R' : 'O'}'))`;
 /** Foreign-key triggers that change referring rows when the referenced row is deleted or gets another value. */
@@ -136,7 +136,7 @@ export const beingCopiedSql = `select exists (select from pgquorum.source s wher
 
 /** From now on the triggers of collections report which rows are written: see caused-changes.ts. */
 export const watchSql = `select set_config('pgquorum.touched', 'on', true)`;
-/** Reads and clears the report. */
+/** Reads and clears the list of written rows that the triggers have collected since `watchSql`. */
 export const touchedSql = `select current_setting('pgquorum.touched') as touched,
   set_config('pgquorum.touched', '', true)`;
 
@@ -148,8 +148,8 @@ const lockSql = (strength: 'no key update' | 'update') =>
   });
 
 /**
- * Locks rows against all writers, but not against users who insert rows that refer to them. With a stronger lock such
- * users would wait for this transaction, while it might wait for them.
+ * Locks rows against all writers, but not against users who insert rows that refer to them. A stronger lock would block
+ * these inserts, which could cause a deadlock.
  */
 export const lockRowsSql = lockSql('no key update');
 /**
@@ -325,7 +325,7 @@ export const upsertValuesSql = (
 
 /**
  * Updates only these columns of rows that exist. The other columns keep their stored values. So Postgres does not write
- * a long value again, and a HOT update does not add it to an index again. `rows` is the number of rows, or null if they
+ * an unchanged TOAST value again, and a HOT update adds no index entries. `rows` is the number of rows, or null if they
  * are passed as one array per column.
  */
 export function updateColumnsSql(
@@ -487,8 +487,8 @@ const isNewSibling = `r.id = any($2::uuid[]) and r.kind <> 'returned' and ${keep
 const storedState = `case when r.state = 'superseded' and ${isNewSibling} then 'open' else r.state end`;
 
 /**
- * SQL: whether the record `r` is published to other nodes. That is so for a new sibling, and for a purged version that
- * has arrived again: only the node that receives such a version finds it.
+ * SQL: whether the record `r` is published to other nodes. This is true for a new sibling, and for a purged version
+ * that has arrived again, which no other node would notice.
  */
 const isPublished = `((${isNewSibling}) or (r.kind = 'returned' and r.id = any($2::uuid[])))`;
 
@@ -507,8 +507,9 @@ function hasLoserRowSql(table: TargetTable): string {
 }
 
 /**
- * Stores conflict records. $1: the records, found here or received. $2: the ids of those found here. $3: the ids of
- * those that may be lost writes. New records are stored; known ones only advance. Run it after the rows are written.
+ * Stores conflict records. $1: all records, whether this node has found the conflict or received the record. $2: the
+ * ids of the records that this node has found. $3: the ids of the records that may be lost writes. For a known record,
+ * only the state advances. Run this after the rows are written.
  */
 export const upsertConflictsSql = (table: TargetTable): string =>
   `insert into pgquorum.conflict as old (${conflictList}, applied, lost)
@@ -523,15 +524,18 @@ export const upsertConflictsSql = (table: TargetTable): string =>
 export const supersedeSql = `update pgquorum.conflict c set state = 'superseded', state_hlc = $2, state_origin = $3,
   applied = true where c.id = any($1::uuid[]) and c.state = 'open' and not ${outlastsWritesSql('c')}`;
 
-/** If columns merge, a record may reach a node after the write that closes it. So this update is published. */
+/**
+ * Closes conflict records in a table with counters or merged columns. There, a record may reach a node after the write
+ * that closes it. So this update is sent to other nodes (`applied = false`).
+ */
 export const supersedeMergedSql = `update pgquorum.conflict c set state = 'superseded', state_hlc = $2,
   state_origin = $3, applied = false where c.id = any($1::uuid[]) and c.state = 'open'`;
 
 /**
- * Returns the number of this node, and $1 new counters above this node's counters in the clocks $2. While the node's
- * identity is not confirmed, `floor` is the current time: if the node then takes another number, it finds its
- * unconfirmed writes by their time. Other nodes may get a write as soon as it is visible, so the commit waits for the
- * disk.
+ * Draws dots for merged writes. Returns this node's number, and $1 new dot counters above this node's counters in the
+ * clocks $2. While the node's identity is not confirmed, `floor` (the lowest hlc for the writes) is the current time:
+ * if the node then takes another node number, it finds its unconfirmed writes by their time. Other nodes may get a
+ * write as soon as it is visible, so the commit waits for the disk.
  */
 export const drawSql = `with me as materialized (
     select i.number, set_config('synchronous_commit', 'on', true),
@@ -554,8 +558,8 @@ export const requestClocksSql = `select r.key, r.request::text as request, r.ori
   and r.clock is not null`;
 
 /**
- * `offset 0` makes Postgres look up each request separately. A join would read everything remembered for the
- * collection.
+ * Reads the remembered requests for pairs of key ($2) and request id ($3). `offset 0` makes Postgres look up each pair
+ * separately. A join would read all remembered requests of the collection.
  */
 export const knownRequestsSql = `select r.key, r.request::text as request, r.origin, r.counter::text as counter,
   r.hlc::text as hlc from unnest($2::text[], $3::uuid[]) u(key, request)
@@ -576,7 +580,10 @@ const progressOn = (
     changes = p.changes + excluded.changes`;
 
 export const progressSql = progressOn('');
-/** Runs outside a transaction, so the setting applies to this statement only. */
+/**
+ * Writes progress without waiting for the disk. Run it outside a transaction block, so that the setting applies to this
+ * statement only.
+ */
 export const progressAloneSql = `with later as materialized (select set_config('synchronous_commit', 'off', true))
   ${progressOn('later,')}`;
 /** Like progressAloneSql, but as two statements in one protocol message. Writes nothing if the subquery has no row. */

@@ -1,7 +1,7 @@
 /**
  * Writes the rows of several tables in one statement. Postgres checks foreign keys at the end of a statement, so this
  * succeeds where no order of the tables does: for example, an order refers to its first line, and the line to its
- * order. The origin got there in several steps, but only the last state of each row is replicated.
+ * order. The origin wrote these rows in several steps, but only the last state of each row is replicated.
  *
  * The apply transaction tries this after a foreign key has refused its usual statements.
  */
@@ -59,7 +59,7 @@ export function writeTogether({ client }: ApplySession, tables: readonly TableRo
 }
 
 function upsertsOf({ statements, images }: TableRows): (Part & { readonly compare: string })[] {
-  // The statement for tables with other unique indexes has a `with` of its own, which cannot be nested.
+  // Turn off `otherUnique`: the upsert for such tables has a `with` of its own, which cannot be nested.
   const table = { ...statements.table, otherUnique: false };
   return [...Map.groupBy(images, (row) => row.table)].map(([image, rows]) => {
     const columns = matchColumns(statements.table, image);
@@ -80,7 +80,9 @@ function upsertsOf({ statements, images }: TableRows): (Part & { readonly compar
 
 const quotedOrParameter = /"[^"]*"|'[^']*'|\$(\d+)/g;
 
-/** The parts run in their order, because the counts are read in that order. */
+/**
+ * Joins the parts as CTEs of one statement. They run in the given order, because their counts are read in that order.
+ */
 function asOneStatement(parts: readonly Part[]): Part {
   let before = 0;
   const named = parts.map(({ text, values }, at) => {

@@ -69,8 +69,8 @@ export interface ApplyRequest {
    */
   readonly copied?: boolean;
   /**
-   * Like `copied`, but only for shards that this node is joining. For such a shard, the node has not yet merged all
-   * writes under its purge horizon.
+   * Like `copied`, but only for shards that this node is joining. The node has not yet merged all writes under the
+   * purge horizon of such a shard, so an absent version must not count as purged.
    */
   readonly whole?: boolean;
   /** Fails with `schema_drift` instead of skipping changes of a dropped collection. */
@@ -99,8 +99,8 @@ const roleRetriesMax = 3;
 /** Tries the fast path (fast-path.pg.ts). If the batch cannot take it, uses the slow path: lock, read, plan, write. */
 export async function applyTransaction(session: ApplySession, request: ApplyRequest): Promise<ApplyCounts> {
   const { changes, progress, lockTimeoutMs, turn } = request;
-  // With `also`, skip the fast path: a statement of `also` may fail in the driver. The server would not notice that,
-  // and would commit.
+  // With `also`, skip the fast path. The driver may fail to send a statement of `also`. The server would not notice
+  // that, and would commit the other statements.
   const fast =
     request.also !== undefined || request.within === true
       ? 'unfit'
@@ -141,7 +141,7 @@ async function applyAfterReading(session: ApplySession, request: ApplyRequest): 
   }
 }
 
-/** Writes the progress of an edge that has nothing to apply. One statement, which does not wait for the disk. */
+/** Writes the progress of an edge that has nothing to apply, in one statement that does not wait for the disk. */
 export async function writeProgressAlone(session: ApplySession, progress: ProgressWrite): Promise<void> {
   await checkWritten(progress, session.run('progress alone', progressAloneSql, valuesOf(progress)));
 }
@@ -209,8 +209,8 @@ async function applyOnce(
           : works.map((work) => work.remove(sent)).some(Boolean);
       checked = works.map((work) => work.send(sent)).every(Boolean) && !mustCheck && turn === undefined;
       if (progress !== null && turn === undefined) sent.push(writeProgress(session, progress));
-      // A commit without writes does not wait for the disk. But the changes were skipped because of versions that may
-      // not be on disk yet (early-commits.ts). So flush explicitly.
+      // A commit without writes does not wait for the disk. But the changes were skipped because this node has versions
+      // that may not be on disk yet (early-commits.ts). So flush explicitly.
       if (counts.written === 0 && counts.skipped > 0 && request.flushedLater !== true)
         sent.push(session.client.query(flushSql));
       // `also` must send all its statements before it awaits any of them: the commit may be sent right after.

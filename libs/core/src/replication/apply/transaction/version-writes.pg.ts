@@ -1,4 +1,4 @@
-/** Writes the versions of a batch by compare-and-set against the versions that the plan was made from. */
+/** Writes the versions of a batch by compare-and-set against the versions that were read to plan the batch. */
 import { sameClock } from '../../../model/clocks/clock.ts';
 import type { Version } from '../../../model/versioning/version.ts';
 import {
@@ -43,7 +43,7 @@ export function writeVersions(
   }
 }
 
-/** The versions of keys that have none yet, and that have seen nothing else, for copyVersionsSql. */
+/** Returns the input of copyVersionsSql for keys that get their first version, and have seen no other write. */
 export const firstVersionRows = (keys: readonly (KeyPlace & { readonly version: Version })[]): CopyData =>
   textRows(
     keys.map((one) =>
