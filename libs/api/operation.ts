@@ -86,8 +86,8 @@ export interface Declaration {
    */
   readonly stream?: true;
   /**
-   * This administrative call or commit fails with `fenced` unless the lease that the request names is still held.
-   * Writes of vectors make the same check.
+   * If the request names a lease, the call fails with `fenced` unless that lease is still held. Plain writes of vectors
+   * make the same check, but do not need this flag.
    */
   readonly fenced?: true;
   /**

@@ -40,7 +40,7 @@ export interface RetryOptions {
 }
 
 export interface FunctionOptions extends RetryOptions {
-  /** Called with the answer to the commit. A read with one of its tokens sees the writes of the transaction. */
+  /** Called with the answer to the commit. It has a token for each collection, with which a read sees the writes. */
   readonly onCommit?: (committed: CommittedTransaction) => void;
 }
 

@@ -16,8 +16,8 @@ export interface ServerAccount extends ProcessAccount {
 const candidates = ['postgres', 'nobody'];
 
 /**
- * The account that runs a server: the owner of `existingDataDir` if that folder exists, else an unprivileged account.
- * Undefined if this process is not root, and so runs the server under its own account.
+ * The account that runs a server: the owner of `existingDataDir`, or an unprivileged account if that folder is missing
+ * or belongs to root. Undefined if this process is not root, and so runs the server under its own account.
  */
 export function serverAccount(existingDataDir?: string): ServerAccount | undefined {
   if (process.getuid?.() !== 0) return undefined;

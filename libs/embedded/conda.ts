@@ -2,7 +2,7 @@
  * Postgres with pgvector from conda-forge, installed into the cache by micromamba, mamba, conda or pixi. The channel is
  * given by its name, so the user's settings of mirrors apply.
  *
- * The files of a conda environment contain its path, so the environment cannot be renamed. So each attempt installs
+ * The files of a conda environment contain its path, so it cannot be renamed. Instead, each attempt installs
  * into a new folder, and a symbolic link publishes the first complete environment. No start ever sees half an
  * environment, and none needs a lock.
  */

@@ -94,7 +94,7 @@ async function isHere(image: string): Promise<boolean> {
   return (await run('docker', ['image', 'inspect', image])).code === 0;
 }
 
-/** Returns false at once if no registry can be reached. The caller then builds a replacement image. */
+/** Returns false if the pull fails, which is at once if no registry can be reached. The caller then builds an image. */
 async function pull(image: string): Promise<boolean> {
   return (await run('docker', ['pull', '--quiet', image], { timeoutMs: 10 * minuteMs })).code === 0;
 }

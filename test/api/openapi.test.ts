@@ -69,7 +69,7 @@ const pathOf = ({ path, tag, id }: Operation): string =>
   );
 const codeOf = (body: unknown) => (body as { code?: string }).code;
 const fieldsOf = (schema: unknown): string[] => Object.keys((schema as { shape?: object })?.shape ?? {});
-/** The operations to call. Streams are left out, because their responses do not end. */
+/** The operations to call: all except those tagged `operating`, and streams, whose responses do not end. */
 const asked = allOperations.filter(({ tag }) => tag !== 'streams' && tag !== 'operating');
 
 describe('a field that the document does not have is refused, one that it has is known', () => {

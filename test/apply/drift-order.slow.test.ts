@@ -22,7 +22,7 @@ test('a row that was deleted after a change with an outdated column does not wai
   );
   await cluster.caughtUp();
   await cluster.stopEdges();
-  // The target cannot delete the order before it has deleted the line, and that delete is parked behind the update.
+  // The target can delete the order only after the line, and the delete of the line is parked behind the update.
   await commitEach(
     cluster,
     'update orders set total = 2',

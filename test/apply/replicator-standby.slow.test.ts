@@ -121,7 +121,7 @@ const bothReady = async ({ ports }: Pair): Promise<void> => {
     });
 };
 
-/** Checks that no change was missed, skipped or treated as a conflict, and that no replicator has reported that. */
+/** Checks that no change was missed, skipped or treated as a conflict, and that no replicator lost its position. */
 async function expectUnharmed(pair: Pair): Promise<void> {
   const { cluster } = pair;
   await eventually(

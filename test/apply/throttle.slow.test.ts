@@ -82,8 +82,7 @@ describe.each(logs)('through %s', (log) => {
       if (log === 'kafka') {
         const beats = (await replicator.metric('changes_fed_total', { origin: 'n1' }))! - (rows + 1);
         expect(beats).toBeGreaterThanOrEqual(0);
-        // The feed adds one heartbeat per second, and a few more with which verification checks that nodes have caught
-        // up.
+        // The feed adds one heartbeat per second. Verification causes a few more, to see that nodes have caught up.
         expect(beats).toBeLessThan(rows / 4);
       }
       await eventually('it is reported', async () => {

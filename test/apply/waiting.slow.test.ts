@@ -47,7 +47,7 @@ test('an edge that stops finishes what it has read, even behind a locked row', a
   const stopped = edge.stop();
   await user.query('commit');
   await stopped;
-  await unpaused(cluster); // on a slow machine, the edge may have parked the change before it stopped
+  await unpaused(cluster); // on a slow machine the change was parked, which counts as applied for the origin
   await expectAlike(cluster, 'docs');
   expect(await ids(cluster, 1, 'docs')).toHaveLength(51);
   const left = await eventually('the slot is free', () =>

@@ -38,8 +38,8 @@ test('a table that replaced an attached one is not mistaken for it; after a new 
   await cluster.caughtUp();
   expect(await rowsOf(cluster, 1, 'papers')).toEqual(['(1,one)', '(2,two)', '(3,three)']);
 
-  // A table is changed and dropped in one transaction. Its regtype column holds oids, which other nodes do not know, so
-  // n2 misses the last change.
+  // One transaction updates a row and drops the table. The regtype column holds oids, which other nodes do not know, so
+  // n2 misses the update.
   const kinds = 'create table kinds (id integer primary key, kind regtype)';
   await cluster.query(0, `${kinds}; insert into kinds values (1, 'text')`);
   await attachAll(cluster, 'kinds', { table: 'public.kinds' });

@@ -157,8 +157,7 @@ test('what an operation reads does not grow with what was written before', async
     await cluster.query(0, `update docs set metadata = '{"n": 4}' where id = any($1)`, [wideKeys]);
     await agreed(wideKeys);
     for (const [at, key] of wideKeys.entries()) {
-      // Write each key on one node only, to avoid conflicts: pgquorum counts open conflicts regularly, which reads
-      // them.
+      // Write each key on one node only, to avoid conflicts. pgquorum regularly reads all open ones to count them.
       if (at % 2 === 0) {
         await cluster.query(0, `update docs set metadata = '{"n": 3}' where id = $1`, [key]);
         await cluster.query(0, `select pgquorum.counter_add('docs', $1, 'views')`, [key]);

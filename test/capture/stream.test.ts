@@ -135,7 +135,7 @@ test.each([18, 16] as const)(
     cluster.edge(0, 1);
     await cluster.query(0, `insert into docs values ('a', '[1,2,3]')`);
     await cluster.caughtUp();
-    // The publication is dropped and created again while the stream runs. A check at startup would not notice that.
+    // The publication is dropped and created again while the stream runs. The loss must be noticed without a restart.
     await cluster.query(0, 'drop publication pgquorum');
     await cluster.query(0, `insert into docs values ('lost', '[1,2,3]')`);
     await cluster.query(

@@ -137,8 +137,7 @@ test('after an append that the log refused no later one moves the position', asy
       lacks: (end) => writer.lacks(end),
       positions: () => writer.positions(),
       close: () => writer.close(),
-      // Refuses the batch with key b but accepts later batches. This is worse than any real writer is allowed to
-      // behave.
+      // Refuses the batch with key b but accepts later batches. No real writer may behave this badly.
       append: async (batches: readonly LogBatch[]) => {
         if (
           batches.some((batch) =>

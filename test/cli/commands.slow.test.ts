@@ -256,8 +256,8 @@ test('verify fails while nodes differ, and names the repair', async () => {
        case tgenabled when 'A' then 'always' else '' end, tgname), ';') as enable
        from pg_trigger where tgrelid = 'docs'::regclass and tgenabled in ('A', 'O')`,
   )) as [{ enable: string }];
-  // Anti-entropy may already have repaired the discarded row. So change a row without its version, which only a deep
-  // verification finds.
+  // Anti-entropy may already have repaired the discarded row. So change a row but not its version. Only a deep
+  // verification finds that difference.
   await query(
     { url: fresh.nodes[1]!.superUrl },
     `alter table docs disable trigger user; update docs set year = 1 where id = 'a'; ${enable}`,

@@ -85,8 +85,7 @@ function replaceTable(choice: Choice, tables: readonly Table[], nodes: number): 
     table.references.length === 0 &&
     !table.features.includes('referred to by a plain table') &&
     tables.every(({ references }) => references.every((reference) => reference.table !== table));
-  // Never replace the first table, which all nodes write: the rows of a replaced table are not compared with the
-  // writes.
+  // The rows of a replaced table are not compared with the writes. So keep the first table, which all nodes write.
   const table = tables.slice(1).find(isAlone);
   if (table === undefined) return { kind: 'replace table', steps: [] };
   const target = `public.${table.name}`;

@@ -155,8 +155,7 @@ const cases: Record<string, Record<string, Case>> = {
     post('/v1/transactions/run', { operations: [clear(id)] }, headers),
   ),
   acquireLease: {
-    // A repeat that is not recognized gets `lease_held`. The epoch is not compared, because a failover can end the
-    // lease.
+    // A repeat that is not recognized gets `lease_held`. The epoch is not compared: a failover can end the lease.
     lease: { send: (id, headers) => post(`/v1/leases/${id}`, { holder: 'me', ttlMs: 600_000 }, headers) },
   },
 };

@@ -241,7 +241,7 @@ export class Cluster implements AsyncDisposable {
   }
 
   /**
-   * Returns the address of a database. With `from`, it is the address of the proxy that a program in the region of the
+   * Returns the address of a database. With regions and `from`, it is the address that a program in the region of the
    * node `from` must use.
    */
   address(place: number, from?: number): NodeAddress {

@@ -81,7 +81,7 @@ export class Program {
     this.isAwake = !signal.aborted;
   }
 
-  /** Shuts the program down with SIGTERM. Fails if its exit code is not 0. */
+  /** Shuts the program down cleanly. A child process gets SIGTERM, and must exit with code 0. */
   async stop(): Promise<void> {
     const wasAwake = this.isAwake;
     const code = await this.#end('SIGTERM');

@@ -142,7 +142,7 @@ export class Run implements AsyncDisposable {
   readonly faults: Record<string, Fault> = {};
   /** Gateways that are frozen or cut off. Only clients that were created with `isLoyal` still use them. */
   readonly avoided = new Set<Program>();
-  /** True while a fault causes a resync. A resync copies rows one by one, so readers may see partial transactions. */
+  /** True while a fault causes a resync. A resync ignores transaction boundaries, so readers may see partial ones. */
   isCopying = false;
   readonly #number = (runs += 1);
   readonly #beganMs = performance.now();
@@ -203,7 +203,7 @@ export class Run implements AsyncDisposable {
 
   /**
    * Returns a client behind a simulated load balancer. Most requests go to the client's home gateway, and a retry goes
-   * to any gateway. With `isLoyal`, the client uses its home gateway even while that gateway is frozen or cut off.
+   * to any gateway. With `isLoyal`, the client prefers its home gateway even while it is frozen or cut off.
    */
   client(isLoyal = false): Client {
     const id = this.#clients++;

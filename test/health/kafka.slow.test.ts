@@ -51,8 +51,7 @@ if (kafka.kind === 'unavailable') process.stderr.write(`skipped: health without 
       });
       await untilHealthy(gateway);
 
-      // A replicator that starts while Kafka is down fails at other places in the code, but health must report the
-      // same.
+      // A replicator that starts while Kafka is down fails elsewhere in the code. Health must report the same problem.
       await replicator.close();
       await broker.kill9();
       replicator = await start();

@@ -52,7 +52,7 @@ export class Following {
     return this.until(`the consumer has ${key}`, () => this.keys.includes(key));
   }
 
-  /** Waits until the group has committed this offset of the first partition. A commit follows the handlers. */
+  /** Waits until the group has committed this offset of the first partition. It commits after the handlers ran. */
   async hasCommitted(topic: string, offset: number): Promise<void> {
     const admin = new Kafka({ brokers: this.#brokers, logLevel: logLevel.NOTHING }).admin();
     await admin.connect();

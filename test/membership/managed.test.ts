@@ -1,4 +1,7 @@
-/** Single ways in which managed servers differ. For whole clusters on each provider, see managed.slow.test.ts. */
+/**
+ * Tests the differences of managed servers one at a time. managed.slow.test.ts tests whole clusters that imitate the
+ * rights of each provider.
+ */
 import { expect, test } from '@jest/globals';
 import { initCluster } from '#core/membership/startup/initialize.pg.ts';
 import { freshNodes } from '#testing/fresh-nodes.pg.ts';

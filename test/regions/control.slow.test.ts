@@ -112,7 +112,8 @@ test('creating a collection takes three round trips to the farthest node, and th
   for (const place of cluster.sites)
     await place.client.vectors.upsert(`made_${made}`, [row], { consistency: 'all' });
 
-  // Network latency alone accounts for 7.4 units. One more round trip to the farthest node would exceed the limit.
+  // Network latency alone accounts for 7.4 round trips to the nearest node. One more round trip to the farthest node
+  // would exceed the limit.
   await lead('n1');
   expect(await roundTrips(cluster, create, { atMost: 9.5, scale: 2 })).toBeLessThanOrEqual(9.5);
 });

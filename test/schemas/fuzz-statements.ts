@@ -92,8 +92,8 @@ export const takingAway: readonly ((step: Step) => string)[] = [
   ({ choice, table }) =>
     `alter table ${table.name} alter price type ${choice.of(['bigint', 'numeric'])} using price * 2;
     ${doubled(table)}`,
-  // The constraint makes the statement fail if `pgquorum migrate` has lost its permit, so that the nodes are no longer
-  // quiesced. The update alone would still run, and conflict with the writers.
+  // If `pgquorum migrate` loses its permit, the other nodes accept writes again. Adding the constraint then fails. The
+  // update alone would still run, and conflict with those writes.
   ({ table, at }) =>
     `alter table ${table.name} add constraint k${at} check (n >= 0);
     update ${table.name} set price = price * 2; ${doubled(table)}`,

@@ -156,7 +156,7 @@ function exact(
 }
 
 const fewSearches = isLarge ? 40 : 10;
-/** With few searches, one that misses its group costs a tenth of the recall. So a low recall is measured again. */
+/** With few searches, one that misses its group lowers the recall a lot. So a low recall is measured with this many. */
 const manySearches = 200;
 const promises = [
   { k: 10, least: 0.95 },

@@ -328,7 +328,7 @@ test('new values of a selective filter need no sample, and a value that many row
     const [{ way, rowsMatching }] = body['explain'] as [{ way: string; rowsMatching: number | null }];
     return { ids: body.matches.map(({ id }) => id), way, rowsMatching };
   };
-  // Each node samples the table at its first search, and again after some seconds. So only some searches skip that.
+  // Each node samples the table at its first search, and again after some seconds. The other searches need no sample.
   const selective = [];
   for (let doc = 1; doc <= 20; doc += 1) selective.push(await find(doc));
   expect(selective).toMatchObject(selective.map((_, at) => ({ ids: [String(at + 1)], way: 'all' })));

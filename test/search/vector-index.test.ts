@@ -145,7 +145,7 @@ test('a writer that began before the generation, or has drawn a low number, lose
   await using user = await cluster.session(0);
   await user.query(`begin; ${insertSql('late', 'early', 1)}`);
   await cluster.query(0, insertSql('late', 'k', 600));
-  // Waits for the build on the other node, to allow as much time as a build needs that is not blocked.
+  // Nothing blocks the build on the other node. Waiting for it gives this node enough time for a build too.
   await linkedOn(cluster, 1, 'late');
   await eventually(
     'the generation has begun',
@@ -185,7 +185,7 @@ test('outdated entries are passed over, and an old snapshot delays only their re
     const next = await linkedOn(cluster, 0, 'churned', generation);
     return (await countOf(`pgquorum.index_graph_${next.generation}`)) <= 500;
   });
-  // The gateway has still cached the old generation of the index, which is now dropped.
+  // The gateway's cache still has the old generation of the index, which is now dropped.
   const old = `select from pg_class where relname = 'index_graph_${generation}'`;
   await eventually('the old one is dropped', async () => (await cluster.query(0, old)).length === 0);
   for (let times = 0; times < 4; times++) await expectExact('churned');

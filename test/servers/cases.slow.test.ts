@@ -214,8 +214,8 @@ test('doctor names each missing setting, and a standby that lacks what a peer ha
       return true;
     });
 
-    // Hides the loss from two checks, as if it were only a moment of WAL: the peers forget the identity token of n1,
-    // and filler moves the end of its WAL forward.
+    // Hides the loss from two checks, as if only the last moment had been lost. The peers forget the identity token of
+    // n1, and a filler message moves the end of its WAL forward.
     await replicator.kill();
     for (const peer of servers.slice(1))
       await query(peer, `delete from pgquorum.remembered where name = 'n1'`);

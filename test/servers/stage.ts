@@ -76,7 +76,7 @@ export async function startStandby({ first, standby }: Stage): Promise<void> {
 
 /**
  * Waits until the standby has all logical slots of the first node, and an identity token that was created while commits
- * and slots waited for the standby.
+ * and the readers of failover slots waited for the standby.
  */
 export async function untilMirrored(stage: Stage): Promise<void> {
   const [first, standby] = [stage.first, standbyOf(stage)];

@@ -279,7 +279,7 @@ test('a requested move interrupts the copy of a missing replica, which then cont
     'the shard has two replicas',
     async () => (await readMap(clients[0]!, 'interrupted'))[0]!.replicas.length === 2,
   );
-  // The entry still has the epoch at which the move began, so the move was not rolled back in between.
+  // `copied` has the epoch at which the move began, so the move was not rolled back in between.
   expect((await newestEntry(nodes, from)).copied).toEqual({ node: begun.next![1], epoch: begun.epoch });
   await untilPlaced(cluster, 'interrupted');
 });

@@ -8,8 +8,8 @@ import type { Cluster } from '../harness/cluster.ts';
 const silent = createLogger({ app: 'test', level: 'warn', write: () => undefined });
 
 const { signal } = new AbortController();
-/** Options for a new move that the first node proposes. */
 
+/** Options for a new move that the first node proposes. */
 export const movingOptions = (
   { name: cluster, numbered: nodes }: Cluster,
   move: ShardChange,

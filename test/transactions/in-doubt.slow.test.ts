@@ -266,8 +266,8 @@ describe('with a replicator', () => {
     const epoch = async () => (await gateway.sql<{ epoch: string }>(0, select))[0]?.epoch;
     const before = await epoch();
     await runReplicator();
-    // A node redoes lost parts itself when it opens the transaction lease. Wait until that is over, or the metric of
-    // recovered parts could miss a part of the tests below.
+    // A node redoes lost parts itself when it opens the transaction lease. Wait until that is over. Otherwise the
+    // metric of recovered parts could be one too low in the tests below.
     await eventually(
       'n1 has opened the lease anew',
       async () => ![undefined, before].includes(await epoch()),

@@ -339,7 +339,7 @@ test('a new Raft group keeps the decisions', async () => {
   expect(snapshots.flat()).toEqual(Array(3).fill({ is_new: true }));
   await restartReplicator();
   await commitsAgain();
-  // Proposes to abort a committed transaction. That has no effect only if the new Raft group knows the first decision.
+  // Proposes to abort a committed transaction. The commit stands only if the new Raft group still knows it.
   const { id } = (before[0] as { id: string; is_committed: boolean }[]).find((one) => one.is_committed)!;
   await proposeAbort(id);
   await hasLeader();

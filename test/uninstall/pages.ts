@@ -1,4 +1,4 @@
-/** Runs the commands from the docs on own backups and on leaving pgquorum, and finds what pgquorum has left behind. */
+/** Runs the documented commands for backups and for leaving pgquorum, and finds what pgquorum has left behind. */
 import { execFile } from 'node:child_process';
 import { mkdtempSync, readFileSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';

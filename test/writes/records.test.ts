@@ -44,7 +44,7 @@ test('without the change log, the gateway brings a record to as many nodes as th
       const added = (await recordsOf(cluster)).flat().filter((one) => !before.includes(one));
       expect(added.length).toBeGreaterThanOrEqual(least);
     }
-  // A repeated request without `idempotency-retry: true` is looked up only on its coordinator.
+  // A repeated request that says `idempotency-retry: false` is looked up only on its coordinator.
   await cluster.everywhere(`insert into docs values ('all', '[1,2,3]')`);
   expect((await remove(gateway, { ids: ['all'] }, 'one')).body).toMatchObject({
     results: [{ error: { code: 'vector_not_found' } }],

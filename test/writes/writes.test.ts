@@ -315,7 +315,7 @@ test('a request with an idempotency key is told that its collection is gone, as 
   expect((await gateway.send('PUT', path, { body: { dimension: 3 } })).status).toBe(201);
   const body = { vectors: [{ id: 'a', embedding: [1, 2, 3] }] };
   expect((await gateway.send('POST', `${path}/vectors`, { body })).status).toBe(200);
-  // Simulates the moment after a drop, when the gateway has still cached the collection.
+  // Simulates the moment after a drop, when the collection is still in the gateway's cache.
   for (const node of gateway.nodes.keys())
     await gateway.sql(node, 'alter table pgquorum.version_going rename to gone');
   const headers = { 'idempotency-key': 'too late' };

@@ -46,7 +46,8 @@ export interface AppParts {
   readonly metrics: GatewayMetrics;
   readonly logger: Logger;
   /**
-   * Asks `pgquorum up` to list, stop or start the embedded nodes. Set only if it has started this gateway with them.
+   * Asks `pgquorum up` to list, stop or start the embedded nodes. Set only if `pgquorum up` runs this gateway beside
+   * embedded nodes.
    */
   readonly supervisor?: AskSupervisor | undefined;
 }

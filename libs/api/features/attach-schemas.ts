@@ -1,4 +1,4 @@
-/** Operations that make all tables of a Postgres schema collections. */
+/** Operations that attach all tables of one or more Postgres schemas as collections. */
 import { z } from 'zod';
 import { schemaRequest, tableActions, type SchemaPlan } from '#core/schema/door.ts';
 import { operations } from '../operation.ts';

@@ -1,6 +1,6 @@
 /**
- * Serves the console's files, and reports the rights of a caller. The console uses these rights to decide which actions
- * it offers.
+ * Operations that return the console's files and the rights of a caller. The console uses these rights to decide which
+ * actions it offers.
  */
 import { z } from 'zod';
 import { operations } from '../operation.ts';

@@ -220,8 +220,7 @@ export class ModelledTable {
     const reached = await this.#client.query<{ counter: string }>(
       'select case when is_called then last_value else 0 end::text as counter from pgquorum.dot',
     );
-    // The horizon covers the whole shard. So it has higher counters than these keys, and a node (9) that they never
-    // saw.
+    // The horizon covers the whole shard. So it has higher counters than these keys, and a node (9) unknown to them.
     const clock = {
       [me]: Number(reached.rows[0]!.counter),
       2: this.#counter,

@@ -38,7 +38,7 @@ async function readHeld(client: pg.Client, collection: string): Promise<Held> {
   };
 }
 
-/** Returns each difference between the data and the shard map, and the state of each key. */
+/** Returns each difference from the shard map or between replicas, and the state of each key. */
 function misplaced(
   held: ReadonlyMap<string, Held>,
   definition: { readonly shards: number },

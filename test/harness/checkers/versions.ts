@@ -109,8 +109,8 @@ function showsNoLess(read: ReadEvent, write: WriteEvent, writes: readonly WriteE
 }
 
 /**
- * Whether `shown` is older than a write of which only the dot is known. This is true if both are from the same node, or
- * if both were written at QUORUM or ALL and `shown` was acknowledged before the write began.
+ * Whether `shown` is older than a write that it has not seen, and of which only the dot is known. This is true if both
+ * are from the same node, or if both were written at QUORUM or ALL and `shown` was acknowledged before the write began.
  */
 const isBefore = (shown: Shown, write: WriteEvent, writes: readonly WriteEvent[]): boolean =>
   dotOf(shown.text)[0] === dotOf(write.version!.text)[0] ||

@@ -18,7 +18,7 @@ class ChangeOfMind extends Error {}
 
 /**
  * How long to wait before asking for an unknown outcome. The replicators need time to settle a transaction in doubt,
- * but they remember its outcome for ten minutes only.
+ * but the outcome is available for only ten minutes.
  */
 const askAfterMs = 60_000;
 

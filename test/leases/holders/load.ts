@@ -173,7 +173,7 @@ export class Load implements AsyncDisposable {
   }
 }
 
-/** SQLSTATEs of a node that is not the writer, has just handed the shard over, has just started, or is leaving. */
+/** SQLSTATEs of a node that is not the writer, no longer holds the shard, has just started, or is leaving. */
 const refusals: readonly (string | null)[] = ['PQ022', 'PQ021', 'PQ042', 'PQ013'];
 
 export const losersOn = (node: TestNode, collection: string) =>

@@ -92,7 +92,7 @@ export class Laws {
     this.#sessions.get(session)!.hasLostLock = true;
   }
 
-  /** Records that a fault separates the process from this node for `forMs`. */
+  /** Records that a fault disturbs the connection between the process and this node for `forMs`. */
   trouble(process: Process | null, node: string, forMs: number): void {
     const { nowMs } = this.#world.time;
     const troubles = this.#troubles.get(process) ?? new Map<string, number>();

@@ -55,7 +55,7 @@ export class Routes {
     return this.#routes.get(name)!;
   }
 
-  /** Returns when a message arrives that is sent now. If the route is cut, TCP retransmits until it is back. */
+  /** The arrival time of a message that is sent now. If the route is cut, TCP retransmits until the route is back. */
   arrivalMs({ usualMs, cutUntilMs, slow }: Route): number {
     const { nowMs } = this.#time;
     return (

@@ -268,8 +268,8 @@ const drop = command({
           : `${collection} is an alias of ${name}, and both stay. This drops the collection that the alias hides.`,
       );
     }
-    // The drop fails with `table_busy` during a backup, which locks all tables until it ends. Then wait and retry. The
-    // user may not expect a backup: one also starts after a restore has created a collection.
+    // The drop fails with `table_busy` during a backup, which locks all tables until it ends. In that case, retry.
+    // Note that a backup also starts by itself after a restore has created a collection.
     await cli.client.collections.drop(collection, { retries: 0 }).catch((error: PgquorumError) => {
       if (error.code !== 'table_busy') throw error;
       cli.note(`will try again: ${error.detail}`);

@@ -64,8 +64,8 @@ async function check(nodes: readonly NodeAddress[], role: string | undefined, cl
     const findings = report.findings.filter((one) => one.node === node.name);
     const isReady = findings.every(({ severity }) => severity !== 'error');
     const one = { ...report.nodes[at]!, isReady, ...setupOf(node, inspection, findings) };
-    // Extends the script for the application's role, unless no role was given, the role is already set up, or the
-    // server does not answer.
+    // Adds the setup of the application's role to the script, unless no role was given, the role is already set up, or
+    // the server does not answer.
     if (
       role === undefined ||
       (inspection.reached ? await servesApplication(node, role) : one.script === null)

@@ -196,7 +196,7 @@ export class CollectionsController {
         waitMs: openWithinMs,
       });
     } catch (cause) {
-      // Ignore our own errors: the nodes do not answer, or another caller has changed the collection again.
+      // Ignore a PgquorumError: the nodes do not answer, or another caller has changed the collection again.
       if (!isPgquorumError(cause)) throw cause;
     }
   }

@@ -146,8 +146,8 @@ export class TransactionsController {
         `the request has ${count} items, but can have at most ${max}`,
       );
     // A rough size limit. The exact size is checked only later, after the request may have been hashed or forwarded as
-    // JSON, which is costly. Each counted value takes at least 4 bytes: a number of an embedding, or 8 characters of
-    // base64.
+    // JSON, which is costly. One counted value is a number of an embedding, or 8 characters of base64. Each stands for
+    // at least 4 bytes.
     const valuesMax = this.settings.wholeTransactionBytesMax / 4 + valuesMaxOf(this.settings);
     const pieces = operations.flatMap(({ vectors, ...rest }) => [rest, vectors].flat());
     let left = valuesMax;

@@ -26,7 +26,10 @@ import { limitMessages } from './private-parts.ts';
 export const streamsPerConnectionMax = 1000;
 /** Limit for messages to health and reflection, which only contain a name. */
 const openMessageBytesMax = 4096;
-/** The first message of a call must arrive within this time. The body of an HTTP request has the same limit. */
+/**
+ * The request message must arrive within this time, as must the body of an HTTP request. A stream of requests has its
+ * own limit, in call.ts.
+ */
 const messageWithinMs = 120_000;
 
 export interface Admitted {

@@ -122,8 +122,8 @@ export class RequestStream<T extends object = object> {
   }
 
   /**
-   * Detects a disconnect, after which the caller's stream of messages ends as if it were complete. grpc-js notices the
-   * disconnect only when it sends something, so this method sends the response metadata.
+   * If the caller disconnects, its stream of messages ends as if it were complete. grpc-js notices the disconnect only
+   * when it sends something, so this method sends the response metadata to find out.
    */
   async #checkComplete(): Promise<void> {
     this.#call.sendMetadata(new Metadata());

@@ -1,5 +1,6 @@
 /**
- * Turns errors of guards and controller methods into answers. Over HTTP they have the same form as Fastify's errors.
+ * Turns errors of guards and controller methods into answers. Over HTTP they are sent by `sendError`, which also
+ * handles Fastify's errors, so all error answers have the same form.
  */
 import { Catch, type ArgumentsHost, type ExceptionFilter } from '@nestjs/common';
 import type { FastifyReply, FastifyRequest } from 'fastify';

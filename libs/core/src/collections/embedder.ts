@@ -64,8 +64,8 @@ export interface KnownEndpoint {
 }
 
 /**
- * Fills in the defaults. Fields that the request omits keep their values from `before`. The prefixes and `dimensions`
- * are kept only if the model stays the same.
+ * Fills in the defaults. Fields that the request omits keep their values from `before`, with two exceptions. Another
+ * endpoint brings its own model, if it has one. The prefixes and `dimensions` are kept only if the model is the same.
  */
 export function parseEmbedder(
   request: EmbedderRequest,

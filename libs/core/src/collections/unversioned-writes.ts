@@ -9,11 +9,11 @@ import { actions, advise } from '../platform/errors/actions.ts';
 export const noteUnversionedSql = `update pgquorum.collection c
   set unversioned_at = greatest(c.unversioned_at, $2::timestamptz) where c.name = any($1::text[])`;
 
-/** Records a verification that has ended without differences. $1 the collection, $2 when the verification began. */
+/** Records a deep verification that has left no differences. $1 the collection, $2 when the verification began. */
 export const noteComparedSql = `update pgquorum.collection c set compared_at = greatest(c.compared_at, $2::timestamptz)
   where c.name = $1`;
 
-/** Names of the collections with unversioned writes since their last verification, as one JSON value. */
+/** Names of the collections with unversioned writes that no deep verification has cleared yet, as one JSON value. */
 export const unversionedWritesSql = `(select coalesce(json_agg(c.name order by c.name), '[]') from pgquorum.collection c
   where c.unversioned_at >= coalesce(c.compared_at, '-infinity'))`;
 

@@ -82,7 +82,10 @@ export async function runJob(options: RunOptions, stop: AbortSignal): Promise<vo
   });
 }
 
-/** Claims the job; the caller holds its lock. If the job is already in state `running`, its last runner has died. */
+/**
+ * Claims the job; the caller holds its lock. If the job is already in state `running`, its last runner has died or has
+ * lost its connection.
+ */
 async function claim(client: pg.Client, id: string): Promise<Claimed | null> {
   const { rows } = await client.query<Claimed>(
     `update pgquorum.job j set updated_at = clock_timestamp(), deaths = j.deaths + (j.state = 'running')::integer,

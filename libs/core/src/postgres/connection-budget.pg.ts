@@ -81,8 +81,8 @@ export class ConnectionBudget implements ConnectionPlaces {
   }
 
   /**
-   * Call this after destroying the socket of a pooled connection. Lowers the pool's limit until the server has noticed
-   * the loss.
+   * Call this after destroying the socket of a pooled connection. Lowers the pool's limit for `lingerMs`, which gives
+   * the server time to notice the loss.
    */
   cutOff(): void {
     resizePool(this.#pool, -1);

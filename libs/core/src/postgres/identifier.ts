@@ -1,6 +1,6 @@
 /**
- * Quotes identifiers and literals in generated SQL. No other file may do such quoting. Values are not quoted, but
- * always bound as parameters. Pure.
+ * Quotes identifiers and literals in generated SQL. No other file may do such quoting. The values that a statement
+ * gets when it runs are always bound as parameters instead. Pure.
  */
 export const quoteName = (name: string): string => `"${name.replaceAll('"', '""')}"`;
 

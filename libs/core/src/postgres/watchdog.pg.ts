@@ -2,8 +2,8 @@
  * Runs statements that may take any time, because they wait for locks, for open transactions or for a slot. A timeout
  * would cancel them needlessly. But without a timeout, the client would wait forever for an answer that was lost.
  *
- * So a watchdog asks the servers, on separate connections, whether they are still working on the statements. If all
- * watched sessions have been idle for a while, an answer was lost, and the connections are closed.
+ * So a watchdog asks the servers, on separate connections, whether they are still working on the statements. If no
+ * server has reported such work for a while, an answer was lost, and the connections are closed.
  */
 import type pg from 'pg';
 import type { NodeAddress } from '../platform/config/settings.ts';
@@ -62,8 +62,8 @@ export async function withWatchdog<T>(
 }
 
 /**
- * Returns true when all watched sessions have stayed idle, which means that an answer was lost. False if `done` aborts
- * first.
+ * Returns true when all watched sessions have stayed idle, gone or unreachable, which means that an answer was lost.
+ * Returns false if `done` aborts first.
  */
 async function watch(polls: readonly (() => Promise<boolean>)[], done: AbortSignal): Promise<boolean> {
   let idle = 0;

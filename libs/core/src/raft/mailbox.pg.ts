@@ -64,8 +64,8 @@ const inPlaceMax = 20;
 
 const lastSql = 'select coalesce(max(m.number), 0) as last from pgquorum.raft_message m where m.sender = $1';
 /**
- * Ignores duplicate message numbers: a process that ran this member until a moment ago may still send, and use the same
- * numbers.
+ * A message number may be taken already: a process that ran this member until a moment ago may still send, and use the
+ * same numbers. Such a message is not inserted, and `#write` then drops the connection.
  */
 const insertSql = `insert into pgquorum.raft_message (sender, number, body)
   select $1, $2::bigint + b.place, b.body from unnest($3::text[]) with ordinality as b (body, place)

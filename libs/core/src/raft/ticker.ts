@@ -92,7 +92,7 @@ export class Ticker {
 
   /**
    * An election fails if two nodes split the votes, or if a voter heard the old leader later than this node did. The
-   * core would wait another whole timeout. So soon after the loss of a leader, this method starts the next election
+   * core would wait another whole timeout. If the leader was lost recently, this method starts the next election
    * earlier.
    */
   #retryElection(raft: Raft, electionTicks: number): void {

@@ -24,8 +24,8 @@ export interface TokenPosition {
   /** The end of the origin's WAL, as a decimal number. */
   readonly position: string;
   /**
-   * The log index of the last cluster decision that changed the origin's edges. A node that has executed that decision,
-   * and is no peer of the origin, need not wait for this position.
+   * The Raft index of the last cluster decision that changed the origin's edges. A node that has executed that
+   * decision, and is no peer of the origin, need not wait for this position.
    */
   readonly index: number;
 }
@@ -122,7 +122,7 @@ export function joinTokens(a: Token | null, b: Token | null): Token | null {
   };
 }
 
-/** The encoded token that callers get. Null if the token is empty, or null because it could not cover all writes. */
+/** The encoded token that callers get. Null if the token is empty, or if no token could cover all writes. */
 export const tokenText = (token: Token | null): string | null =>
   token === null || (token.writes.length === 0 && token.positions.length === 0) ? null : encodeToken(token);
 

@@ -129,7 +129,7 @@ export interface NodeOutcome {
   readonly recorded: ReadonlyMap<string, RecordedKey>;
   /** Items that this node refused, each for its own reason. */
   readonly refused?: ReadonlyMap<string, PgquorumError>;
-  /** The states of the written keys, by key text. Only set if the part has `readsBack`. Keys may be missing. */
+  /** The states of the keys that parts with `readsBack` have written, by key text. Keys may be missing. */
   readonly states?: ReadonlyMap<string, WriteChange> | undefined;
 }
 

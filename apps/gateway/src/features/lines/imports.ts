@@ -49,7 +49,7 @@ const blockTimeoutMs = 60_000;
 /** The import is ended if the client sends nothing for this time. */
 const silenceMaxMs = 300_000;
 const positionsPauseMs = 250;
-/** When an import is aborted (by a disconnect or a shutdown), blocks that are being written get this time to finish. */
+/** When an import is aborted, for example by a shutdown, blocks that are being written get this time to finish. */
 const endMs = 5000;
 
 /** The progress as the caller sees it. */

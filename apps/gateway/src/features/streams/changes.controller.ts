@@ -19,7 +19,7 @@ import { ChangeOperations, type CollectionStep, type OpenChangeStream } from './
 
 /**
  * Send the stream position at least this often, even if there are no changes. Proxies close connections that are silent
- * for a minute. Also, the client's last position would expire, so that it could not resume from there.
+ * for a minute, and a client that got no newer position could not resume once its old one has expired.
  */
 const silenceMaxMs = 10_000;
 

@@ -187,8 +187,8 @@ class Task {
 }
 
 /**
- * Manages one archive. Its background tasks only set `#failure` and `#ended`; `round` writes these values to
- * pgquorum.archive.
+ * Manages one archive. Its background tasks leave an error in `#failure`, and the reason to end in `#ended`. `round`
+ * writes these values to pgquorum.archive.
  */
 class KeptArchive {
   readonly #options: KeeperOptions;

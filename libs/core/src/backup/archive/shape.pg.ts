@@ -1,5 +1,5 @@
 /**
- * The definitions of the archived tables, as they were in the snapshot of its backup. A slot sends no DDL, and no
+ * The definitions of the archived tables, as they were in the snapshot of the backup. A slot sends no DDL, and no
  * changes of a table that is not published. So the archive regularly compares these definitions with the node's current
  * ones.
  */

@@ -36,8 +36,8 @@ interface Surveyed extends NodeArchives {
 }
 
 /**
- * A restart of a node or a replicator must not cause a new backup. So a new backup is requested only after archiving
- * has stalled for this many archive intervals.
+ * A restart of a node or a replicator must not cause a new backup. So an archive that has stalled causes a new backup
+ * only after this many archive intervals.
  */
 const patienceIntervals = 2;
 const pauseMaxMs = 10 * 60_000;

@@ -144,7 +144,7 @@ export class ArchiveWriter {
   #point: RestorePoint;
   /** The last commit that the target had when this writer began. */
   #archived: RestorePoint;
-  /** The position in the WAL at which the last written file ends. */
+  /** Where the last written file ends. This may be inside a large transaction. */
   #written: Cursor;
   /** The complete transactions that are in no file yet, and the rows of the transaction that is being read. */
   #committed = new Frames();

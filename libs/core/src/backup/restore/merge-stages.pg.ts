@@ -201,8 +201,8 @@ function mergeRows(collection: BackupCollection, rules: MergeRules, states: read
     version: asLoser(sides[at]!.version, lost),
   }));
   if (!merge.isNew) return { winner, seen, losers };
-  // The merge would take its values from a deleted row. Return no merged row, because the stage gets the row of the
-  // greater version anyway.
+  // If the merge would take its values from a deleted row, return no merged row: the stage gets the row of the greater
+  // version anyway.
   if (sides[merge.from]!.version.deleted) return { winner, seen, losers: [sides[merge.from]!] };
   const rows = sides.map(({ row }) => JSON.parse(row ?? '{}') as NonNullable<Outcome['row']>);
   const valueOf = (name: string): string | null => {

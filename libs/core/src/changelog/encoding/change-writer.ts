@@ -210,10 +210,7 @@ export class ChangeWriter {
   }
 }
 
-/**
- * Protobuf encodes each map entry as a message with these two fields. Both are always written, also if their value is
- * 0.
- */
+/** Protobuf encodes each map entry as a message with these two fields. Both are written even if they are 0. */
 const entry = { key: tagOf(1, 0), value: tagOf(2, 0) } as const;
 
 function writeText(into: BackwardBytes, text: string, tag: number): void {

@@ -235,8 +235,8 @@ function clockHash(clock: Clock): string {
 }
 
 /**
- * The Kafka key: the collection, a zero byte, and the row's key. A heartbeat has only the zero byte. Its key is not
- * null, because a topic may require a key.
+ * The Kafka key. For a row, it is the collection, a zero byte, and the row's key. A heartbeat has only the zero byte.
+ * Its key is not null, because a topic may require a key.
  */
 export function messageKey(change: Change): string {
   if (change.kind === 'heartbeat') return '\0';

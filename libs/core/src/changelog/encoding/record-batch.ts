@@ -38,7 +38,7 @@ function writeHeaders(values: Readonly<Record<string, string>>, into: BackwardBy
   return names.length;
 }
 
-/** The producer id and sequence number of a batch. Kafka drops a batch if it has already stored these values. */
+/** The producer id and sequence number of a batch. With them, Kafka recognizes and drops a batch that is sent twice. */
 export interface Stamp {
   readonly producerId: bigint;
   readonly epoch: number;

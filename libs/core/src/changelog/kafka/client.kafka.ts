@@ -122,10 +122,7 @@ export interface KafkaError extends Error {
 export const isUnknownTopic = ({ apiId, code }: KafkaError): boolean =>
   apiId === 'UNKNOWN_TOPIC_OR_PARTITION' || code === 'PLT_KFK_USER';
 
-/**
- * Callbacks for problems that the Kafka reader and writer handle themselves, so that status and logs can show these
- * problems.
- */
+/** Callbacks for problems that do not stop the Kafka reader or writer, so that status and logs can show them. */
 export interface KafkaObserver {
   failed?(problem: {
     readonly topic: string;

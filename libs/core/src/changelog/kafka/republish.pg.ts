@@ -37,8 +37,8 @@ export interface RepublishOptions {
 const catalogEveryMs = 5000;
 const saveEveryMs = 500;
 /**
- * How often a position is kept as a fallback in case the second topic loses messages. Within this time, Kafka flushes
- * the messages of the previous kept position to disk.
+ * How often a position is kept as a fallback in case the second topic loses messages. Within this time, the messages
+ * of the previous kept position reach the disk.
  */
 const keepEveryMs = 60_000;
 const appendsAhead = 4;

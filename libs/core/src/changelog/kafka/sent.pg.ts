@@ -5,8 +5,8 @@
  * Kafka acknowledges messages before they are on disk, and can lose them in a power failure. So the slot keeps the WAL
  * for some more time, and lost messages are sent again from that WAL.
  *
- * Invariant: a position is confirmed to the slot only when it is older than `keepMs` or exceeds `keptMax`. If the log
- * has lost messages whose WAL the slot no longer keeps, all readers of the log resync from the origin.
+ * Invariant: a position is confirmed to the slot only when it is older than `keepMs`, or when a limit in `keptMax` is
+ * exceeded. If the log has lost messages whose WAL the slot no longer keeps, all its readers resync from the origin.
  */
 import type pg from 'pg';
 import { monotonicMs } from '../../platform/runtime.ts';

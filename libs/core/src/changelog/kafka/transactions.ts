@@ -111,8 +111,8 @@ const isSame = (one: Commit, other: Commit): boolean =>
   one.commitLsn === other.commitLsn && one.origin === other.origin;
 
 /**
- * Whether `one` is an earlier transaction that was sent again. The LSN alone is not enough: if the origin was restored
- * to an earlier LSN, a new transaction has a lower LSN too, but a later commit time.
+ * Whether `one` is an earlier transaction that was sent again. The LSN alone is not enough: if the origin's WAL has
+ * gone back, as after a restore or a failover, a new transaction has a lower LSN too, but a later commit time.
  */
 const isEarlier = (one: Commit, other: Commit): boolean =>
   one.origin === other.origin &&

@@ -267,8 +267,8 @@ export const latestRequestsMax = 16;
 const searchedRequestsMax = 200;
 
 /**
- * SQL: the gateway requests that have written a key, except the request that wrote its current version. `own` is the
- * SQL for `ReadOptions.request`.
+ * SQL: the gateway requests that pgquorum.request remembers for a key, except the request that wrote its current
+ * version. `own` is the SQL for `ReadOptions.request`.
  */
 function requestsSql(
   which: ReadOptions['requests'],

@@ -191,8 +191,7 @@ export class SlotStream {
     await this.lock(client);
     await this.checkSlot(client);
     this.skipsReplicated = this.options.withApplied !== true && (await maySkipReplicated(client));
-    // Never set the pgoutput option `messages`. Every role can emit a logical message, with any content and of up to 1
-    // GB.
+    // Never set the pgoutput option `messages`. Every role can emit a logical message of up to 1 GB, with any content.
     const publication = this.options.kind === 'thin' ? thinPublicationName : publicationName;
     const options = [`proto_version '1'`, `publication_names '${publication}'`, `binary 'true'`];
     // If no other program uses replication origins, the server need not send what replication applied. This only saves

@@ -55,7 +55,8 @@ const held = (lease: Lease): Held => ({ kind: 'held', by: leaseInfo(lease) });
 
 const decidedWithinMs = 10_000;
 /**
- * How long `acquire` waits for nodes that have never answered. The cluster may be starting together with the caller.
+ * How long `acquire` retries while the nodes are unavailable and none of its claims has reached the Raft log. This is
+ * enough for a cluster that starts at the same time as the caller.
  */
 const firstAnswerWithinMs = 30_000;
 const pollEveryMs = 100;

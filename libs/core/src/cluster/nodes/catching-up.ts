@@ -54,7 +54,10 @@ interface Known {
   readonly backMs: number;
 }
 
-/** How long a node counts as behind for lacking changes of an origin that is down. Anti-entropy copies them later. */
+/**
+ * The longest time that a returned node counts as behind for lacking changes of an origin that is down or sends
+ * nothing. Anti-entropy copies those changes later.
+ */
 const awayMaxMs = 600_000;
 
 const nothing: Applied = { position: -Infinity, ms: null };

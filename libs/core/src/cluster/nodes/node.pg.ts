@@ -88,7 +88,7 @@ const lateMs = 1000;
 /** How long a disk counts as full after a statement has failed because of it. Smaller writes may still succeed. */
 const diskFullForMs = 30_000;
 
-/** `joining` is null until the node has answered a probe. Until then it may be empty, or hold data that others need. */
+/** `joining` is null while it is unknown. Such a node may still be empty, or it may hold data that others rely on. */
 export type KnownNode = Omit<ClusterNode, 'joining'> & { readonly joining: boolean | null };
 
 export interface TimedSample extends ClockSample {

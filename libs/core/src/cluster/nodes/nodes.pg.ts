@@ -333,7 +333,7 @@ export class Nodes implements RoutedNodes<Node> {
     );
   }
 
-  /** Returns the first of these nodes that can write, even if it is behind, so that all processes choose the same. */
+  /** Returns the first of these nodes that can write, even if it is behind, so all processes choose the same node. */
   firstUp(names: readonly string[]): Node | undefined {
     const up = names.flatMap((name) => this.byName(name) ?? []).filter((node) => node.isUp && !node.isAside);
     return up.find((node) => node.takesWrites) ?? up[0];

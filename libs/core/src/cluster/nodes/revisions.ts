@@ -4,7 +4,7 @@
  * requests for that collection. Pure: the caller reports what its probes found, and when.
  */
 
-/** All nodes commit a new revision within this time. Only afterwards does a node without it count as lacking it. */
+/** The nodes commit a revision one after the other, within this time. Until then, a node has not missed it. */
 const commitsWithinMs = 250;
 
 interface Report {

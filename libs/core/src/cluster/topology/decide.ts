@@ -52,7 +52,7 @@ export type Command =
   | EdgeCommand
   | AliasCommand
   | FollowCommand
-  /** The purge horizons that every replica has stored. Nodes that join later take them from the topology. */
+  /** The purge horizons that every holder of a shard has stored. Nodes that join later take them from the topology. */
   | {
       readonly kind: 'raise-horizons';
       readonly name: string;

@@ -246,7 +246,7 @@ export const isLost = (topology: NodeTopology, name: string): boolean =>
   nodesEverNamed(topology, name).some(({ removed, change }) => removed && change === 'lost');
 
 /**
- * Returns the addresses of the nodes with data: the `listed` addresses, except those of removed nodes, and the
+ * Returns the addresses of the nodes with data: the `listed` addresses (except those of removed nodes), plus the
  * addresses that only the topology has. The node `adding` is kept, even if a node with this name was removed before. A
  * witness never becomes a node, even if it is listed.
  */

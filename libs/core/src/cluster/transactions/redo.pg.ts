@@ -128,8 +128,8 @@ export interface TakenShards {
 
 /**
  * For a node that takes over shards from a writer that may be gone: redoes the committed parts that it may lack, and
- * asks no other node. A finished part has reached the replicas that were up, so it is not redone: the caller gets it
- * from those replicas.
+ * asks no other node. A finished part of another node is not redone: it has reached the replicas that were up, so the
+ * caller can get it from them.
  */
 export async function redoLacking(client: pg.ClientBase, taken: TakenShards): Promise<void> {
   const { node, topology, collections, shards, signal } = taken;

@@ -3,8 +3,8 @@
  *
  * Every step may be repeated, and any number of processes may run rounds at once. A round needs only the databases, and
  * for an abort a majority of the Raft group. A round also ends prepared transactions on a restarted node whose database
- * the peers have not confirmed yet. A restored node cannot take its new node number before these transactions have
- * ended.
+ * the peers have not confirmed yet. That is needed because a restored node cannot take its new node number before these
+ * transactions have ended.
  */
 import { failpoint } from '../../platform/faults/failpoint.ts';
 import type { Logger } from '../../platform/observability/logger.ts';

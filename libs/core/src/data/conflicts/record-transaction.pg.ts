@@ -1,7 +1,7 @@
 /**
  * Runs a transaction about one conflict record on the primary of its shard, or else on the next available replica. Its
- * writes are ordinary writes of that node, and are replicated to a consistency level. Users' writes have priority: if
- * the transaction waits too long for a lock, it is rolled back and repeated.
+ * writes are ordinary writes of that node, and have a consistency level like all others. Users' writes have priority:
+ * if the transaction waits too long for a lock, it is rolled back and repeated.
  */
 import type pg from 'pg';
 import type { Node } from '../../cluster/nodes/door.pg.ts';

@@ -176,7 +176,8 @@ export class Endpoint {
   }
 
   #pauseAfter(why: string, retryAfterMs: number): void {
-    // If calls that ran at the same time all fail, only the first failure starts a pause and counts for the backoff.
+    // Calls that ran at the same time count as one failure: a failure during a pause is ignored, unless the endpoint
+    // says how long to wait.
     if (this.#pause !== undefined && retryAfterMs === 0) return;
     const count = this.#trouble?.count ?? 0;
     this.#trouble = { why, count: count + 1 };

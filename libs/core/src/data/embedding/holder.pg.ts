@@ -64,7 +64,7 @@ const keptBytesMax = 32 * 1024 * 1024;
 
 /**
  * The shards of a collection that the holder reads and writes on one node. `others` are further nodes that can write
- * these shards.
+ * at least one of these shards.
  */
 interface Share {
   readonly collection: CollectionRow;

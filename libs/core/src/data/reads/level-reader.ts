@@ -7,8 +7,8 @@
  * - The reader asks enough replicas. Each confirms in its read transaction that it knows the same replicas as the
  *   gateway. If all of them have seen the same writes of a key, enough replicas hold the row, and it is the answer.
  * - If they differ, one replica first merges the whole states of the others. The merged row is read, and the merged
- *   state is sent back. The row is the answer only when enough of them hold it. Rows that lose in the merge are kept as
- *   conflicts, so a difference never fails a read.
+ *   state is sent back to the others. The row is the answer only when enough replicas hold it. Rows that lose in the
+ *   merge are kept as conflicts, so a difference never fails a read.
  *
  * Two shortcuts would be wrong. If the reader answered before enough replicas hold the row, a later read could miss it.
  * If the reader compared only the winning versions, an open conflict could stay on one node.

@@ -54,7 +54,7 @@ export interface Route<T extends Routed, N extends RoutedNode = RoutedNode> {
   /** Resolves with the items for which the next node must be asked. */
   work(node: N, items: readonly T[], state: RouteState<N>): Promise<readonly T[]>;
   /**
-   * Called with the items that no node has served. `node` is the node whose error ended them, or null when no node was
+   * Called with the items that no node has served. `node` is the node that returned the error, or null when no node was
    * left to ask. In that case `cause` is null if none of the nodes failed.
    */
   failed(items: readonly T[], cause: unknown, node: N | null): Promise<void> | void;

@@ -127,8 +127,8 @@ interface Open {
 }
 
 /**
- * The outcome of a transaction that has stored no commit marker under its own id, so only this process knows it. It is
- * not an Error, because a stack trace would keep the variables of the request in memory.
+ * The outcome of a transaction that has stored no commit marker under its own id. Many are kept, so it must be small.
+ * It is not an Error, because a stack trace would keep the variables of the request in memory.
  */
 type Ended =
   | { readonly kind: 'aborted'; readonly detail: string; readonly reason: AbortReason }
@@ -434,8 +434,8 @@ export class Coordinator {
   async #commitOpen(open: Open, call: CommitCall, options: CommitOptions): Promise<Committed> {
     const { id } = open;
     const transaction = open.transaction ?? new Transaction(this.#parts, open);
-    // The idempotency key is hashed with an empty body, so the operations of two tries are not compared. A repeat may
-    // send other operations, because the caller may choose them by what it reads.
+    // The idempotency key is stored with the hash of an empty body, so the operations of two tries are not compared. A
+    // repeat may send other operations, because the caller may choose them by what it reads.
     const level = options.level ?? open.level;
     const used = transaction.participants.flatMap(({ uses }) => [...uses.values()]);
     const key = this.#keyOf(

@@ -443,8 +443,8 @@ export class Transaction {
    * lack such a write, because other writes go to any replica. So this compares the node's versions with those of a
    * majority, and copies the rows that differ, which is rare.
    *
-   * The copy is written on another connection, so keys that this transaction has locked are left out. The copy may wait
-   * for a lock of another transaction, so it is limited by the lock timeout.
+   * The copy is written on another connection, so keys that this transaction has locked or written are left out. The
+   * copy may wait for a lock of another transaction, so it is limited by the lock timeout.
    */
   async #catchUp(participant: Participant, context: LevelContext, items: readonly KeyItem[]): Promise<void> {
     const { node } = participant;

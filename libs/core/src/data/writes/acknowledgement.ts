@@ -31,7 +31,7 @@ export interface Acknowledgement {
   readonly required: number;
   /** Set if the write must not be acknowledged, because its lease is over. */
   readonly refusal?: PgquorumError;
-  /** One message for each replica that did not get the write because a table was locked. */
+  /** One message for each node that could not send or receive the write because a table was locked. */
   readonly locks: readonly string[];
   /** The winning version on each node where this write does not win, by node name. Copied from PendingKey. */
   readonly winners?: ReadonlyMap<string, Winner> | undefined;

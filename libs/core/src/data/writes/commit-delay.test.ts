@@ -16,7 +16,7 @@ function scene() {
     for (let at = 0; at < count; at += 1) void delay.admit(promise).then(() => begun.push(name));
     return resolve;
   };
-  /** Advances the clock by `ms`, and returns the names of the writes that have begun. */
+  /** Advances the clock by `ms`, and returns the names of the writes that have begun since the last call. */
   const within = async (ms: number): Promise<string> => {
     await new Promise(setImmediate);
     nowMs += ms;

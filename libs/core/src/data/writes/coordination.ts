@@ -156,7 +156,8 @@ export class Coordination<T extends KeyItem> {
 
   /**
    * Replicates the writes, and adds the acknowledgements to the results. If an item's earlier tries have all lost
-   * against concurrent writes, removes its result, so that `run` commits it again.
+   * against concurrent writes, its result becomes the error `ifLost`. Without `ifLost`, the result is removed, so that
+   * `run` commits the item again.
    */
   async #replicate(all: readonly Committed[]): Promise<void> {
     const attempt = this.#attempt;

@@ -39,7 +39,7 @@ export type EmbeddingView = readonly number[] | SparseVectorJson | string;
 const halfLimit = 65_520;
 /** Half-precision numbers up to this size round to zero. */
 const leastHalf = 2 ** -25;
-/** In single precision, squares of values below this limit are inexact. A vector of them has no reliable direction. */
+/** Squares of smaller values may underflow in single precision, so a vector of them has no reliable direction. */
 const leastSingle = 1e-18;
 
 /** The head of pgvector's binary format: two bytes for the dimension, and two that are zero. */

@@ -15,7 +15,7 @@ import { monotonicMs } from '../../platform/runtime.ts';
 
 /** A write that is on enough replicas. */
 export interface FencedWrite {
-  /** In a leased collection: the name of the shard's lease, and the writer generation that committed the write. */
+  /** In a leased collection: the name of the shard's lease, and the writer generation of the commit. */
   readonly writer?: { readonly resource: string; readonly generation: number | undefined } | undefined;
   /** The nodes that have the write. */
   readonly acks: readonly string[];

@@ -2,7 +2,10 @@ import { expect, test } from '@jest/globals';
 import type { Edge, NodeReport } from '../status/status.ts';
 import { Sampler, type Reading } from './samples.ts';
 
-/** `dots` has the write counter of each node, or null if it does not answer. All other edges have the lag `lagMs`. */
+/**
+ * `dots` has the write counter of each node, or null if the node does not answer. Each edge into a node that answers
+ * has the lag `lagMs`.
+ */
 function reading(readAtMs: number, dots: readonly (number | null)[], lagMs = 0): Reading {
   const reports = dots.map(
     (dot, at) =>

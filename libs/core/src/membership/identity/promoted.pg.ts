@@ -6,8 +6,8 @@
  *   with two it is unknown which one a commit waited for.
  * - On its primary, the readers of failover slots waited for a standby, and no peer has read beyond the point at which
  *   the timeline forked. So every position of a peer means the same in the new history.
- * - The standby has no writes under the old node number from a server start that the peers never confirmed. Such writes
- *   would have to get new dots (version ids).
+ * - The standby has no writes under the old node number from an earlier server start that the peers never confirmed.
+ *   Such writes would have to get new dots (version ids).
  * - All peers answer.
  *
  * The slots are not checked here. A reader that finds its slot missing, or too far ahead, begins a resync as always.

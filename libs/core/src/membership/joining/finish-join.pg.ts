@@ -116,7 +116,7 @@ async function finishAlone(
       }
     await makeAdditions({ others, logger }, client);
     await awaitVectorIndexes(client, signal);
-    // Skip a node that is down. The joining node gets its remaining changes when it is back, as all other nodes do.
+    // Skip a node that is down. When that node is back, it sends its remaining changes here, as to all other nodes.
     await Promise.all(
       others.map((other) =>
         takeRest(other, node, signal).catch((cause: unknown) => {

@@ -98,7 +98,10 @@ export async function strip({ name, node, client }: Session<NodeAddress>): Promi
   return kept;
 }
 
-/** Less than the usual deadlock_timeout, so that in a deadlock the uninstall fails, and not a user's transaction. */
+/**
+ * Less than the usual deadlock_timeout. So in a deadlock, this transaction times out and is retried, before Postgres
+ * would abort a user's transaction.
+ */
 const tableLockMs = 900;
 
 /**

@@ -118,7 +118,7 @@ export class VectorClock {
    * removed only if `stable` covers it. `stable` must be the `meet` of what *all* replicas have seen of the key,
    * including those that are down.
    *
-   * Pruning is safe because every later write has seen at least the removed entries, and these nodes write no more.
+   * Pruning is safe because every later write has seen at least the removed entries, and retired nodes write no more.
    * Clocks that include `stable` keep their order, if either both are pruned or neither. Older clocks may lose their
    * order. So no older clock may remain that still has to be compared, for example in an open conflict or in a message
    * on its way.

@@ -1,4 +1,4 @@
-/** The values that users see: one for each declared CRDT field. Pure. SQL functions compute the same values. */
+/** The values that users see: one for each declared CRDT field. pgquorum.crdt_values computes the same in SQL. Pure. */
 import { unreachable } from '../../platform/errors/error.ts';
 import type { CrdtFields, CrdtType } from './field.ts';
 import { mergeAmounts, type Amounts } from './incarnation.ts';

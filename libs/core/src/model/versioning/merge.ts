@@ -80,8 +80,8 @@ export interface RememberedRequest extends RequestWrite {
  *
  * Suppose that a request was written twice, and a third write has seen only one of the two. The third write is then
  * concurrent with the other one, and leaves a conflict record. It is not safe to treat it as if it had seen both. If
- * each of two requests is repeated on the coordinator of the other request, each would then count as having seen the
- * other. Nodes that learn this in different orders would drop different rows.
+ * two requests were each repeated on the other's coordinator, each request would then count as having seen the other.
+ * Nodes that learn this in different orders would drop different rows.
  */
 export type KnownRequests = ReadonlyMap<string, readonly RequestWrite[]>;
 export const noRequests: KnownRequests = new Map();

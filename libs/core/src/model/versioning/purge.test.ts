@@ -187,7 +187,7 @@ function play(list: readonly Step[]) {
   return { places, purges };
 }
 
-/** The winner of a node. Ignores a tombstone below the horizon, because only some nodes may have purged it yet. */
+/** The winner of a node. Ignores a tombstone below the horizon, which some nodes may have purged already. */
 const standing = ({ state, horizon }: Pick<Place, 'state' | 'horizon'>) =>
   isPurged(state, horizon) ? null : state.winner;
 const rowsOf = (losers: KeyState<Row>['losers']): Row[] => losers.map(({ row }) => row).sort();

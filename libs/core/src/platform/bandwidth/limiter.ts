@@ -58,7 +58,7 @@ export class EdgeLimiter implements Limiter {
     const nowMs = this.#clock();
     const waitMs = Math.max(0, ...this.#buckets.map((bucket) => bucket.waitMs(nowMs)));
     const untilMs = nowMs + waitMs;
-    // This sum may be negative: if the limit was raised, the wait ends earlier than an earlier call has counted.
+    // The added amount may be negative: if the limit was raised, the wait ends sooner than the last call assumed.
     this.#heldMs += untilMs - Math.max(nowMs, this.#heldUntilMs);
     this.#heldUntilMs = untilMs;
     return waitMs;

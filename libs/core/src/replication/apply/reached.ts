@@ -23,7 +23,7 @@ export const hasReachedSql = (source: string, position: string): string =>
 const ownEdgesSql = `(select e.value from pgquorum.topology o
   join pgquorum.topology_part e on e.kind = 'edges' and e.name = o.name)`;
 
-/** SQL: the log index of the last topology decision that changed the edges of this node. */
+/** SQL: the Raft index of the last topology decision that changed the edges of this node. */
 export const edgesIndexSql = `coalesce((${ownEdgesSql} ->> 'index')::float8, 0)`;
 
 /** SQL: the edge between this node and the node of this name. Null if the topology has none. */

@@ -205,7 +205,7 @@ describe('a rule that lacks', () => {
   ])('%s counts a request twice', (_name, used) => {
     const found = fc.check(
       fc.property(steps, (list) => isRight(play(list, used))),
-      // The seed is fixed because few histories break the last rule. Another seed may need more runs.
+      // The seed is fixed because few histories make the last case fail. Another seed may need more runs.
       { numRuns: 20_000, seed: 8 },
     );
     expect(found.failed).toBe(true);

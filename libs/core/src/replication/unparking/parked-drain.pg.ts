@@ -186,7 +186,8 @@ class ParkedDrain {
     if (rows[0]!.late) this.idleSinceMs = Infinity;
     else if (this.idleSinceMs === Infinity) {
       this.idleSinceMs = monotonicMs();
-      // The lag has ended. Retry all waiting changes, despite their backoff: the missing rows may have arrived.
+      // The lag has ended, and the missing rows may have arrived. So no change counts as overdue until all waiting
+      // changes were tried again, including those that are backing off.
       this.triedAll = false;
     }
   }

@@ -3,8 +3,8 @@
  * origin is asked first, then the other nodes. Any state that has seen a change can take its place: it contains the
  * write, as the winner or as a loser, or a later write that replaced it.
  *
- * A state is taken from a node only if it is on disk there, and if it is confirmed that the node was not restored. The
- * reasons are in changelog/wal/reread.pg.ts and changelog/wal/confirmed.pg.ts.
+ * A state is taken from a node only if it is on disk there, and if the node is confirmed to be the database that its
+ * peers remember. The reasons are in changelog/wal/reread.pg.ts and changelog/wal/confirmed.pg.ts.
  */
 import type pg from 'pg';
 import {

@@ -36,7 +36,7 @@ export interface AttachJobOptions {
   readonly limiters?: Limiters | undefined;
   /** The maximum number of rows in a batch. */
   readonly batchRows?: number;
-  /** The job gives up if no rows arrive on any node for this time. */
+  /** The job gives up if a node receives none of its missing rows for this time. */
   readonly stallMs?: number;
 }
 

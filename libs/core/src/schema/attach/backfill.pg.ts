@@ -42,7 +42,7 @@ export interface Filling {
   readonly columns: readonly string[];
   /** The number of rows in the first batch, and the maximum for later ones. */
   readonly batchRows: { readonly first: number; readonly max: number };
-  /** The job gives up if no rows arrive on any node for this time. */
+  /** The job gives up if a node receives none of its missing rows for this time. */
   readonly stallMs: number;
 }
 

@@ -31,7 +31,7 @@ export async function refill(options: RefillOptions): Promise<void> {
   if (sources.length === 0)
     throw new PgquorumError('internal', `no node has the versions of collection ${table.collection}`);
   // If the first attach has not ended, the other nodes have rows without versions too, and the copy step would skip
-  // those rows. So in that case the rows of all nodes get versions.
+  // those rows. So for an attached table, the rows of all nodes get versions.
   const stamped = options.definition.attached === undefined ? targets : [...nodes.keys()];
   const stamp = (node: number): Promise<void> => {
     const others = refilled[node] ? [] : clients.filter((_, at) => at !== node && !refilled[at]);

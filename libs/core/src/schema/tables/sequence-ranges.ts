@@ -54,9 +54,9 @@ export function takesRanges(nodes: readonly BoundedSequence[], isStepped: boolea
 }
 
 /**
- * For each node, whether it keeps its range: it does if no earlier node in the list has a range at the same place (the
- * range's number modulo twenty). On the schema node, the range of a new sequence has no end yet. After a restore no
- * range has an end, and no node keeps its range.
+ * For each node, whether it has a range and keeps it. It keeps the range if no earlier node in the list has one at
+ * the same place (the range's number modulo twenty). On the schema node, the range of a new sequence has no end yet.
+ * After a restore no range has an end, and no node keeps its range.
  */
 export function keepRanges(nodes: readonly BoundedSequence[], isJoining: boolean): boolean[] {
   const isKnown = isJoining || nodes.some((one) => isRanged(one) && one.max === endOf(rangeOf(one.start)));

@@ -125,8 +125,8 @@ function makerOf(entry: TocEntry, source: Database, target: Database): string | 
   // A cast has no owner. The owner of its function or type creates it.
   const owner = entry.owner || source.entries.find((one) => entry.needs.includes(one.id) && one.owner)?.owner;
   if (!owner || owner === source.role) return target.role;
-  // pgquorum's role stands in for pg_database_owner only as the owner of a schema. If that role owned a function or a
-  // view, the object would then run with the rights of pgquorum.
+  // pgquorum's role stands in for pg_database_owner only as the owner of a schema. A function or a view that
+  // pgquorum's role owned would run with the rights of pgquorum.
   if (owner === 'pg_database_owner' && (entry.kind === 'SCHEMA' || isAbout('SCHEMA', entry)))
     return target.role;
   return source.roles.find(({ name }) => name === owner)?.isSuper === true ? null : owner;

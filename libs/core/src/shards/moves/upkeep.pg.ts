@@ -42,7 +42,7 @@ export interface ShardUpkeepOptions extends MoverSettings {
 /** The pause while there is nothing to do. */
 const idleMs = 2000;
 /**
- * How often to search for rows of shards that have no entry in pgquorum.shard_role. A cancelled copy may have left such
+ * How often to search for rows of shards for which the node has the role `none`. A cancelled copy may have left such
  * rows.
  */
 const strayEveryMs = 60_000;

@@ -232,7 +232,10 @@ export class World {
     node.hasLost = true;
   }
 
-  /** Whether this node may lose writes now. Recovery requires that no two nodes lose writes at the same time. */
+  /**
+   * Whether this node may lose writes now. Recovery requires that no two nodes lose writes at the same time. A node
+   * must also not lose what it has decided alone, because no other node knows of it.
+   */
   #mayLose({ disk }: Node): boolean {
     for (const node of this.#nodes) node.hasLost &&= node.mayHaveLost || !node.disk.isComplete;
     return this.#afterLoss === undefined && disk.backups > 0 && this.#nodes.every(({ hasLost }) => !hasLost);

@@ -45,7 +45,10 @@ export interface TargetTable extends StampedTable {
   readonly columnsFingerprint: string;
   /** Whether rows can be added by `copy`. */
   readonly copyable: boolean;
-  /** Whether the table has a unique index besides the key, or equal keys can be spelled differently (1.0 and 1.00). */
+  /**
+   * Whether the table has a unique index besides the key, or equal keys can be spelled differently (1.0 and 1.00).
+   * Partial indexes and indexes on expressions do not count.
+   */
   readonly otherUnique: boolean;
   /** The deferrable unique constraints. `same` is an SQL condition: the rows `t` and `o` violate the constraint. */
   readonly deferrable: readonly { readonly name: string; readonly same: string }[];

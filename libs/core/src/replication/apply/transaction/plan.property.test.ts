@@ -65,7 +65,7 @@ const requestSteps = stepsOf(fc.option(fc.nat({ max: 2 }), { nil: null }));
 const operationSteps = stepsOf(fc.constant(null), operationStep);
 const runs = { numRuns: histories(1000) };
 
-/** Picks a local state from a history, and some incoming changes. These are more often deltas than whole states. */
+/** Picks a local state from a history, and some incoming changes: more often single writes than whole states. */
 const caseOf = (steps: fc.Arbitrary<HistoryStep[]>) =>
   fc
     .tuple(steps, pick, fc.array(fc.tuple(pick, pick), { minLength: 1, maxLength: 5 }))
