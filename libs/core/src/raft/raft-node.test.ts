@@ -88,6 +88,19 @@ test('every node proposes, and reads what was committed before', async () => {
   expect(nodes.filter((node) => node.isLeader)).toHaveLength(1);
 });
 
+test('a slow group appends a repeatable command once, however many nodes propose it meanwhile', async () => {
+  const nodes = await new Group().startAll(3);
+  const leader = await leaderOf(nodes);
+  await Promise.all(nodes.map((node) => node.readIndex()));
+  const repeat = (node: Node) => node.propose(Buffer.from('again'), { isRepeatable: true });
+  expect(await Promise.all([...nodes, ...nodes].map(repeat))).toEqual([1, 1, 1, 1, 1, 1]);
+  // When the command is applied, it may be proposed anew. Other equal commands are never joined.
+  expect(await repeat(leader)).toBe(2);
+  await Promise.all(nodes.map((node) => say(node, 'each')));
+  await leader.readIndex();
+  expect(leader.stateMachine.list).toEqual(['again', 'again', 'each', 'each', 'each']);
+});
+
 test('without its leader the group goes on, and the old leader learns of it', async () => {
   const group = new Group();
   const nodes = await group.startAll(3);

@@ -4,6 +4,7 @@
  * A single loop does everything in order. Messages, ticks and calls that arrive meanwhile are queued, and their results
  * go into one write. If the storage or the state machine fails, the node stops: nobody knows what is written then.
  */
+import { createHash } from 'node:crypto';
 import { PgquorumError } from '../platform/errors/error.ts';
 import { until } from '../platform/loops.ts';
 import {
@@ -78,13 +79,15 @@ const unknown = Symbol('unknown');
 
 /** A call that waits for its proposal. */
 interface Pending {
+  /** The key of the proposal. Several calls may have the same one. */
+  readonly name: string;
   /** The term of the last attempt. Undefined if the core has not accepted the proposal yet. */
   term: number | undefined;
   readonly propose: () => void;
 }
 
 /**
- * Prefixes a command with the random key that identifies the proposal, and with the term. A command counts only in the
+ * Prefixes a command with the key that identifies the proposal, and with the term. A command counts only in the
  * term for which it was proposed. So when an entry of a later term is applied, an earlier proposal that was not applied
  * is lost for certain, and can be proposed again. If the old proposal still reaches the log in a later term, every node
  * ignores it.
@@ -118,7 +121,7 @@ export class RaftNode<S extends StateMachine> implements AsyncDisposable {
   /** The size of the commands that were applied after the snapshot. */
   #bytesSinceSnapshot = 0;
   #needsSnapshot = false;
-  readonly #pending = new Map<string, Pending>();
+  readonly #pending = new Set<Pending>();
   #reads: { readonly request: string; readonly index: number }[] = [];
   /** How many ticks each follower has been waiting for a snapshot. */
   readonly #snapshotTicks = new Map<NodeId, number>();
@@ -236,9 +239,14 @@ export class RaftNode<S extends StateMachine> implements AsyncDisposable {
   /**
    * Resolves with what `apply` returned on this node. If it rejects with `write_outcome_unknown`, the command may still
    * be applied later.
+   *
+   * With `isRepeatable`, equal commands share one entry of the log until the leader has applied it. Use it if a caller
+   * proposes again when it gets no answer. Otherwise a slow group gets more entries the slower it is.
    */
-  async propose(command: Uint8Array): Promise<Awaited<ReturnType<S['apply']>>> {
-    const key = Buffer.from(randomId().replaceAll('-', ''), 'hex');
+  async propose(command: Uint8Array, { isRepeatable = false } = {}): Promise<Awaited<ReturnType<S['apply']>>> {
+    const key = isRepeatable
+      ? createHash('sha256').update(command).digest().subarray(0, keyBytes)
+      : Buffer.from(randomId().replaceAll('-', ''), 'hex');
     const result = await this.#proposed(key, (raft) => raft.propose(wrap(key, raft.hardState.term, command)));
     return result as Awaited<ReturnType<S['apply']>>;
   }
@@ -306,29 +314,29 @@ export class RaftNode<S extends StateMachine> implements AsyncDisposable {
     const name = key.toString('hex');
     const attempt = (): void =>
       this.#do((raft) => {
-        if (!this.#pending.has(name)) return;
+        if (!this.#pending.has(pending)) return;
         const { term } = raft.hardState;
         pending.term = propose(raft) === 'done' ? term : undefined;
         if (pending.term === undefined) setTimer(attempt, tickMs(this.#settings));
       });
-    const pending: Pending = { term: undefined, propose: attempt };
+    const pending: Pending = { name, term: undefined, propose: attempt };
     const late = (): PgquorumError =>
       pending.term === undefined
         ? new PgquorumError('timeout', 'the Raft group has no leader that takes proposals')
         : new PgquorumError('write_outcome_unknown', 'the Raft group has not confirmed the proposal in time');
-    this.#pending.set(name, pending);
+    this.#pending.add(pending);
     try {
       attempt();
       const result = await this.#waiters.wait(name, this.#settings.requestTimeoutMs, late);
       if (result === unknown) throw late();
       return result;
     } finally {
-      this.#pending.delete(name);
+      this.#pending.delete(pending);
     }
   }
 
   #proposeLostAgain(term: number): void {
-    for (const pending of this.#pending.values())
+    for (const pending of this.#pending)
       if (pending.term !== undefined && pending.term < term) pending.propose();
   }
 
@@ -372,7 +380,7 @@ export class RaftNode<S extends StateMachine> implements AsyncDisposable {
     const settings = this.#settings;
     return new Raft({
       id: this.id,
-      settings: coreSettings(settings),
+      settings: { ...coreSettings(settings), identityBytes: keyBytes + termBytes },
       stored: {
         ...stored,
         committed: Math.max(stored.hardState?.commit ?? 0, stored.snapshot.index),
@@ -469,7 +477,7 @@ export class RaftNode<S extends StateMachine> implements AsyncDisposable {
       this.#snapshot = ready.snapshot;
       this.#applied = ready.snapshot;
       // A snapshot does not show which commands it contains, so the outcome of pending proposals is unknown.
-      for (const [name, { term }] of this.#pending)
+      for (const { name, term } of this.#pending)
         if (term !== undefined) this.#waiters.resolve(name, unknown);
     }
     for (const entry of ready.committed) await this.#apply(raft, entry);
@@ -525,7 +533,7 @@ export class RaftNode<S extends StateMachine> implements AsyncDisposable {
     this.#applied = { index, term, membership };
   }
 
-  /** The proposal begins with its key. Only the node that has proposed it waits for the answer. */
+  /** The proposal begins with its key. Only the nodes that have proposed it wait for the answer. */
   #answer(proposal: Uint8Array, result: unknown): void {
     this.#waiters.resolve(Buffer.from(proposal.subarray(0, keyBytes)).toString('hex'), result);
   }

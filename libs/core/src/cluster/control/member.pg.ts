@@ -376,6 +376,8 @@ export class ControlMember {
    * there is none.
    */
   async #propose(proposal: Proposal | TransactionCommand): Promise<void> {
+    // A proposer that waits asks one node after the other, so several members may have this proposal.
+    const submit = () => this.raft.propose(Buffer.from(JSON.stringify(proposal)), { isRepeatable: true });
     try {
       requireProposable(this.#topology, commandOf(proposal));
       // Try the command before proposing it. A command that throws when it is applied would stop every member
@@ -383,19 +385,19 @@ export class ControlMember {
       if (isTransactionCommand(proposal)) {
         const machine = this.raft.stateMachine;
         new TransactionDecisions().apply(proposal, 1, machine);
-        await this.raft.propose(Buffer.from(JSON.stringify(proposal)));
+        await submit();
         return;
       }
       if (isLeaseCommand(proposal)) {
         const { leases } = this.raft.stateMachine;
         decideLeases(leases, proposal, leases.index + 1);
-        await this.raft.propose(Buffer.from(JSON.stringify(proposal)));
+        await submit();
         return;
       }
       decide(this.#topology, proposal, this.#topology.index + 1);
       const { id, command } = proposal;
       const isRepeated = this.#topology.history.has(id);
-      await this.raft.propose(Buffer.from(JSON.stringify(proposal)));
+      await submit();
       const { topology } = this.raft.stateMachine;
       if (command.kind === 'transfer-leadership' && !isRepeated && topology.history.get(id)?.refusal === null)
         await this.raft.transferLeadership(nodeNamed(topology, command.name)!.member);

@@ -28,6 +28,8 @@ export class Leader {
   #earlyReads: { readonly from: NodeId; readonly request: string }[] = [];
   readonly #reads = new WaitingReads();
   #uncommittedBytes = 0;
+  /** The identities of the commands that this leader has appended, and not yet applied. */
+  readonly #unapplied = new Set<string>();
   /** The log has no change of membership after this index. Until this index is applied, a change may be pending. */
   #lastChange: number;
   #successor: NodeId | undefined;
@@ -56,9 +58,11 @@ export class Leader {
   }
 
   /** False if the proposals are dropped. The proposer may try again later. */
-  propose(proposals: readonly Proposal[]): boolean {
+  propose(given: readonly Proposal[]): boolean {
     const { membership, id, log } = this.#state;
     if (!isMember(membership, id) || this.#successor !== undefined) return false;
+    const proposals = given.filter((one) => !this.#unapplied.has(this.#identityOf(one)));
+    if (proposals.length === 0) return true;
     let lastChange = this.#lastChange;
     const checked = proposals.map((proposal, at): Proposal => {
       if (proposal.kind !== 'membership') return proposal;
@@ -68,8 +72,14 @@ export class Leader {
     });
     if (!this.#append(checked)) return false;
     this.#lastChange = lastChange;
+    for (const identity of proposals.flatMap((one) => this.#identityOf(one) || [])) this.#unapplied.add(identity);
     this.sendAppends();
     return true;
+  }
+
+  /** Empty for a proposal that has no identity. */
+  #identityOf(proposal: Proposal): string {
+    return proposal.kind === 'data' ? proposal.data.subarray(0, this.#state.settings.identityBytes).join() : '';
   }
 
   #allows({ change }: Extract<Proposal, { kind: 'membership' }>, lastChange: number): boolean {
@@ -103,6 +113,7 @@ export class Leader {
   /** The state machine has applied these entries. */
   applied(entries: readonly Entry[]): void {
     this.#uncommittedBytes = Math.max(0, this.#uncommittedBytes - sumOf(entries, payloadBytes));
+    for (const entry of entries) this.#unapplied.delete(this.#identityOf(entry));
   }
 
   /** Proposes the end of an applied joint membership, if `leavesJointItself` is set. */

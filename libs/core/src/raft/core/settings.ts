@@ -45,6 +45,11 @@ export interface RaftSettings {
   readonly uncommittedBytesMax: number;
   /** The most bytes of entries that are given to the state machine at once. */
   readonly applyBytesMax: number;
+  /**
+   * How many bytes at the start of a command identify it. The leader ignores a command while its log has an unapplied
+   * one with the same start. With 0, every command is appended.
+   */
+  readonly identityBytes: number;
 }
 
 export const raftDefaults: RaftSettings = {
@@ -62,6 +67,7 @@ export const raftDefaults: RaftSettings = {
   inFlightBytesMax: 16 << 20,
   uncommittedBytesMax: 64 << 20,
   applyBytesMax: 16 << 20,
+  identityBytes: 0,
 };
 
 export function checkSettings(settings: RaftSettings): void {
