@@ -432,6 +432,7 @@ test('a witness is added, and it and a learner are removed', async () => {
   await eventually('the list has both', async () =>
     /^n3 +z3 +\w+ +learner [^]*^w .* (witness|leader) /m.test(await text('nodes')),
   );
+  await eventually('the status names it', async () => /^witnesses: w$/m.test(await text('status')));
   await refusesWithoutYes('nodes remove n3');
   await text('nodes remove w --yes');
   await text('nodes remove n3 --yes');

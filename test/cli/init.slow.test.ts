@@ -68,6 +68,8 @@ test('a settings file is changed only with consent, and a superuser is not told 
   const done = await runCli([...args, '--yes'], { cwd });
   expect(done).toMatchObject({ code: 0, stdout: expect.stringContaining('is a superuser') });
   expect(done.stdout).not.toContain('nosuperuser');
+  const withoutPgDump = await runCli(args, { cwd, env: { PGQUORUM_PG_BIN: cwd } });
+  expect(withoutPgDump).toMatchObject({ code: 0, stderr: expect.stringContaining('there is no pg_dump') });
   expect(readFileSync(fileIn(cwd), 'utf8')).toMatch(/^# ours\nPGQUORUM_HTTP_PORT: 9000\nPGQUORUM_NODES:/);
   expect(await runCli(['init'], { cwd: newFolder() })).toMatchObject({
     code: 2,

@@ -18,6 +18,7 @@ export interface Status {
   readonly health: Health;
   readonly nodes: readonly Pick<Node, 'id' | 'status'>[];
   readonly lagMs: number | null;
+  readonly witnesses?: readonly string[];
   readonly aliases?: readonly Pick<Alias, 'name' | 'collection'>[];
   /** The names of the collections that refuse writes. */
   readonly readOnly?: readonly string[];
@@ -47,7 +48,7 @@ function unavailableLines({ unavailable = [] }: Health, most: number): string[] 
 }
 
 /** The first lines of the status. `most` limits the number of lines that list unavailable operations. */
-function heading({ health, nodes, lagMs, aliases = [], readOnly = [] }: Status, most = Infinity): string[] {
+function heading({ health, nodes, lagMs, witnesses = [], aliases = [], readOnly = [] }: Status, most = Infinity): string[] {
   const {
     status,
     healthyNodes,
@@ -64,6 +65,7 @@ function heading({ health, nodes, lagMs, aliases = [], readOnly = [] }: Status, 
     `${bold(stateText(status))}: ${healthyNodes} of ${totalNodes} nodes are alive`,
     ...unavailableLines(health, most),
     [...(lagMs === null ? [] : [`lag ${durationText(lagMs)}`]), ...byStatus].join('; '),
+    fewOf('witnesses', witnesses),
     ...(archive ? [archiveText(archive)] : []),
     doubted
       ? `${counted(doubted.count, 'transaction')} in doubt, the oldest for ${durationText(doubted.oldestMs)}: ` +

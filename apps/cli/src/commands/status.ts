@@ -20,15 +20,17 @@ async function ofGateway(client: PgquorumClient, options = {}): Promise<Status> 
     client.replication.lag(options).catch(ifAllowed),
   ]);
   const found = { health, nodes, lagMs: lag?.maxMs ?? null };
-  // If the cluster is not healthy, skip the aliases and collections: the problems need the whole screen, and should be
+  // If the cluster is not healthy, skip the witnesses, aliases and collections: the problems need the whole screen, and should be
   // shown without delay.
   if (health.status !== 'healthy') return found;
-  const [aliases, collections] = await Promise.all([
+  const [aliases, collections, topology] = await Promise.all([
     client.aliases.list(options),
     client.collections.list(options),
+    client.cluster.topology(options).catch(ifAllowed),
   ]);
   return {
     ...found,
+    witnesses: topology?.nodes.flatMap(({ name, role }) => (role === 'witness' ? name : [])) ?? [],
     aliases,
     readOnly: collections.flatMap(({ name, definition }) => (definition.readOnly ? name : [])),
   };

@@ -2,7 +2,7 @@
  * Reads the health directly from the databases, as a gateway does. Needs no gateway or API key, and changes nothing.
  */
 import { newestTopology } from '#core/cluster/control/door.pg.ts';
-import { nodeAddresses, nodeNamed } from '#core/cluster/topology/door.ts';
+import { nodeAddresses, nodeNamed, witnessesOf } from '#core/cluster/topology/door.ts';
 import type { FoundNode } from '#core/model/node-numbers.ts';
 import { Nodes } from '#core/cluster/nodes/door.pg.ts';
 import { StatusBoard } from '#core/health/door.pg.ts';
@@ -26,6 +26,7 @@ export async function readStatus(settings: Settings): Promise<Status> {
       health,
       nodes: board.nodeViews(status),
       lagMs: lagsMs.length === 0 ? null : Math.max(...lagsMs),
+      witnesses: health.status === 'healthy' ? witnessesOf(topology).map(({ name }) => name) : [],
     };
   } finally {
     await pools.close();

@@ -10,6 +10,8 @@ import {
 } from '#core/membership/door.pg.ts';
 import { preflightReport, type PreflightNode } from '#core/membership/door.ts';
 import { settingsTable, type NodeAddress } from '#core/platform/config/settings.ts';
+import { hasCode } from '#core/platform/errors/error.ts';
+import { findProgram } from '#core/postgres/programs.ts';
 import type { Cli } from '../cli.ts';
 import { exitCodes, usageError } from '../exit.ts';
 import { needsOf, serverText } from '../direct/doctor.ts';
@@ -36,6 +38,7 @@ export async function init(
     if (choice === 'change') nodes = await askForNodes();
     if (choice === 'change' || choice === 'check') continue;
     if (choice === 'save') await save(nodes, cli);
+    if (isReady) await warnWithoutPgDump(checked, cli);
     const file = choice === 'save' ? settingsFile : null;
     cli.print({ ok: isReady, nodes: checked, file }, `\n${lastWords(isReady, file, nodes.length)}`);
     return isReady ? exitCodes.done : exitCodes.failed;
@@ -110,6 +113,14 @@ async function save(nodes: readonly NodeAddress[], cli: Cli): Promise<void> {
   changeSettingsFile({ PGQUORUM_NODES: nodes, PGQUORUM_DISCOVERY: undefined });
   if (isOverridden)
     cli.warn(`unset PGQUORUM_NODES and PGQUORUM_DISCOVERY: the environment wins over ${settingsFile}`);
+}
+
+async function warnWithoutPgDump(nodes: readonly PreflightNode[], cli: Cli): Promise<void> {
+  const major = Math.max(...nodes.map(({ version }) => Math.floor(version! / 10_000)));
+  await findProgram('pg_dump', { pgBin: cli.settings.pgBin, major }).catch((cause: unknown) => {
+    if (!hasCode(cause, 'pg_dump_missing')) throw cause;
+    cli.warn(`backups, and attaching a whole database, will not work: ${cause.detail}`);
+  });
 }
 
 function lastWords(isReady: boolean, file: string | null, count: number): string {
