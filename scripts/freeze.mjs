@@ -1,8 +1,7 @@
 #!/usr/bin/env node
 /**
  * Adds the checksums of new migrations and new golden files to test/upgrade/SHA256SUMS. It changes nothing and fails if
- * a file that is listed there has changed or is gone. With `--check`, a new file is an error too. `--unreleased` takes
- * all files as they are: use it only while no published release has the files that have changed.
+ * a file that is listed there has changed or is gone. With `--check`, a new file is an error too.
  */
 import { createHash } from 'node:crypto';
 import { existsSync, readdirSync, readFileSync, writeFileSync } from 'node:fs';
@@ -10,10 +9,9 @@ import { join, relative } from 'node:path';
 import { parseArgs } from 'node:util';
 import { projectRoot } from './prepare.mjs';
 
-const { check, unreleased, root } = parseArgs({
+const { check, root } = parseArgs({
   options: {
     check: { type: 'boolean' },
-    unreleased: { type: 'boolean' },
     root: { type: 'string', default: projectRoot },
   },
 }).values;
@@ -34,7 +32,7 @@ const found = new Map(
         .digest('hex'),
     ]),
 );
-const lines = existsSync(list) && !unreleased ? readFileSync(list, 'utf8').trimEnd().split('\n') : [];
+const lines = existsSync(list) ? readFileSync(list, 'utf8').trimEnd().split('\n') : [];
 const listed = new Map(lines.map((line) => line.split('  ').reverse()));
 const added = [...found.keys()].filter((path) => !listed.has(path));
 
@@ -50,5 +48,5 @@ if (problems.length > 0) {
   process.exitCode = 1;
 } else if (added.length > 0) {
   writeFileSync(list, [...found].map(([path, sum]) => `${sum}  ${path}\n`).join(''));
-  if (!unreleased) for (const path of added) process.stdout.write(`frozen: ${path}\n`);
+  for (const path of added) process.stdout.write(`frozen: ${path}\n`);
 }

@@ -43,9 +43,6 @@ test('a new migration can be frozen, but not while an older file has changed or 
   rmSync(join(root, 'test/upgrade/v1/wal.jsonl'));
   expect(freeze('--root', root)).toEqual(refused('wal.jsonl is frozen, but is gone'));
   expect(textOf(list, root)).toBe(before);
-
-  expect(freeze('--root', root, '--unreleased').status).toBe(0);
-  expect(freeze('--root', root, '--check').status).toBe(0);
 });
 
 test('the packages and the changelog name the same release', () => {
