@@ -247,7 +247,7 @@ export const mistakes = [
     text: 'if new.index is distinct from (select t.lease_index from pgquorum.topology t) then',
     replacement: 'if new.index is null then',
     testFile: 'test/leases/leases.test.ts',
-    test: 'G6: an open transaction (%s) does not delay the next holder, and cannot commit after it',
+    test: 'fenced: an open transaction (%s) does not delay the next holder, and cannot commit after it',
   },
   {
     guarantee: 'Fenced',

@@ -1,5 +1,5 @@
 /**
- * Guarantee G10 (transactions become visible whole and in order) with several lanes, attached tables, several origins,
+ * Transactions become visible whole and in order, also with several lanes, attached tables, several origins,
  * and transactions that must be split. A "run" is a group of transactions that one lane applies together.
  */
 import { expect, test } from '@jest/globals';

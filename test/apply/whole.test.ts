@@ -1,5 +1,5 @@
 /**
- * Guarantee G10: the transactions of an origin become visible whole and in their order. The xmin of a row shows which
+ * The transactions of an origin become visible whole and in their order. The xmin of a row shows which
  * transaction of the target wrote it.
  */
 import { expect, test } from '@jest/globals';

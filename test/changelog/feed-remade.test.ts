@@ -6,7 +6,7 @@ import { runResyncedFeed } from '#core/replication/resync/resynced-feed.pg.ts';
 import { initTestCluster, openWal, TestEdge } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
 
-test('G5: a reader is in resync before it applies a change from beyond the gap, and begins only one', async () => {
+test('a reader is in resync before it applies a change from beyond the gap, and begins only one', async () => {
   await using cluster = await initTestCluster({ count: 2, collections: ['docs'], log: 'kafka' });
   const [origin, target] = [cluster.nodes[0]!, cluster.nodes[1]!];
   const log = new MemoryLog({ origin: origin.number, streams: 1 });

@@ -209,7 +209,7 @@ test('a replicator of all nodes follows when a witness is removed, added, or get
   });
 });
 
-test('G11: a dead witness is removed as health says, although a node waits for its answer', async () => {
+test('a way out: a dead witness is removed as health says, although a node waits for its answer', async () => {
   await servers.nodes[0]!.stop();
   await eventually('the witness is down', async () => (await topology()).nodes[2]!.liveness === 'down');
   await replicators[0]!.stop();
@@ -222,7 +222,7 @@ test('G11: a dead witness is removed as health says, although a node waits for i
   expect((await create('fourth')).status).toBe(201);
 });
 
-test('G11: a dead witness is removed and replaced, although the majority has depended on it', async () => {
+test('a way out: a dead witness is removed and replaced, although the majority has depended on it', async () => {
   await using spare = await freshNodes({ count: 1, bare: true });
   await servers.nodes[0]!.start();
   await repeated('POST', '/v1/cluster/witness', witness);

@@ -1,5 +1,5 @@
 /**
- * One node has a wrong clock. A write that has seen another write must still never lose to it (guarantee G3). The wrong
+ * One node has a wrong clock. A write that has seen another write must still never lose to it. The wrong
  * clock must also be reported.
  */
 import { afterAll, beforeAll, describe, expect, jest, test } from '@jest/globals';

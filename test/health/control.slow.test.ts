@@ -178,14 +178,14 @@ test('without the replicators of most voters nobody leads', async () => {
   });
 });
 
-test('G11: a member whose replicator finds its last write takes part at once, while a voter is down', async () => {
+test('a member whose replicator finds its last write takes part at once, while a voter is down', async () => {
   await servers.nodes[2]!.stop();
   await lease('before-the-restart');
   await servers.nodes[1]!.restart();
   expect(generationOf(await lease('remembered'))).toBe(0);
 });
 
-test('G11: without that memory it resumes by itself, in a generation that health names until all have it', async () => {
+test('without that memory it resumes by itself, in a generation that health names until all have it', async () => {
   await restartN2(soon);
   expect(generationOf(await lease('resumed'))).toBe(1);
   expect((await gateway.send('GET', '/v1/leases/remembered')).body).toMatchObject({ holder: null });
@@ -216,7 +216,7 @@ test('a setting keeps the member waiting, and the missing voter ends that withou
   await untilHealthy(gateway);
 });
 
-test('G11: a member that is known to have lost writes waits for one call, and then epochs jump', async () => {
+test('a member that is known to have lost writes waits for one call, and then epochs jump', async () => {
   const [backup, { dataDir }] = [join(servers.folder, 'backup'), servers.nodes[1]!];
   await restartN2(soon, () => copyFolder(dataDir, backup));
   await untilHealthy(gateway);

@@ -171,7 +171,7 @@ test('a lease outlasts the loss of its connections to one node after the other',
   expect(lease.isHeld).toBe(true);
 });
 
-test('G6: a fence lets only the present epoch pass, for any role', async () => {
+test('fenced: a fence lets only the present epoch pass, for any role', async () => {
   const store = storeOf(cluster, 'a');
   const old = await granted(store.acquire('sql'));
   await old.release();
@@ -203,7 +203,7 @@ test.each([
   ['repeatable read', '40001'],
   ['serializable', '40001'],
 ])(
-  'G6: an open transaction (%s) does not delay the next holder, and cannot commit after it',
+  'fenced: an open transaction (%s) does not delay the next holder, and cannot commit after it',
   async (level, code) => {
     const resource = level.replace(' ', '-');
     const old = await granted(storeOf(cluster, 'a').acquire(resource));

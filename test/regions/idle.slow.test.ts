@@ -170,7 +170,7 @@ test('a process whose far nodes rest still sees that a node has caught up', asyn
   }
 });
 
-test('G5: a reader that rests notices that a table of pgquorum has left the publication', async () => {
+test('no silent gap: a reader that rests notices that a table of pgquorum has left the publication', async () => {
   await eventually('the readers rest', async () => (await sessionsOn(2, 're-read')).length === 0);
   await cluster.query(2, 'alter publication pgquorum drop table pgquorum.gap');
   const problem = /does not get the changes of pgquorum.gap|did not get the changes of pgquorum.gap/;

@@ -55,7 +55,7 @@ test('writes through a partitioned table and to its partitions arrive, and rows 
   expect(await count('pay')).toBe(39);
 });
 
-test('G4: a row that two nodes move is in both places, and so is one whose update wins against a move', async () => {
+test('a row that two nodes move is in both places, and so is one whose update wins against a move', async () => {
   await whileStopped(async () => {
     await asApp(cluster, 0, `update pay set at = '2021-03-01Z' where id in (6, 12)`);
     await asApp(cluster, 1, `update pay set at = '2022-03-01Z' where id = 6`);
@@ -285,7 +285,7 @@ test('a row waits for its partition, unless that is dropped everywhere', async (
   expect(await count('one_pay', 'one.pay')).toBe(21);
 });
 
-test('G11: the rows of a partition that came and went unnoticed do not pause a peer for good', async () => {
+test('a way out: the rows of a partition that came and went unnoticed do not pause a peer for good', async () => {
   await whileStopped(async () => {
     await cluster.query(1, `create table one.brief partition of one.pay ${year(2025)}`);
     await cluster.query(1, `insert into one.pay values (1, '2025-02-02'), (3, '2023-02-02')`);
@@ -297,7 +297,7 @@ test('G11: the rows of a partition that came and went unnoticed do not pause a p
   await cluster.healthy();
 });
 
-test('G5: a publication that names partitions instead of their table is corrected', async () => {
+test('no silent gap: a publication that names partitions instead of their table is corrected', async () => {
   await whileStopped(async () => {
     await cluster.query(1, 'alter publication pgquorum set (publish_via_partition_root = false)');
     await cluster.query(1, 'update one.pay set amount = 77');

@@ -40,7 +40,7 @@ describe.each(await changeLogs())('schema changes through %s', (log) => {
   const sum = async (node: number, column: string, table: string): Promise<number> =>
     (await asApp<{ sum: number }>(cluster, node, `select sum(${column})::float8 from ${table}`))[0]!.sum;
 
-  test('G10: statements and rows of one transaction arrive together, and a price is multiplied once', async () => {
+  test('statements and rows of one transaction arrive together, and a price is multiplied once', async () => {
     await asApp(
       cluster,
       0,

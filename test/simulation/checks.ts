@@ -1,6 +1,6 @@
 /**
  * The invariants of the simulation: for one key on one node at any time, and for all nodes after all changes have
- * arrived. The message of a failed check names the guarantee, such as G2.
+ * arrived. The message of a failed check names the guarantee, such as "convergent".
  */
 import { dotText } from '#core/model/clocks/dot.ts';
 import { covers, emptyClock, join, type Clock } from '#core/model/clocks/clock.ts';
@@ -106,7 +106,7 @@ export function checkKey(world: World, node: SimNode, key: string): void {
     hold(
       write.id === winner || !write.history.has(winner!),
       where,
-      () => `G3: ${winner} stands although ${id}, which had seen it, was merged`,
+      () => `causal: ${winner} stands although ${id}, which had seen it, was merged`,
     );
   }
   const open = node.openRecords(key).filter(({ loser }) => !isOperation(loser));
@@ -127,7 +127,7 @@ export function checkKey(world: World, node: SimNode, key: string): void {
           .some(({ row }) => row !== null && row === record.row),
         where,
         () =>
-          `G4: the record of operation ${dotText(record.loser.dot)} holds ${record.row}, which nobody wrote`,
+          `nothing lost: the record of operation ${dotText(record.loser.dot)} holds ${record.row}, which nobody wrote`,
       );
       continue;
     }
@@ -135,7 +135,8 @@ export function checkKey(world: World, node: SimNode, key: string): void {
     hold(
       record.row === write.row,
       where,
-      () => `G4: the record of ${write.id} holds the row ${record.row}, the write made ${write.row}`,
+      () =>
+        `nothing lost: the record of ${write.id} holds the row ${record.row}, the write made ${write.row}`,
     );
   }
   if (world.oneWriter)
@@ -191,13 +192,17 @@ export function checkSurvivors(world: World): void {
       checkKey(world, node, key);
       const where = `key ${key} on node ${node.number} at the end`;
       const [own, first] = [stateOf(node, key), stateOf(survivors[0]!, key)];
-      hold(own === first, where, () => `G2: it has ${own}, node ${survivors[0]!.number} has ${first}`);
+      hold(
+        own === first,
+        where,
+        () => `convergent: it has ${own}, node ${survivors[0]!.number} has ${first}`,
+      );
       for (const id of [...world.ledger.of(key).keys(), ...world.ledger.operationsOf(key).keys()]) {
         const [origin, counter] = id.split('.').map(Number) as [number, number];
         hold(
           world.model(node, key).known.has(id) || (origin === lost!.number && counter > world.acknowledged),
           where,
-          () => `G1: ${id} was acknowledged, but has not arrived`,
+          () => `durable: ${id} was acknowledged, but has not arrived`,
         );
       }
     }
@@ -217,19 +222,20 @@ export function checkEnd(world: World): void {
       hold(
         stored === undefined || alike === undefined || clockText(stored.seen) === clockText(alike.seen),
         where,
-        () => `G2: seen is ${clockText(stored!.seen)}, on node ${first.number} ${clockText(alike!.seen)}`,
+        () =>
+          `convergent: seen is ${clockText(stored!.seen)}, on node ${first.number} ${clockText(alike!.seen)}`,
       );
       hold(
         lastStates(node, key) === lastStates(first, key),
         where,
         () =>
-          `G2: last states are [${lastStates(node, key)}], on node ${first.number} [${lastStates(first, key)}]`,
+          `convergent: last states are [${lastStates(node, key)}], on node ${first.number} [${lastStates(first, key)}]`,
       );
       hold(
         sorted(returnedOf(node, key)) === sorted(returnedOf(first, key)),
         where,
         () =>
-          `G2: returned are [${sorted(returnedOf(node, key))}], on node ${first.number} ` +
+          `convergent: returned are [${sorted(returnedOf(node, key))}], on node ${first.number} ` +
           `[${sorted(returnedOf(first, key))}]`,
       );
       if (stored === undefined && isPurgedIn(node, outcome.winner)) continue;
@@ -237,14 +243,14 @@ export function checkEnd(world: World): void {
         stored !== undefined && dotText(stored.version.dot) === outcome.winner.id,
         where,
         () =>
-          `G2: the winner is ${stored && dotText(stored.version.dot)}, of all writes it should be ` +
+          `convergent: the winner is ${stored && dotText(stored.version.dot)}, of all writes it should be ` +
           `${outcome.winner!.id}`,
       );
       const all = [...writes.map((write) => write.id), ...world.ledger.operationsOf(key).keys()];
       hold(
         clockText(stored!.seen) === vectorOf(all) || isAlikeButPurged(world, node, stored!.seen, all),
         where,
-        () => `G2: seen is ${clockText(stored!.seen)}, not all writes and operations`,
+        () => `convergent: seen is ${clockText(stored!.seen)}, not all writes and operations`,
       );
       const closed = new Set(
         [...node.recordsOf(key).values()]
@@ -261,20 +267,23 @@ export function checkEnd(world: World): void {
       hold(
         open === expectedOpen,
         where,
-        () => `G4: open records are [${open}], of all writes they should be [${expectedOpen}]`,
+        () =>
+          `nothing lost: open records are [${open}], of all writes they should be [${expectedOpen}]`,
       );
       for (const id of world.closedByWrite.get(key) ?? [])
         hold(
           closed.has(id),
           where,
-          () => `G4: the loser ${id} was closed by a write or a call, but has no closed record here`,
+          () =>
+            `nothing lost: the loser ${id} was closed by a write or a call, but has no closed record here`,
         );
       checkFields(world, node, key);
       for (const write of writes)
         hold(
           accounted(world, node, key, write),
           where,
-          () => `G4: the write ${write.id} is not current, nor overwritten, nor in a record`,
+          () =>
+            `nothing lost: the write ${write.id} is not current, nor overwritten, nor in a record`,
         );
     }
   }
@@ -307,7 +316,8 @@ function checkFields(world: World, node: SimNode, key: string): void {
         writes.some((write) => write.history.has(id)) ||
         records.some(({ loser }) => loser.dot.origin === origin && loser.dot.counter >= counter),
       where,
-      () => `G4: the operation ${id} does not count, was not seen by a write, and is in no record`,
+      () =>
+        `nothing lost: the operation ${id} does not count, was not seen by a write, and is in no record`,
     );
   }
 }

@@ -39,7 +39,7 @@ async function play(histories: number, setting?: Setting): Promise<Map<string, n
   return counts;
 }
 
-test(`G6: no write of an earlier holder is acknowledged, and all other laws hold: ${count} histories`, async () => {
+test(`fenced: no write of an earlier holder is acknowledged, and all other laws hold: ${count} histories`, async () => {
   const counts = await play(count);
   const events = [
     ...Object.keys(faults),
@@ -123,7 +123,7 @@ async function expectGrants({ time, counts }: World, withinMs: number): Promise<
   expect(await time.run(withinMs, () => (counts.get('grant') ?? 0) > before + 5)).toBe(true);
 }
 
-test('G11: leases go on when one of three nodes is gone and the server of another one restarts', () =>
+test('a way out: leases go on when one of three nodes is gone and the server of another one restarts', () =>
   playEach(3, async (world) => {
     const [, restarted, gone] = world.nodes as [Database, Database, Database];
     for (const { name } of [restarted, gone]) world.troubleWith(name, Infinity);

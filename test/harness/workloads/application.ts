@@ -76,8 +76,7 @@ export const application: Workload = async (run) => {
     if (sql.startsWith('create table t') && tables.length >= tablesMax) return change(statements);
     if (sql.startsWith('drop table')) dropped.add(stemOf(table.name));
     run.say(`migration: ${sql.replaceAll(/\s+/g, ' ').slice(0, 100)}`);
-    // A migration that copies a table must lock it, because the first node accepts writes meanwhile.
-    await on(0, sql.startsWith('create table x') ? `lock table ${table.name}; ${sql}` : sql);
+    await on(0, sql);
   }
 
   const add: Fault = async () => {

@@ -6,7 +6,7 @@
 import { lastNodeChange, noTopology, presentNodes, type Topology } from '#core/cluster/topology/topology.ts';
 import { blank, Disk } from '#core/raft/core/simulation/disk.testing.ts';
 import type { Fence } from '#core/cluster/topology/lease-names.ts';
-import type { Question, Report } from '#core/cluster/leases/port.ts';
+import type { LeaseQuery, Report } from '#core/cluster/leases/port.ts';
 import { noLeases, type LeaseState, type SessionState } from '#core/cluster/topology/lease-state.ts';
 import type { Member } from './member.ts';
 import type { World } from './world.ts';
@@ -59,7 +59,7 @@ export class Database {
     this.number = number;
   }
 
-  report({ resources, session }: Question, topologyIndex: number): Report {
+  report({ resources, session }: LeaseQuery, topologyIndex: number): Report {
     const { topology, leases } = this;
     return {
       member: this.number,

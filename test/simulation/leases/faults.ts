@@ -57,8 +57,8 @@ function restartDuringOutage(world: World): void {
 
 /**
  * Restores a node from a backup, unless another node is away or may have lost writes. Raft allows only one node at a
- * time to lose writes (raft/core/recovery.ts). A loss while a voter stays away is the exception to guarantee G6, and
- * the simulation of the Raft core covers that case.
+ * time to lose writes (raft/core/recovery.ts). A loss while a voter stays away is the exception to the guarantee
+ * "fenced", and the simulation of the Raft core covers that case.
  */
 function loseWrites(world: World, backups: number): void {
   if (world.hasAbsence) return;

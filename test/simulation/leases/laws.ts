@@ -10,7 +10,7 @@ import type { Process } from './time.ts';
 import type { World } from './world.ts';
 
 export type Law =
-  /** G6: no write is acknowledged that began after the next holder was granted. */
+  /** Fenced: no write is acknowledged that began after the next holder was granted. */
   | 'fenced'
   /** An acknowledged write was on a majority of its replicas before the next holder was granted. */
   | 'handed on'

@@ -1,5 +1,5 @@
 /** An in-memory implementation of leases/port.ts. A connection behaves like a TCP connection to Postgres. */
-import type { LeaseLink, LeaseNetwork, Question, Report } from '#core/cluster/leases/port.ts';
+import type { LeaseLink, LeaseNetwork, LeaseQuery, Report } from '#core/cluster/leases/port.ts';
 import type { LeaseCommand, SessionState } from '#core/cluster/topology/lease-state.ts';
 import { isPgquorumError, PgquorumError } from '#core/platform/errors/error.ts';
 import type { Backend, Database } from './database.ts';
@@ -115,7 +115,7 @@ export class Connection implements LeaseLink, Backend {
     if (!isHeld) throw lockTaken;
   }
 
-  read(question: Question, topologyIndex: number): Promise<Report> {
+  read(question: LeaseQuery, topologyIndex: number): Promise<Report> {
     return this.#call(() => this.database.report(question, topologyIndex));
   }
 

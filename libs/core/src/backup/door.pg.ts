@@ -1,4 +1,4 @@
-/** What backup/ offers to the other modules and to the applications. These parts talk to servers. */
+/** Other folders import backup/ through this file. These parts talk to servers. */
 export { runArchives } from './archive/keeper.pg.ts';
 
 export { listBackups } from './format/backups.ts';

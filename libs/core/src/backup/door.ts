@@ -1,4 +1,4 @@
-/** What backup/ offers to the other modules and to the applications. Nothing here talks to a server. */
+/** Other folders import backup/ through this file. None of these parts talks to a server. */
 export { limitsOf, obstacleText, writesText, type Limit } from './archive/received.ts';
 export {
   archiveFactsSql,

@@ -1,4 +1,4 @@
-/** What changelog/ offers to the other modules and to the applications. These parts talk to Kafka. */
+/** Other folders import changelog/ through this file. These parts talk to Kafka. */
 export type { KafkaObserver } from './kafka/client.kafka.ts';
 export { KafkaLogReader } from './kafka/reader.kafka.ts';
 export { deleteTopics, topicEnd, topicEndIfAny } from './kafka/topic.kafka.ts';

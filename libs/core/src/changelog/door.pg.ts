@@ -1,4 +1,4 @@
-/** What changelog/ offers to the other modules and to the applications. These parts talk to servers. */
+/** Other folders import changelog/ through this file. These parts talk to servers. */
 export { readStart, setGeneration, setProblem, type EdgeStart } from './progress.pg.ts';
 export { copyRecords, insertRecords, readRecords, recordColumnsSql } from './request-records.pg.ts';
 export {

@@ -1,4 +1,4 @@
-/** What changelog/ offers to the other modules and to the applications. Nothing here talks to a server. */
+/** Other folders import changelog/ through this file. None of these parts talks to a server. */
 export { lsnFromText, lsnText } from './lsn.ts';
 export type { ChangeLogReader, ChangeLogWriter, Positions } from './port.ts';
 

@@ -1,4 +1,4 @@
-/** What data/ offers to the other modules and to the applications. These parts talk to servers. */
+/** Other folders import data/ through this file. These parts talk to servers. */
 export { Clashes, type ClashList, type InspectedClash, type ResolvedClash } from './clashes/clashes.pg.ts';
 export { runClashes } from './clashes/resolve.pg.ts';
 

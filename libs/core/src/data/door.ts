@@ -1,4 +1,4 @@
-/** What data/ offers to the other modules and to the applications. Nothing here talks to a server. */
+/** Other folders import data/ through this file. None of these parts talks to a server. */
 export { CallRates } from './access/call-rates.ts';
 
 export {

@@ -1,4 +1,4 @@
-/** What health/ offers to the other modules and to the applications. These parts talk to servers. */
+/** Other folders import health/ through this file. These parts talk to servers. */
 export { listInDoubt } from './in-doubt.pg.ts';
 export { StatusBoard, type ClusterStatus, type NodeView } from './status.pg.ts';
 export { raiseVersion, readVersions, type VersionsView } from './versions.pg.ts';

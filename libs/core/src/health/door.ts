@@ -1,4 +1,4 @@
-/** What health/ offers to the other modules and to the applications. Nothing here talks to a server. */
+/** Other folders import health/ through this file. None of these parts talks to a server. */
 export {
   historyView,
   leaderView,

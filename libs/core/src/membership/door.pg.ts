@@ -1,4 +1,4 @@
-/** What membership/ offers to the other folders and to the applications. These parts talk to servers. */
+/** Other folders import membership/ through this file. These parts talk to servers. */
 export { watchIdentity } from './identity/identity.pg.ts';
 export { startRenumbering } from './identity/renumber.pg.ts';
 export { watchReturned } from './identity/returned.pg.ts';

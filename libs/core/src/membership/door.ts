@@ -1,4 +1,4 @@
-/** What membership/ offers to the other folders and to the applications. Nothing here talks to a server. */
+/** Other folders import membership/ through this file. None of these parts talks to a server. */
 export { unconfirmed } from './identity/identity.ts';
 
 export type { PreflightNeeds } from './preflight/facts.ts';

@@ -1,7 +1,7 @@
 /**
  * Makes the periodic work of a process, and of all processes on a machine, begin at the same moments. This saves
  * wake-ups: a statement for which the process wakes up alone costs four times as much processor time as one of twenty
- * that are sent together (bench/README.md). An idle cluster does only periodic work. Pure.
+ * that are sent together. An idle cluster does only periodic work. Pure.
  */
 
 /** Rounds begin at multiples of this time. Work with a shorter interval is not aligned. */

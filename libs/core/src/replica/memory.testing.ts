@@ -29,9 +29,9 @@ import type {
   DurableRows,
   Digests,
   Fate,
-  FateQuestion,
+  FateQuery,
   Recalled,
-  RequestQuestion,
+  RequestQuery,
   StatesWanted,
   Arrived,
   AwaitedKey,
@@ -270,7 +270,7 @@ export class MemoryReplica implements Replica {
     );
   }
 
-  readFates({ collection, deadline, writes, request }: FateQuestion): Promise<readonly Fate[]> {
+  readFates({ collection, deadline, writes, request }: FateQuery): Promise<readonly Fate[]> {
     return this.#link.call(deadline, () =>
       writes.map(({ id, dot }): Fate => {
         const { winner, seen, losses, requests } = this.#store.key(collection.name, id);
@@ -378,29 +378,27 @@ export class MemoryReplica implements Replica {
   }
 
   recallWrites(
-    question: RequestQuestion,
+    query: RequestQuery,
     { collection }: CollectionTable,
     ids: readonly string[],
   ): Promise<Recalled<RecordedKey>> {
-    return this.#recall(question, () =>
-      ids.flatMap((id) => this.#writesOf(collection, question.request.id, id)),
-    );
+    return this.#recall(query, () => ids.flatMap((id) => this.#writesOf(collection, query.request.id, id)));
   }
 
   recallPatch(
-    question: RequestQuestion,
+    query: RequestQuery,
     { collection }: CollectionTable,
     id: string,
   ): Promise<Recalled<PatchRecord>> {
-    return this.#recall(question, () => this.#patchesOf(collection, question.request.id, id));
+    return this.#recall(query, () => this.#patchesOf(collection, query.request.id, id));
   }
 
-  recallRecords(question: RequestQuestion): Promise<Recalled<RequestRecord>> {
-    const { id, bodyHash } = question.request;
-    return this.#recall(question, () => this.#recordsOf(id).filter((record) => record.bodyHash === bodyHash));
+  recallRecords(query: RequestQuery): Promise<Recalled<RequestRecord>> {
+    const { id, bodyHash } = query.request;
+    return this.#recall(query, () => this.#recordsOf(id).filter((record) => record.bodyHash === bodyHash));
   }
 
-  #recall<R>({ request, deadline }: RequestQuestion, read: () => readonly R[]): Promise<Recalled<R>> {
+  #recall<R>({ request, deadline }: RequestQuery, read: () => readonly R[]): Promise<Recalled<R>> {
     const store = this.#store;
     return this.#link.call(deadline, () => {
       const hashes = [

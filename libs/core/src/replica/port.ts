@@ -70,8 +70,8 @@ export interface Replica {
    * promise resolves only when they are on disk.
    */
   readVersions(keys: VersionKeys, beforeFlush?: (digests: Digests) => void): Promise<Digests>;
-  /** Returns what has become of earlier writes, in the order of `question.writes`. */
-  readFates(question: FateQuestion): Promise<readonly Fate[]>;
+  /** Returns what has become of earlier writes, in the order of `query.writes`. */
+  readFates(query: FateQuery): Promise<readonly Fate[]>;
 
   /** Returns whole states by the text of their key, once they are on disk and the identity of the node is confirmed. */
   readStates(wanted: StatesWanted): Promise<ReadonlyMap<string, WriteChange>>;
@@ -97,12 +97,12 @@ export interface Replica {
   // The following methods read and store the records of a request with an idempotency key.
 
   recallWrites(
-    question: RequestQuestion,
+    query: RequestQuery,
     table: CollectionTable,
     ids: readonly string[],
   ): Promise<Recalled<RecordedKey>>;
-  recallPatch(question: RequestQuestion, table: CollectionTable, id: string): Promise<Recalled<PatchRecord>>;
-  recallRecords(question: RequestQuestion): Promise<Recalled<RequestRecord>>;
+  recallPatch(query: RequestQuery, table: CollectionTable, id: string): Promise<Recalled<PatchRecord>>;
+  recallRecords(query: RequestQuery): Promise<Recalled<RequestRecord>>;
   /**
    * Stores a record, which the change log then replicates. If a record with that name exists already, returns the
    * existing record.
@@ -178,7 +178,7 @@ export interface DurableRows {
 export type Digest = Pick<StoredRow, 'id' | 'origin' | 'counter' | 'seen'>;
 export type Digests = ReadonlyMap<string, Digest>;
 
-export interface FateQuestion {
+export interface FateQuery {
   readonly collection: CollectionRow;
   readonly deadline: Deadline;
   /** `lease` is the name of the lease that protects the shard of the key, if there is one. */
@@ -262,7 +262,7 @@ export type Arrived = ReadonlyMap<AwaitedKey, Winner | null>;
  */
 export type Patient = Set<() => void>;
 
-export interface RequestQuestion {
+export interface RequestQuery {
   readonly request: RequestIdentity;
   readonly deadline: Deadline;
 }

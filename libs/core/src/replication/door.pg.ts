@@ -1,4 +1,4 @@
-/** What replication/ offers to the other rooms and to the applications. These parts talk to servers. */
+/** Other folders import replication/ through this file. These parts talk to servers. */
 export { applyInParts, applyTogether, type Obstacle } from './apply/parking/apply-in-parts.pg.ts';
 export {
   decodeParked,

@@ -1,4 +1,4 @@
-/** What replication/ offers to the other rooms and to the applications. Nothing here talks to a server. */
+/** Other folders import replication/ through this file. None of these parts talks to a server. */
 export { flushedUpTo } from './apply/lanes/early-commits.ts';
 
 export {

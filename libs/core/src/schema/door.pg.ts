@@ -1,4 +1,4 @@
-/** What schema/ offers to the other rooms and to the applications. These parts talk to servers. */
+/** Other folders import schema/ through this file. These parts talk to servers. */
 export { proposeOwnState, reconcileNode, runNodeReconciler } from './reconcile-node.pg.ts';
 
 export { attachWork } from './attach/attach-job.pg.ts';

@@ -1,4 +1,4 @@
-/** What schema/ offers to the other rooms and to the applications. Nothing here talks to a server. */
+/** Other folders import schema/ through this file. None of these parts talks to a server. */
 export { attachJob, type AttachJob } from './attach/attach-progress.ts';
 export { addKeySql, recordsMigrations, type Refusal } from './attach/attach-refusals.ts';
 export {

@@ -1,4 +1,4 @@
-/** What shards/ offers to the other rooms and to the applications. These parts talk to servers. */
+/** Other folders import shards/ through this file. These parts talk to servers. */
 export { emptyNode } from './moves/empty.pg.ts';
 export {
   changeFactorWork,

@@ -1,4 +1,4 @@
-/** What shards/ offers to the other rooms and to the applications. Nothing here talks to a server. */
+/** Other folders import shards/ through this file. None of these parts talks to a server. */
 export { changeFactorJob, moveJob, rebalanceJob, takeShardsJob, type TakeShardsJob } from './moves/jobs.ts';
 
 export { hotShards, ReadRates, requestsOf } from './plan/load.ts';

@@ -1,4 +1,4 @@
-/** What cluster/control/ offers to the other modules and to the applications. These parts talk to servers. */
+/** Other folders import cluster/control/ through this file. These parts talk to servers. */
 export { adoptNumber, recordNumbers, type PeerIdentity } from './adopt.pg.ts';
 export { ControlConnections } from './connections.pg.ts';
 export { leaseJsonSql } from './lease-tables.pg.ts';

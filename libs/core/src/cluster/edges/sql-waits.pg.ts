@@ -42,7 +42,7 @@ const overlapMs = 20;
  * A peer runs its queries in order, and each waits up to `waitMs`. At most `max` queries are open for each peer, so
  * that their waits together stay below the timeout of the connection.
  */
-const questions = { max: 16, waitMs: 200 };
+const queries = { max: 16, waitMs: 200 };
 /** After a peer has reported a problem, it gets no queries for this time. */
 const retryPauseMs = 200;
 /**
@@ -82,9 +82,9 @@ const roundSql = `with taken as materialized (
  * Waits on a peer for a position. It also compares the publications, because an edge takes some seconds to notice that
  * the publications of its origin were created again.
  */
-const questionSql = `select a.applied, coalesce(a.problem, (select 'has missed changes' from pgquorum.source s
+const repeatedQuerySql = `select a.applied, coalesce(a.problem, (select 'has missed changes' from pgquorum.source s
     where s.origin = $1 and s.log = 'wal' and s.publication <> $4)) as problem
-  from pgquorum.await_position($1::bigint, $2, $3, ${questions.waitMs}) a`;
+  from pgquorum.await_position($1::bigint, $2, $3, ${queries.waitMs}) a`;
 /** Runs on the peer after the wait: flushes its WAL, and returns the index of its topology. */
 const flushedSql = `select t.index::float8, (select count(*) from (${flushIfBehindSql}) f) from pgquorum.topology t`;
 
@@ -103,7 +103,7 @@ interface Begun {
 
 interface Peer {
   readonly node: ClusterNode;
-  questions: number;
+  queries: number;
   pausedUntilMs: number;
   expeditedAtMs: number;
   hasProblem: boolean;
@@ -142,7 +142,7 @@ class SqlWaits implements AsyncDisposable {
   constructor(options: SqlWaitsOptions) {
     this.#options = options;
     this.#tickets = new Tickets(options.node.name);
-    const fresh = { questions: 0, pausedUntilMs: 0, expeditedAtMs: -Infinity, hasProblem: false };
+    const fresh = { queries: 0, pausedUntilMs: 0, expeditedAtMs: -Infinity, hasProblem: false };
     this.#peers = options.nodes.map((node) => ({ node, ...fresh }));
   }
 
@@ -181,7 +181,7 @@ class SqlWaits implements AsyncDisposable {
     for (const peer of this.#peers)
       if (
         counting.includes(peer.node.name) &&
-        peer.questions < questions.max &&
+        peer.queries < queries.max &&
         monotonicMs() >= peer.pausedUntilMs
       )
         this.#track(this.#ask(peer, round, begun));
@@ -207,8 +207,8 @@ class SqlWaits implements AsyncDisposable {
 
   async #ask(peer: Peer, round: Round, begun: Begun): Promise<void> {
     const { name } = peer.node;
-    peer.questions += 1;
-    const answer = await this.#question(peer, round, begun).finally(() => (peer.questions -= 1));
+    peer.queries += 1;
+    const answer = await this.#query(peer, round, begun).finally(() => (peer.queries -= 1));
     if (this.#isDisposed) return;
     if ('problem' in answer) peer.pausedUntilMs = monotonicMs() + retryPauseMs;
     else {
@@ -224,7 +224,7 @@ class SqlWaits implements AsyncDisposable {
     peer.hasProblem = problem !== null;
   }
 
-  async #question(
+  async #query(
     peer: Peer,
     { position }: Round,
     { edgesIndex, publication }: Begun,
@@ -237,7 +237,7 @@ class SqlWaits implements AsyncDisposable {
       // Three transactions, but one round trip.
       const [, [found], [flushed]] = await awaitAll([
         expedites ? rowsOf(client, 'expedite', expediteSql, [[name]]) : undefined,
-        rowsOf<{ applied: string; problem: string | null }>(client, 'question', questionSql, [
+        rowsOf<{ applied: string; problem: string | null }>(client, 'query', repeatedQuerySql, [
           number,
           String(position),
           edgesIndex,

@@ -1,4 +1,4 @@
-/** What cluster/leases/ offers to the other modules and to the applications. These parts talk to servers. */
+/** Other folders import cluster/leases/ through this file. These parts talk to servers. */
 export { PostgresLeaseNetwork, processHolder } from './network.pg.ts';
 export { ownLeases, runLeaseReaper } from './own.pg.ts';
 export { runSqlHolders } from './sql-holders.pg.ts';

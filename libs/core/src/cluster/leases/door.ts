@@ -1,4 +1,4 @@
-/** What cluster/leases/ offers to the other modules and to the applications. Nothing here talks to a server. */
+/** Other folders import cluster/leases/ through this file. None of these parts talks to a server. */
 export type { LeaseTimers } from './port.ts';
 export type { LeaseReader, LeasesRead } from './reader.ts';
 export { RenewedLeases } from './renewals.ts';

@@ -11,7 +11,7 @@ import {
   type LeaseLink,
   type LeaseNetwork,
   type LeaseNode,
-  type Question,
+  type LeaseQuery,
   type Report,
 } from './port.ts';
 
@@ -86,10 +86,10 @@ export class Links {
   }
 
   /** Asks the nodes. Returns their reports as soon as there are enough, no more can arrive, or the time is over. */
-  async read(question: Question, patience: Patience<Report>): Promise<Map<string, Report>> {
+  async read(query: LeaseQuery, patience: Patience<Report>): Promise<Map<string, Report>> {
     const reports = await this.ask(async (link, name, prepared) => {
       const askedAtMs = this.#network.timers.now();
-      const [report] = await Promise.all([link.read(question, this.#topology.index), prepared]);
+      const [report] = await Promise.all([link.read(query, this.#topology.index), prepared]);
       if (report.topology !== null && report.topology.index > this.#topology.index)
         this.#follow(report.topology);
       if (!this.#isNode(name, report)) throw new PgquorumError('node_removed', `node ${name}`);

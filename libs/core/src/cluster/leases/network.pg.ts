@@ -19,7 +19,7 @@ import { hasCondition } from '../../postgres/sqlstate.ts';
 import { sendProposal } from '../control/tables.pg.ts';
 import { openAddress } from '../topology/sealed-address.ts';
 import { hasOwnProcess, poolerAt } from '../../postgres/pooler.pg.ts';
-import type { LeaseLink, LeaseNetwork, LeaseNode, LeaseTimers, Question, Report } from './port.ts';
+import type { LeaseLink, LeaseNetwork, LeaseNode, LeaseTimers, LeaseQuery, Report } from './port.ts';
 import type { LeaseCommand, SessionState } from '../topology/lease-state.ts';
 import { leaseJsonSql, sessionJsonSql } from '../control/lease-tables.pg.ts';
 import { sessionTimeoutMs } from '../../postgres/timeouts.ts';
@@ -200,7 +200,7 @@ class PostgresLink implements LeaseLink {
       throw new PgquorumError('lock_lost', 'an earlier connection still has the lock of the session');
   }
 
-  async read({ resources, page, session }: Question, topologyIndex: number): Promise<Report> {
+  async read({ resources, page, session }: LeaseQuery, topologyIndex: number): Promise<Report> {
     const common = [session ?? null, topologyIndex];
     const { rows } = await runPrepared<Report & { topology: AddressedNodes | null }>(
       this.#client,

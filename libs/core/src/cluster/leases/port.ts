@@ -17,7 +17,7 @@ export interface LeaseNode {
   readonly votes: boolean;
 }
 
-export interface Question {
+export interface LeaseQuery {
   readonly resources: readonly string[];
   /** Also asks for the leases whose resources begin with `prefix`, in the order of their resources. */
   readonly page?: { readonly prefix: string; readonly after: string; readonly limit: number } | undefined;
@@ -58,7 +58,7 @@ export interface LeaseLink {
    * `ttlMs`.
    */
   hold(session: string, ttlMs: number): Promise<void>;
-  read(question: Question, topologyIndex: number): Promise<Report>;
+  read(query: LeaseQuery, topologyIndex: number): Promise<Report>;
   /** Gives a command to the Raft member of the node. The command may get lost, or be decided much later. */
   propose(command: LeaseCommand): Promise<void>;
   /**

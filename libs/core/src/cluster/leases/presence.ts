@@ -8,7 +8,7 @@
  */
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { Links } from './links.ts';
-import { orAfter, type LeaseNetwork, type LeaseTimers, type Question, type Report } from './port.ts';
+import { orAfter, type LeaseNetwork, type LeaseTimers, type LeaseQuery, type Report } from './port.ts';
 import { readMajority } from './reader.ts';
 
 /**
@@ -111,12 +111,12 @@ export class Presence {
    * this method asks again to keep the locks. It still waits for the earlier answers, because they may say that a lease
    * has ended.
    */
-  async read(question: Question): Promise<Map<string, Report>> {
+  async read(query: LeaseQuery): Promise<Map<string, Report>> {
     const isEnough = (some: ReadonlyMap<string, Report>): boolean =>
       this.links.isMajority((name) => some.has(name));
     const reads: Promise<Map<string, Report>>[] = [];
     while (!this.over.aborted) {
-      reads.push(this.links.read(question, { withinMs: this.ttlMs, isEnough }));
+      reads.push(this.links.read(query, { withinMs: this.ttlMs, isEnough }));
       const reports = await orAfter(this.#timers, this.ttlMs / 4, Promise.race(reads), this.over);
       this.#watch();
       if (reports !== undefined) return reports;

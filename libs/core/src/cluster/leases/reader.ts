@@ -11,7 +11,7 @@
  * leases.
  */
 import { newestReport, type Links } from './links.ts';
-import { pauseOn, type LeaseTimers, type Question, type Report } from './port.ts';
+import { pauseOn, type LeaseTimers, type LeaseQuery, type Report } from './port.ts';
 import { ownPrefix, type Lease } from '../topology/lease-state.ts';
 
 /** How long a read waits for a majority. This is enough for a node to catch up after a restart of its server. */
@@ -33,12 +33,12 @@ const isEnoughOf =
 export async function readMajority(
   links: Links,
   timers: LeaseTimers,
-  question: Question,
+  query: LeaseQuery,
 ): Promise<Map<string, Report>> {
   const isEnough = isEnoughOf(links);
   const untilMs = timers.now() + links.timeoutMs(answeredWithinMs);
   for (;;) {
-    const reports = await links.read(question, { withinMs: untilMs - timers.now(), isEnough });
+    const reports = await links.read(query, { withinMs: untilMs - timers.now(), isEnough });
     if (isEnough(reports)) return reports;
     const error = links.tooFew(reports);
     if (!error.entry.retry || timers.now() + 2 * againMs > untilMs) throw error;
@@ -90,12 +90,12 @@ export class LeaseReader {
   }
 
   /** The leases whose resources begin with the prefix, in the order of their resources. */
-  async list(page: NonNullable<Question['page']>): Promise<readonly Lease[]> {
+  async list(page: NonNullable<LeaseQuery['page']>): Promise<readonly Lease[]> {
     return (await this.#ask({ resources: [], page })).leases;
   }
 
   /** Like `list`, for users. Leaves out pgquorum's own leases, unless the prefix begins with `ownPrefix`. */
-  async listShown(page: NonNullable<Question['page']>): Promise<readonly Lease[]> {
+  async listShown(page: NonNullable<LeaseQuery['page']>): Promise<readonly Lease[]> {
     const leases = await this.list(page);
     if (page.prefix.startsWith(ownPrefix)) return leases;
     const shown = leases.filter(({ resource }) => !resource.startsWith(ownPrefix));
@@ -127,16 +127,16 @@ export class LeaseReader {
   /**
    * Asks only the fastest majority if possible. Any majority is enough, and each further answer costs processor time.
    */
-  async #ask(question: Question): Promise<Report> {
+  async #ask(query: LeaseQuery): Promise<Report> {
     const [links, timers] = [this.#links, this.#timers];
     const { names: only, tookMs, untilMs } = this.#fastest;
     if (timers.now() < untilMs) {
       const isEnough = isEnoughOf(links);
-      const reports = await links.read(question, { withinMs: tookMs + lateMs, isEnough, only });
+      const reports = await links.read(query, { withinMs: tookMs + lateMs, isEnough, only });
       if (isEnough(reports)) return newestReport(reports);
     }
     const beganMs = timers.now();
-    const reports = await readMajority(links, timers, question);
+    const reports = await readMajority(links, timers, query);
     const names = [...reports].flatMap(([name, { isCurrent }]) =>
       isCurrent && links.voters.some((voter) => voter.name === name) ? name : [],
     );

@@ -275,7 +275,7 @@ export class LeaseSession {
     const command = this.#commands;
     const isLast = (): boolean => this.#commands === command && presence.isAlive();
     const resources = new Set(batch.map(({ step }) => step.resource));
-    const question = { resources: [...resources], session: presence.id };
+    const query = { resources: [...resources], session: presence.id };
     const ask = async (name: string): Promise<void> => {
       const count = (more: number): unknown =>
         this.#unanswered.set(name, (this.#unanswered.get(name) ?? 0) + more);
@@ -283,7 +283,7 @@ export class LeaseSession {
       if ((this.#unanswered.get(name) ?? 0) > between.perRoundTrip) return;
       count(1);
       const patience = { withinMs: Infinity, isEnough: () => false, only: [name] };
-      const report = (await presence.links.read(question, patience)).get(name);
+      const report = (await presence.links.read(query, patience)).get(name);
       count(-1);
       if (report === undefined || !isLast()) return;
       this.#take(report, resources, false);

@@ -1,4 +1,4 @@
-/** What cluster/nodes/ offers to the other rooms and to the applications. Nothing here talks to a server. */
+/** Other folders import cluster/nodes/ through this file. None of these parts talks to a server. */
 export { breakerStates, type BreakerState } from './breaker.ts';
 export { firstAnswer, type Attempt, type OnSecondRead, type SecondRead } from './first-answer.ts';
 export { Hedging } from './hedging.ts';

@@ -13,7 +13,7 @@ import { unwritableSql } from '../../postgres/unwritable.pg.ts';
 import { reachedSql } from '../../replication/apply/reached.ts';
 import { type NodeTopology } from '../topology/topology.ts';
 import { graceMs, type Followed } from './catching-up.ts';
-import { isKnownSql, questionSql, RepeatedQuestion, type Question } from './repeated-question.pg.ts';
+import { isKnownSql, repeatedQuerySql, RepeatedQuery, type Query } from './repeated-query.pg.ts';
 import type { Unwritable } from '../../postgres/cluster-node.ts';
 import { clusterVersionSql } from '../topology/cluster-version.ts';
 
@@ -57,7 +57,7 @@ export interface ProbeAnswer extends NodeState, Followed {
 }
 
 /**
- * The rarely changing part of a probe (repeated-question.pg.ts). `published` is included only so that a change of the
+ * The rarely changing part of a probe (repeated-query.pg.ts). `published` is included only so that a change of the
  * publication changes the hash of this part. Idle readers of the WAL then check the publication.
  */
 const steady = `${nodeStateSql},
@@ -111,26 +111,30 @@ export interface Probed {
 
 /** The probes of one node. */
 export class Probe {
-  readonly #question = new RepeatedQuestion<Steady, Moving>();
+  readonly #query = new RepeatedQuery<Steady, Moving>();
   /** The last positions that the node has sent. The first answer always has positions. */
   #positions: Positions = [0, 0, []];
 
   readonly #steady: string;
-  readonly #plain: Question;
+  readonly #plain: Query;
 
   constructor({ checksTables }: { readonly checksTables: boolean }) {
     this.#steady = checksTables ? steadyWithTables : steady;
     this.#plain = {
       name: checksTables ? 'probe' : 'watch',
-      text: questionSql({ steady: this.#steady, moving }),
+      text: repeatedQuerySql({ steady: this.#steady, moving }),
     };
   }
 
-  #with({ name, text }: Prepared): Question {
+  #with({ name, text }: Prepared): Query {
     const head = `with updated as (${text} returning true)`;
     return {
       name,
-      text: questionSql({ head, steady: this.#steady, moving: `${moving}, (select count(*) from updated)` }),
+      text: repeatedQuerySql({
+        head,
+        steady: this.#steady,
+        moving: `${moving}, (select count(*) from updated)`,
+      }),
     };
   }
 
@@ -138,7 +142,7 @@ export class Probe {
   async ask(client: Querying, isIdle: boolean, update?: Prepared): Promise<Probed> {
     const askedAtMs = monotonicMs();
     const asked = update === undefined ? this.#plain : this.#with(update);
-    const found = await this.#question.ask(client, asked, isIdle ? 't' : 'f', ...(update?.values ?? []));
+    const found = await this.#query.ask(client, asked, isIdle ? 't' : 'f', ...(update?.values ?? []));
     const [nowMs, positions, updated = 0] = found.moving;
     const [position, before, edges] = (this.#positions = positions ?? this.#positions);
     const applied = Object.fromEntries(edges.map(([origin, at, ms]) => [origin, { position: at, ms }]));

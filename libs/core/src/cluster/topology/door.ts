@@ -1,4 +1,4 @@
-/** What cluster/topology/ offers to the other rooms and to the applications. Nothing here talks to a server. */
+/** Other folders import cluster/topology/ through this file. None of these parts talks to a server. */
 export { aliasesOf, checkNoAlias, standsFor, type AliasChange } from './aliases.ts';
 export {
   backupRunsOf,

@@ -1,4 +1,4 @@
-/** What cluster/transactions/ offers to the other rooms and to the applications. These parts talk to servers. */
+/** Other folders import cluster/transactions/ through this file. These parts talk to servers. */
 export { emitTransactionEvents, lastFailureSql } from './events.pg.ts';
 export { sealedShards, whileClosed, type Seal } from './gate.pg.ts';
 export { pruneMarkers } from './markers.pg.ts';

@@ -1,4 +1,4 @@
-/** What cluster/transactions/ offers to the other rooms and to the applications. Nothing here talks to a server. */
+/** Other folders import cluster/transactions/ through this file. None of these parts talks to a server. */
 export { decideTransaction } from './decide.ts';
 export { markersKeptMs, type DecisionReplicas, type Ending, type TransactionEvent } from './port.ts';
 export { runRecovery } from './recovery.ts';

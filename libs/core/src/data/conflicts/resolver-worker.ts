@@ -42,7 +42,7 @@ async function ask(resolve: Resolve, { ours, theirs, context }: WorkerRequest): 
 
 load().then(
   (resolve) => {
-    port.on('message', (question: WorkerRequest) => void ask(resolve, question));
+    port.on('message', (request: WorkerRequest) => void ask(resolve, request));
     answer({ kind: 'loaded' });
   },
   (error: unknown) => answer({ kind: 'failed', error: `cannot be loaded: ${textOf(error)}` }),

@@ -107,8 +107,8 @@ export async function settleOutcome(
   let notKnown: unknown;
   const settle = async (): Promise<Committed | 'never' | null> => {
     const asked = parts.router.nodes.all.map(({ name }) => name);
-    const question = { uuid, asked, ageMs: wallClockMs() - beganMs + aheadMs };
-    const findings = await askAll(parts, deadline, (replica, within) => replica.block(question, within));
+    const query = { uuid, asked, ageMs: wallClockMs() - beganMs + aheadMs };
+    const findings = await askAll(parts, deadline, (replica, within) => replica.block(query, within));
     const isCommitted = findings.includes('committed');
     const found = isCommitted ? await findCommitted(parts, uuid, deadline) : null;
     if (found !== null) return { ...found, id };

@@ -49,7 +49,7 @@ export interface TransactionReplica {
    */
   readMarkers(uuid: string, deadline: Deadline): Promise<(string | null)[]>;
   /** Returns what the node knows of a transaction. Afterwards the transaction can no longer begin to commit there. */
-  block(question: OutcomeQuestion, deadline: Deadline): Promise<Finding>;
+  block(query: OutcomeQuery, deadline: Deadline): Promise<Finding>;
   /**
    * Waits briefly for a transaction that is committing with the idempotency key, and returns the records of that key.
    * If none of the records is a commit, stores the record `abort`, so that the aborted attempt cannot commit on this
@@ -192,7 +192,7 @@ export interface LeaseReport {
   readonly leases: readonly (Lease & { readonly isOpen: boolean })[];
 }
 
-export interface OutcomeQuestion {
+export interface OutcomeQuery {
   readonly uuid: string;
   /** The transaction began at most this long ago. */
   readonly ageMs: number;

@@ -24,7 +24,7 @@ import { leaseGroups } from '../../shards/door.ts';
 import type { ReplicaRouter } from '../routing/replica-router.pg.ts';
 import { RowScanner } from '../rows/scanner.pg.ts';
 import { findIds, PostgresTransaction } from './node-transaction.pg.ts';
-import type { Finding, LeaseReport, OutcomeQuestion, TransactionReplicas } from './port.ts';
+import type { Finding, LeaseReport, OutcomeQuery, TransactionReplicas } from './port.ts';
 import { TransactionSessions } from './session.pg.ts';
 
 /** How long a query waits for a transaction that is committing. */
@@ -44,7 +44,7 @@ export function postgresTransactions(
         new PostgresTransaction(node, states, await sessions.hold(node, signal), limits),
       readLeases: (collection, deadline) => node.run(deadline, (client) => readLeases(client, collection)),
       readMarkers: (uuid, deadline) => node.run(deadline, (client) => readMarkers(client, uuid)),
-      block: (question, deadline) => node.run(deadline, (client) => blockOn(client, node, question)),
+      block: (query, deadline) => node.run(deadline, (client) => blockOn(client, node, query)),
       endAttempt: (abort, deadline) => node.run(deadline, (client) => endAttempt(client, abort)),
     }),
     findOnMajority: (collection, { filter, shards, max }, deadline) =>
@@ -122,7 +122,7 @@ const absenceSql = `select case
 async function blockOn(
   client: pg.PoolClient,
   node: Node,
-  { uuid, ageMs, asked }: OutcomeQuestion,
+  { uuid, ageMs, asked }: OutcomeQuery,
 ): Promise<Finding> {
   const find = async () =>
     (await client.query<{ finding: Finding | null; isPrepared: boolean }>(findingSql, [uuid])).rows[0]!;

@@ -16,18 +16,18 @@ import type { CollectionTable } from '../../collections/definition.ts';
 import { isMet, type ReplicaLists } from '../../model/consistency.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { keyReused, requestError } from '../../postgres/request-error.ts';
-import type { RequestQuestion, Replicas, Replica, Recalled } from '../../replica/port.ts';
+import type { RequestQuery, Replicas, Replica, Recalled } from '../../replica/port.ts';
 import type { RecordedKey } from '../../replica/writes.ts';
 import { cannotAnswer } from '../routing/router.ts';
 
-export interface AskOptions<R> extends RequestQuestion {
+export interface AskOptions<R> extends RequestQuery {
   readonly replicas: Replicas;
   /** A majority of each set of replicas must answer, unless `isAll` returns true. */
   readonly sets: ReplicaLists;
   /** The collection that the request writes, for errors. */
   readonly collection?: string;
   /** Reads what a node has recorded of the request. */
-  readonly recall: (replica: Replica, question: RequestQuestion) => Promise<Recalled<R>>;
+  readonly recall: (replica: Replica, query: RequestQuery) => Promise<Recalled<R>>;
   /** Whether the records found so far are complete, so that the remaining nodes need not answer. */
   readonly isAll: (recorded: readonly R[]) => boolean;
 }
@@ -41,7 +41,7 @@ export async function recallRequest(
   const rows = await askAboutRequest<RecordedKey>({
     ...options,
     collection: table.collection,
-    recall: (replica, question) => replica.recallWrites(question, table, keys),
+    recall: (replica, query) => replica.recallWrites(query, table, keys),
     isAll: (recorded) => {
       const current = new Set(
         recorded.flatMap((one) => (!one.isUnchanged && one.hlc !== null ? one.id : [])),

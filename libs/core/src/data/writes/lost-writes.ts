@@ -25,7 +25,7 @@ import { deadlineIn } from '../../postgres/deadline.ts';
 import { requestError } from '../../postgres/request-error.ts';
 import { sessionTimeoutMs } from '../../postgres/timeouts.ts';
 import { replicaLists } from '../../replica/expected-topology.ts';
-import type { Replicas, Fate, FateQuestion } from '../../replica/port.ts';
+import type { Replicas, Fate, FateQuery } from '../../replica/port.ts';
 import { cannotAnswer } from '../routing/router.ts';
 import type { LevelContext } from './acknowledgement.ts';
 
@@ -116,7 +116,7 @@ export async function earlierOutcomes(
 export async function askFates(
   replicas: Replicas,
   { collection, deadline }: LevelContext,
-  writes: readonly (EarlierWrite & FateQuestion['writes'][number])[],
+  writes: readonly (EarlierWrite & FateQuery['writes'][number])[],
   { request, withinMs }: { readonly request?: string | undefined; readonly withinMs?: number } = {},
 ): Promise<ReadonlyMap<string, readonly Fate[]>> {
   const { nodes } = replicas;

@@ -62,7 +62,7 @@ export const patching: WriteKind<PatchItem> = {
       collection: collection.name,
       request,
       deadline,
-      recall: (replica, question) => replica.recallPatch(question, collection.table, item!.id),
+      recall: (replica, query) => replica.recallPatch(query, collection.table, item!.id),
       // If only a winning try counts (`mustHaveWon`), wait for all nodes: one try may have lost while another has won.
       isAll: (found) => !mustHaveWon(attempt, item!) && found.some((record) => isNow(record, record.now)),
     });

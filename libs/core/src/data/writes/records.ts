@@ -45,7 +45,7 @@ export function findRecords(
     sets: level === 'one' ? [] : everyNode(nodes),
     request: { id: key.request, bodyHash: key.bodyHash },
     deadline,
-    recall: (replica, question) => replica.recallRecords(question),
+    recall: (replica, query) => replica.recallRecords(query),
     isAll: (records) => records.some(isFinal),
   });
 }

@@ -6,7 +6,7 @@
 import type pg from 'pg';
 import { archiveFactsSql } from '../../backup/door.ts';
 import { memberStatusSql } from '../../cluster/control/door.pg.ts';
-import { isKnownSql, nodeStateSql, questionSql, RepeatedQuestion } from '../../cluster/nodes/door.pg.ts';
+import { isKnownSql, nodeStateSql, repeatedQuerySql, RepeatedQuery } from '../../cluster/nodes/door.pg.ts';
 import { limitsSql } from '../../cluster/throttle/throttle-store.pg.ts';
 import {
   addReplicaJob,
@@ -124,7 +124,7 @@ type Moving = [
   clocks: [at: number, found: NonNullable<NodeFacts['clocks']>['found']] | null,
 ];
 
-const question = { name: 'facts', text: questionSql({ head, steady, moving }) };
+const query = { name: 'facts', text: repeatedQuerySql({ head, steady, moving }) };
 
 /**
  * A pulse is a past heartbeat. The node deletes most of its old pulses, so a reader that has collected this many
@@ -134,12 +134,12 @@ const pulsesMax = 500;
 
 /** Reads the facts of one node. Calls must not overlap. */
 export class FactsReader {
-  readonly #question = new RepeatedQuestion<Steady, Moving>();
+  readonly #query = new RepeatedQuery<Steady, Moving>();
   #pulses: NodeFacts['pulses'] = [];
 
   async read(client: Querying): Promise<NodeFacts> {
     const had = this.#pulses.length < pulsesMax ? this.#pulses : [];
-    const found = await this.#question.ask(client, question, had.at(-1)?.[2] ?? -1);
+    const found = await this.#query.ask(client, query, had.at(-1)?.[2] ?? -1);
     const [baseMs, now, flushPosition, heartbeat, dot, newPulses, edges, kept, view] = found.moving;
     const timeOf = (before: number | null): number | null => (before === null ? null : baseMs - before);
     const [nowMs, heartbeatMs] = [baseMs - now, timeOf(heartbeat)];

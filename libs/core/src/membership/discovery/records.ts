@@ -11,9 +11,9 @@ const defaultPort = 5432;
 const codeOf = (cause: unknown): string => (cause as { code?: string }).code ?? String(cause);
 
 /** Returns the records of a DNS query, which may be none. Throws `discovery_failed` if DNS does not answer. */
-async function answerTo<T>(name: string, question: Promise<T[]>): Promise<T[]> {
+async function answerTo<T>(name: string, query: Promise<T[]>): Promise<T[]> {
   try {
-    return await question;
+    return await query;
   } catch (cause) {
     if (codeOf(cause) === 'ENOTFOUND' || codeOf(cause) === 'ENODATA') return [];
     throw new PgquorumError(

@@ -208,7 +208,7 @@ describe.each([
     );
   });
 
-  test('a local write dominates all that its node had seen, whatever the wall clocks say (G3)', () => {
+  test('a local write dominates all that its node had seen, whatever the wall clocks say', () => {
     fc.assert(
       fc.property(steps, (list) => {
         const history = play(nodes, list);

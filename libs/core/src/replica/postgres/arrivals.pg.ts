@@ -63,9 +63,9 @@ interface Poller {
  * near node answers within this time, so it gets one query at a time.
  */
 const apartMs = 10;
-const questionsMax = 200;
+const queriesMax = 200;
 /** The most keys in one query. Further requests are left for the next query. */
-const questionKeysMax = 1000;
+const queryKeysMax = 1000;
 /** A node that needs this much longer than expected for its answer may be gone. Then the writes are sent directly. */
 const lateMs = 250;
 /** A connection on which a query has waited this long is closed. */
@@ -154,7 +154,7 @@ export class ArrivalWatcher {
     const nowMs = monotonicMs();
     const leftMs = (askedAtMs[0] ?? nowMs) + answerTimeoutMs(this.#node.address, silentMs) - nowMs;
     if (leftMs <= 0) return poller.cut.abort();
-    const mayAsk = this.#next.size > 0 && askedAtMs.length < questionsMax;
+    const mayAsk = this.#next.size > 0 && askedAtMs.length < queriesMax;
     const waitMs = mayAsk ? (askedAtMs.at(-1) ?? -Infinity) + apartMs - nowMs : leftMs;
     if (waitMs > 0) {
       this.#timer = setTimer(() => this.#proceed(), waitMs);
@@ -170,7 +170,7 @@ export class ArrivalWatcher {
     const taken: Waiting[] = [];
     let keys = 0;
     for (const waiting of this.#next) {
-      if (keys >= questionKeysMax) break;
+      if (keys >= queryKeysMax) break;
       keys += waiting.keys.length;
       taken.push(waiting);
       this.#next.delete(waiting);
@@ -329,7 +329,7 @@ const settingsStatement = statement(
  * Its subqueries run from the inside out. The check of the topology takes a lock, so it comes after the wait. Then the
  * writes are looked up again, and the commit waits until those that were found are on disk (flushSql).
  */
-function questionStatement(found: NamedStatement, check: Prepared): NamedStatement {
+function arrivalStatement(found: NamedStatement, check: Prepared): NamedStatement {
   const [ids, origins, counters, requests, withinMs, untilMs] = [1, 2, 3, 4, 5, 6].map(
     (place) => `$${check.values.length + place}`,
   );
@@ -371,7 +371,7 @@ async function waitForWrites(
     awaitAll([
       isNew ? runPrepared(client, { ...settingsStatement, values: [] }) : undefined,
       isNew ? runPrepared(client, { ...found, values: valuesOf([]) }) : undefined,
-      runPrepared<Found>(client, { ...questionStatement(found, check), values }),
+      runPrepared<Found>(client, { ...arrivalStatement(found, check), values }),
     ]),
   );
   preparedFor.set(client, prepared.add(found.name));

@@ -11,7 +11,7 @@ import { mergedStateSql } from '../../model/columns/state.ts';
 import { dotOf, type VersionColumns } from '../../model/versioning/version-view.ts';
 import type { Version } from '../../model/versioning/version.ts';
 import { int2Array, int8Array, textArray } from '../../postgres/binary-array.ts';
-import type { Fate, FateQuestion } from '../port.ts';
+import type { Fate, FateQuery } from '../port.ts';
 import type { SecondWrite, KeyItem, NodeOutcome } from '../writes.ts';
 import { run, type WriteOptions } from './transaction.pg.ts';
 
@@ -51,7 +51,7 @@ const dotArrays = (writes: readonly { readonly id: string; readonly dot: Dot }[]
 
 export async function readFates(
   client: pg.PoolClient,
-  { collection, writes, request }: FateQuestion,
+  { collection, writes, request }: FateQuery,
 ): Promise<Fate[]> {
   const leases = textArray(writes.map(({ lease }) => lease ?? ''));
   const values = [collection.name, ...dotArrays(writes), leases, request ?? null];

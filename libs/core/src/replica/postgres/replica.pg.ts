@@ -29,9 +29,9 @@ import type {
   DurableRows,
   Digests,
   Fate,
-  FateQuestion,
+  FateQuery,
   Recalled,
-  RequestQuestion,
+  RequestQuery,
   StatesWanted,
   Arrived,
   AwaitedKey,
@@ -228,8 +228,8 @@ export class PostgresReplica implements Replica {
     return this.node.read({ collection: collection.name, access }, deadline, read, forUsers);
   }
 
-  readFates(question: FateQuestion): Promise<readonly Fate[]> {
-    return this.node.run(question.deadline, (client) => readFates(client, question));
+  readFates(query: FateQuery): Promise<readonly Fate[]> {
+    return this.node.run(query.deadline, (client) => readFates(client, query));
   }
 
   readStates(wanted: StatesWanted): Promise<ReadonlyMap<string, WriteChange>> {
@@ -254,27 +254,27 @@ export class PostgresReplica implements Replica {
   }
 
   recallWrites(
-    question: RequestQuestion,
+    query: RequestQuery,
     table: CollectionTable,
     ids: readonly string[],
   ): Promise<Recalled<RecordedKey>> {
-    const asked = requestStatement(table, question.request.id, ids);
+    const asked = requestStatement(table, query.request.id, ids);
     return this.#lookups.ask(
-      question,
+      query,
       table,
       async (client) => (await runPrepared<RecordedKey>(client, asked)).rows,
     );
   }
 
-  recallPatch(question: RequestQuestion, table: CollectionTable, id: string): Promise<Recalled<PatchRecord>> {
-    return this.#lookups.ask(question, table, (client) =>
-      patchRecords(client, table, { request: question.request.id, key: id }),
+  recallPatch(query: RequestQuery, table: CollectionTable, id: string): Promise<Recalled<PatchRecord>> {
+    return this.#lookups.ask(query, table, (client) =>
+      patchRecords(client, table, { request: query.request.id, key: id }),
     );
   }
 
-  recallRecords(question: RequestQuestion): Promise<Recalled<RequestRecord>> {
-    const { id: request, bodyHash } = question.request;
-    return this.#lookups.ask(question, null, (client) => recordsOn(client, { request, bodyHash: bodyHash! }));
+  recallRecords(query: RequestQuery): Promise<Recalled<RequestRecord>> {
+    const { id: request, bodyHash } = query.request;
+    return this.#lookups.ask(query, null, (client) => recordsOn(client, { request, bodyHash: bodyHash! }));
   }
 
   createRecord(record: Omit<RequestRecord, 'atMs'>, deadline: Deadline): Promise<RequestRecord> {

@@ -11,12 +11,12 @@ import { isNodeFailure } from '../../postgres/classify.ts';
 import { inOneAnswer } from '../../postgres/driver/pipeline.pg.ts';
 import { awaitAll } from '../../postgres/await-all.ts';
 import { GroupQueue, lastDeadline, classifyGroupFailure, type Grouped } from '../group-queue.ts';
-import type { Recalled, RequestQuestion } from '../port.ts';
+import type { Recalled, RequestQuery } from '../port.ts';
 import { keyIdOf } from '../writes.ts';
 import { run } from './transaction.pg.ts';
 
 /** One request's lookup. */
-interface Lookup extends Grouped, RequestQuestion {
+interface Lookup extends Grouped, RequestQuery {
   readonly read: (client: pg.PoolClient) => Promise<readonly unknown[]>;
 }
 
@@ -48,7 +48,7 @@ export class RequestLookups {
    * this node may be the only one that knows the request.
    */
   async ask<R>(
-    { request, deadline }: RequestQuestion,
+    { request, deadline }: RequestQuery,
     table: CollectionTable | null,
     read: (client: pg.PoolClient) => Promise<readonly R[]>,
   ): Promise<Recalled<R>> {

@@ -122,7 +122,7 @@ export class NodeSource implements StateSource {
 
   async *from(place: StatePlace, lastShard?: number): AsyncGenerator<StateBatch> {
     const ahead: { readonly planned: Planned; readonly batch: Promise<StateBatch> }[] = [];
-    const hasRoom = (next: Planned): boolean => {
+    const hasCapacity = (next: Planned): boolean => {
       const all = [next, ...ahead.map(({ planned }) => planned)];
       return (
         all.length <= batchesAhead &&
@@ -131,7 +131,7 @@ export class NodeSource implements StateSource {
       );
     };
     for await (const planned of this.#plan(place, lastShard)) {
-      while (ahead.length > 0 && !hasRoom(planned)) yield await ahead.shift()!.batch;
+      while (ahead.length > 0 && !hasCapacity(planned)) yield await ahead.shift()!.batch;
       if (this.#options.stops?.() === true) break;
       await this.#applyBackpressure();
       ahead.push({ planned, batch: awaitedLater(this.#readPlanned(planned)) });

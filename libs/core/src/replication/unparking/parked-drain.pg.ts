@@ -103,7 +103,7 @@ class ParkedDrain {
   /** Whether a round since `idleSinceMs` has tried each waiting change on its own. */
   private triedAll = false;
   private triesEach = true;
-  private stirs = 0;
+  private wakeUps = 0;
   /** Flow -> the time of its next attempt, and the length of the pause before that attempt. */
   private readonly backoffs = new Map<string, { readonly untilMs: number; readonly pauseMs: number }>();
   /** For the current flow: whether a change was applied, waits for another row, or waits to run foreign key actions. */
@@ -197,7 +197,7 @@ class ParkedDrain {
    * for, or may unblock that row.
    */
   private restartIdleTime(): void {
-    this.stirs += 1;
+    this.wakeUps += 1;
     this.triedAll = false;
     if (this.idleSinceMs !== Infinity) this.idleSinceMs = monotonicMs();
   }
@@ -235,7 +235,7 @@ class ParkedDrain {
     // Before a change becomes a dead letter, also try the flows that are backing off. They may hold the missing rows.
     if (this.isIdleFor(actingPart) && !this.triedAll)
       for (const [name, { pauseMs }] of this.backoffs) this.backoffs.set(name, { untilMs: 0, pauseMs });
-    const before = this.stirs;
+    const before = this.wakeUps;
     this.triesEach = true;
     const tried = flows.filter((flow) => monotonicMs() >= (this.backoffs.get(nameOf(flow))?.untilMs ?? 0));
     let open = tried.map((flow) => ({ flow, after: '0' }));
@@ -250,7 +250,7 @@ class ParkedDrain {
       }
       open = further;
     }
-    if (!signal.aborted && tried.length === flows.length && this.triesEach && this.stirs === before)
+    if (!signal.aborted && tried.length === flows.length && this.triesEach && this.wakeUps === before)
       this.triedAll = true;
   }
 

@@ -52,16 +52,16 @@ async function rowsOf(
     return {
       row,
       isWanted,
-      question: values.includes(undefined) && { key, row: { table: row!.table, values } },
+      query: values.includes(undefined) && { key, row: { table: row!.table, values } },
     };
   });
   const found = await completeRows(
     statements,
-    chosen.flatMap(({ question }) => question || []),
+    chosen.flatMap(({ query }) => query || []),
   );
-  return chosen.map(({ row, isWanted, question }) => {
-    if (question === false) return row;
-    const local = found.get(question);
+  return chosen.map(({ row, isWanted, query }) => {
+    if (query === false) return row;
+    const local = found.get(query);
     if (local === undefined) throw new ConcurrentLocalWrite('the row of a counter is gone');
     return { ...local, values: row!.values.map((value, at) => (isWanted(at) ? local.values[at] : value)) };
   });

@@ -9,7 +9,7 @@ import { runPrepared, type Querying } from '../../postgres/driver/statements.pg.
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { topologyOf, type NodeTopology, type TopologyPart } from '../topology/topology.ts';
 
-export interface Question {
+export interface Query {
   readonly name: string;
   readonly text: string;
 }
@@ -29,14 +29,14 @@ const partsSql = `(select coalesce(json_agg(p), '[]') from pgquorum.topology_par
  * contain a space, because all spaces are removed. Both can use `n`, the row of pgquorum.node, and the tables of
  * `head`, a `with` clause.
  */
-export const questionSql = (parts: { head?: string; steady: string; moving: string }): string =>
+export const repeatedQuerySql = (parts: { head?: string; steady: string; moving: string }): string =>
   `${parts.head ?? ''} select replace(json_build_array(${parts.moving})::text, ' ', '') as moving,
     case when not ${isKnownSql}
       then hashed.hash::text || ' ' || json_build_array(steady.body::json, ${partsSql}) end as changed
   from pgquorum.node n, lateral (select json_build_object(${parts.steady})::text as body offset 0) steady,
     lateral (select hashtextextended(steady.body, 0) as hash offset 0) hashed`;
 
-export class RepeatedQuestion<Steady extends { readonly topology: NodeTopology }, Moving> {
+export class RepeatedQuery<Steady extends { readonly topology: NodeTopology }, Moving> {
   #known: { readonly hash: Buffer; readonly steady: Steady } | undefined;
 
   /**
@@ -45,13 +45,13 @@ export class RepeatedQuestion<Steady extends { readonly topology: NodeTopology }
    */
   async ask(
     client: Querying,
-    question: Question,
+    query: Query,
     ...more: unknown[]
   ): Promise<{ steady: Steady; moving: Moving; hasChanged: boolean }> {
     // Keep a local reference, because another call may replace `#known` before the answer arrives.
     let known = this.#known;
     const { rows } = await runPrepared<{ moving: string; changed: string | null }>(client, {
-      ...question,
+      ...query,
       values: [known?.hash ?? Buffer.alloc(8), ...more],
     });
     if (rows[0] === undefined) throw new PgquorumError('node_unreachable', 'its database is new');
