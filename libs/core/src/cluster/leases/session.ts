@@ -12,6 +12,7 @@
  *
  * Invariant: a claim is granted only when a majority of the nodes has the lease (reader.ts says why).
  */
+import { isDeepStrictEqual } from 'node:util';
 import { backoffMs } from '../../platform/backoff.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { goneSessions } from './gone.ts';
@@ -112,6 +113,7 @@ export class LeaseSession {
   #judging: Promise<readonly string[]> | null = null;
   #judgedAtMs = -Infinity;
   #endings = 0;
+  #lastEnding: LeaseCommand | null = null;
   /** Node -> how many reads from between the rounds wait for its answer. */
   readonly #unanswered = new Map<string, number>();
 
@@ -169,9 +171,12 @@ export class LeaseSession {
   async #judge(): Promise<readonly string[]> {
     this.#judgedAtMs = this.#timers.now();
     const sessions = await goneSessions(this.presence.links, this.presence.id);
-    if (sessions.length === 0) this.#endings = 0;
+    if (sessions.length === 0) [this.#endings, this.#lastEnding] = [0, null];
     else {
-      void this.#propose(this.#ending(sessions), this.#endings++);
+      // Repeat the very same command, with its time, so that the leader appends it only once.
+      const [last, next] = [this.#lastEnding, this.#ending(sessions)];
+      this.#lastEnding = last !== null && isDeepStrictEqual(last, { ...next, at: last.at }) ? last : next;
+      void this.#propose(this.#lastEnding, this.#endings++);
       this.#hurry();
     }
     return sessions.map(({ id }) => id);
