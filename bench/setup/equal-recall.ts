@@ -2,7 +2,7 @@
  * Compares the searches of several indexes: at default settings, and at the recall that the first has by default. An
  * index that finds more takes longer, so only the second figure has a goal.
  */
-import { median, say, show } from './figures.ts';
+import { median, show } from './figures.ts';
 import { recallOf } from './search-cases.ts';
 
 export interface Effort {
@@ -93,9 +93,8 @@ export async function compareSearches(
   const measured = await measure([...defaults, ...tuned]);
   const base = measured[0]!;
   const compared = ({ ms }: Measured) => ({ ratio: ms / base.ms, against: base.index.name });
-  say(`${name}:`);
   for (const one of measured.slice(0, indexes.length))
-    show({ name: `  ${one.index.name}`, value: valueOf(one), ...(one === base ? {} : compared(one)) });
+    show({ name: `${name}: ${one.index.name}`, value: valueOf(one), ...(one === base ? {} : compared(one)) });
   for (const index of tunes ? indexes.slice(1) : []) {
     const own = measured.filter((one) => one.index === index);
     const [fastest] = own.filter(({ recall }) => recall >= enough).toSorted((a, b) => a.ms - b.ms);
@@ -106,8 +105,8 @@ export async function compareSearches(
     const effort =
       efSearch === undefined ? 'default' : `ef ${efSearch}${candidates ? `, ${candidates} cand.` : ''}`;
     show({
-      name: `  ${index.name}, ${fastest === undefined ? 'LOWER' : 'equal'} recall (${effort})`,
-      value: valueOf(best),
+      name: `${name}: ${index.name}, tuned`,
+      value: `${valueOf(best)} (${fastest === undefined ? 'LOWER' : 'equal'}; ${effort})`,
       ...compared(best),
       ...(index.hasGoal ? { goal } : {}),
     });

@@ -1,6 +1,6 @@
 /**
- * CRDT fields in searches: in filters and in results. The test writes on all nodes with SQL, because there is no
- * replication.
+ * CRDT fields in the filters and results of searches. No replicator runs here, so the test writes the same rows on both
+ * nodes by SQL.
  */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { freshGateway, type TestGateway } from '../support/gateway-fixture.ts';

@@ -1,7 +1,7 @@
 /**
- * Finds out whether a restore may lack writes that were committed before its moment, the time to restore to. A restore
- * has what the archived nodes had at their restore points. A write that reached them later is missing, although it is
- * older than the moment.
+ * Finds out whether a restore may lack writes. The caller names a time, the moment. The restore replays each archived
+ * node up to its last commit before then, its restore point. A write that a peer committed before the moment is missing
+ * if it reached the node after that point.
  *
  * The last heartbeat before a restore point says up to which time the node had received all writes of its peers
  * (archive/received.ts). That time is always a little before the moment. So this code reads the archive past the

@@ -1,7 +1,7 @@
 /**
  * Distributes the changes of one origin to all followers in this process. A follower is one client stream. The first
- * follower starts a reader that the others share. A follower with an older position gets its own reader until it has
- * caught up with the shared one. After the last follower leaves, nothing is read.
+ * follower near the end of the log starts a reader that the others share. A follower with an older position gets its
+ * own reader until it has caught up with the shared one. After the last follower leaves, nothing is read.
  *
  * Memory: the shared buffer, and what each separate reader fetches ahead. A follower that reads nothing delays the
  * others for at most `slowMs`. Then it is disconnected, and may return later with its position.
@@ -22,7 +22,7 @@ export interface ChannelOptions {
 
 const bufferBytesDefault = 16 * 1024 * 1024;
 const slowMsDefault = 10_000;
-/** How often a separate reader checks whether it is close enough to the end of the log to start the shared reader. */
+/** A follower that is catching up checks this often whether it is near enough to the end to start the shared reader. */
 const askEveryMs = 1000;
 
 interface Tail {

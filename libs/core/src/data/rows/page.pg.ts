@@ -39,7 +39,7 @@ export interface Columns {
   readonly embedding: 'numbers' | 'base64' | null;
   readonly metadata: boolean;
   readonly crdt: boolean;
-  /** The fields to return. See search/fields.ts. */
+  /** The metadata fields and table columns to return (search/fields.ts). Without them, `metadata` decides. */
   readonly fields?: readonly string[] | null;
 }
 

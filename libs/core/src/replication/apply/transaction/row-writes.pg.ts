@@ -75,7 +75,7 @@ export class RowWrites {
     }
   }
 
-  /** Sends the statements. Adds the pending answers to `sent`. */
+  /** Sends upserts for these rows, without waiting. Adds the pending answers to `sent`. */
   upsertAll(images: readonly RowImage[], sent: Promise<unknown>[]): void {
     for (const [image, rows] of Map.groupBy(images, (row) => row.table))
       this.upsert(matchColumns(this.statements.table, image), rows, sent);
