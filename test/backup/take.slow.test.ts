@@ -181,7 +181,9 @@ test('the nodes of a small collection are dumped at the same time, and listed in
   await session.query('begin; lock pgquorum.unfolded');
   const running = taking.backUp();
   await eventually('n2 is dumped while the dump of n1 waits', () =>
-    readdirSync(taking.folder, { recursive: true, encoding: 'utf8' }).some((name) => name.endsWith('n2/toc.dat')),
+    readdirSync(taking.folder, { recursive: true, encoding: 'utf8' }).some((name) =>
+      name.endsWith('n2/toc.dat'),
+    ),
   );
   await session.query('commit');
   expect((await running).collections[0]!.dumps.map(({ node }) => node)).toEqual(['n1', 'n2']);

@@ -267,8 +267,7 @@ export function checkEnd(world: World): void {
       hold(
         open === expectedOpen,
         where,
-        () =>
-          `nothing lost: open records are [${open}], of all writes they should be [${expectedOpen}]`,
+        () => `nothing lost: open records are [${open}], of all writes they should be [${expectedOpen}]`,
       );
       for (const id of world.closedByWrite.get(key) ?? [])
         hold(
@@ -282,8 +281,7 @@ export function checkEnd(world: World): void {
         hold(
           accounted(world, node, key, write),
           where,
-          () =>
-            `nothing lost: the write ${write.id} is not current, nor overwritten, nor in a record`,
+          () => `nothing lost: the write ${write.id} is not current, nor overwritten, nor in a record`,
         );
     }
   }
@@ -316,8 +314,7 @@ function checkFields(world: World, node: SimNode, key: string): void {
         writes.some((write) => write.history.has(id)) ||
         records.some(({ loser }) => loser.dot.origin === origin && loser.dot.counter >= counter),
       where,
-      () =>
-        `nothing lost: the operation ${id} does not count, was not seen by a write, and is in no record`,
+      () => `nothing lost: the operation ${id} does not count, was not seen by a write, and is in no record`,
     );
   }
 }

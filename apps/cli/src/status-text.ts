@@ -48,7 +48,10 @@ function unavailableLines({ unavailable = [] }: Health, most: number): string[] 
 }
 
 /** The first lines of the status. `most` limits the number of lines that list unavailable operations. */
-function heading({ health, nodes, lagMs, witnesses = [], aliases = [], readOnly = [] }: Status, most = Infinity): string[] {
+function heading(
+  { health, nodes, lagMs, witnesses = [], aliases = [], readOnly = [] }: Status,
+  most = Infinity,
+): string[] {
   const {
     status,
     healthyNodes,

@@ -20,8 +20,8 @@ async function ofGateway(client: PgquorumClient, options = {}): Promise<Status> 
     client.replication.lag(options).catch(ifAllowed),
   ]);
   const found = { health, nodes, lagMs: lag?.maxMs ?? null };
-  // If the cluster is not healthy, skip the witnesses, aliases and collections: the problems need the whole screen, and should be
-  // shown without delay.
+  // If the cluster is not healthy, skip the witnesses, aliases and collections: the problems need the whole screen, and
+  // should be shown without delay.
   if (health.status !== 'healthy') return found;
   const [aliases, collections, topology] = await Promise.all([
     client.aliases.list(options),

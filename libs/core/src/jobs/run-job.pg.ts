@@ -100,7 +100,10 @@ async function claim(client: pg.Client, id: string): Promise<Claimed | null> {
       id,
       JSON.stringify(
         errorOf(
-          new PgquorumError('job_abandoned', `more than ${deathsMax} replicators stopped while they ran this job`),
+          new PgquorumError(
+            'job_abandoned',
+            `more than ${deathsMax} replicators stopped while they ran this job`,
+          ),
         ),
       ),
     ],

@@ -243,7 +243,10 @@ export class RaftNode<S extends StateMachine> implements AsyncDisposable {
    * With `isRepeatable`, equal commands share one entry of the log until the leader has applied it. Use it if a caller
    * proposes again when it gets no answer. Otherwise a slow group gets more entries the slower it is.
    */
-  async propose(command: Uint8Array, { isRepeatable = false } = {}): Promise<Awaited<ReturnType<S['apply']>>> {
+  async propose(
+    command: Uint8Array,
+    { isRepeatable = false } = {},
+  ): Promise<Awaited<ReturnType<S['apply']>>> {
     const key = isRepeatable
       ? createHash('sha256').update(command).digest().subarray(0, keyBytes)
       : Buffer.from(randomId().replaceAll('-', ''), 'hex');

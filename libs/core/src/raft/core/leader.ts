@@ -72,14 +72,17 @@ export class Leader {
     });
     if (!this.#append(checked)) return false;
     this.#lastChange = lastChange;
-    for (const identity of proposals.flatMap((one) => this.#identityOf(one) || [])) this.#unapplied.add(identity);
+    for (const identity of proposals.flatMap((one) => this.#identityOf(one) || []))
+      this.#unapplied.add(identity);
     this.sendAppends();
     return true;
   }
 
   /** Empty for a proposal that has no identity. */
   #identityOf(proposal: Proposal): string {
-    return proposal.kind === 'data' ? proposal.data.subarray(0, this.#state.settings.identityBytes).join() : '';
+    return proposal.kind === 'data'
+      ? proposal.data.subarray(0, this.#state.settings.identityBytes).join()
+      : '';
   }
 
   #allows({ change }: Extract<Proposal, { kind: 'membership' }>, lastChange: number): boolean {

@@ -148,7 +148,7 @@ async function pipe(
 ): Promise<number> {
   let messages = 0;
   const stream: Readable = copyOut(from, `copy (${query}) to stdout (format binary)`, () => (messages += 1));
-  const ended = finished(stream).catch(() => undefined); // `copyIn` reports the error
+  const ended = finished(stream).catch(() => undefined); // the call of `copyIn` reports the error
   try {
     await copyIn(to, copy, stream.iterator({ destroyOnReturn: false }));
   } finally {
