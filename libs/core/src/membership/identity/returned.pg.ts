@@ -51,7 +51,7 @@ export async function watchReturned(options: ReturnedOptions, schedule: Schedule
 
         logger.error(
           { node: place.name },
-          'a node that was declared lost is running again: it is not part of the cluster and now refuses writes ' +
+          'a node that was removed is running: it is not part of the cluster and now refuses writes ' +
             '(docs/operating/nodes.md)',
         );
       }
