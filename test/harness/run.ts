@@ -294,6 +294,7 @@ export class Run implements AsyncDisposable {
 
   async #loop(client: Client, kind: string, step: Load['steps'][string], pauseMs: number): Promise<void> {
     const [counts, { signal }] = [this.#work.get(kind)!, this.#end];
+    const { slowdown = 1 } = this.options;
     while (!signal.aborted) {
       const beganMs = performance.now();
       await this.guard(kind, async () => {
@@ -308,7 +309,7 @@ export class Run implements AsyncDisposable {
       });
       // Pause longer after a slow step, so that a slow machine gets less load.
       const meanMs =
-        pauseMs * (this.options.slowdown ?? 1) + Math.min(2 * (performance.now() - beganMs), 3000);
+        pauseMs * slowdown + Math.min(2 * (performance.now() - beganMs), 3000) * Math.max(1, slowdown);
       await sleep((meanMs * client.choice.between(50, 150)) / 100, undefined, { signal }).catch(
         () => undefined,
       ); // aborted
