@@ -33,12 +33,12 @@ export async function init(
   for (;;) {
     const checked = await check(nodes, given.role, cli);
     const isReady = checked.every((one) => one.isReady);
+    if (isReady) await warnWithoutPgDump(checked, cli);
     if (!cli.options.json) cli.print(null, checked.map(nodeText).join('\n\n'));
     const choice = isReady ? 'save' : mayAsk ? await askHowToGoOn() : 'end';
     if (choice === 'change') nodes = await askForNodes();
     if (choice === 'change' || choice === 'check') continue;
     if (choice === 'save') await save(nodes, cli);
-    if (isReady) await warnWithoutPgDump(checked, cli);
     const file = choice === 'save' ? settingsFile : null;
     cli.print({ ok: isReady, nodes: checked, file }, `\n${lastWords(isReady, file, nodes.length)}`);
     return isReady ? exitCodes.done : exitCodes.failed;
