@@ -176,10 +176,11 @@ test('the nodes of a small collection are dumped at the same time, and listed in
   const parts = { ...definition, shards: 2, replicationFactor: 1 };
   const nodes = cluster.nodes.map(({ address }) => address);
   await createCollection({ nodes, name: 'parts', definition: parts, place: () => [['n1'], ['n2']] });
-  using taking = new Taking(cluster);
+  // Nothing replicates here, so the backup need not wait for that.
+  using taking = new Taking(cluster, { catchUpWithinMs: 1 });
   const session = await cluster.client(0);
   await session.query('begin; lock pgquorum.unfolded');
-  const running = taking.backUp();
+  const running = taking.backUp({ collections: ['parts'] });
   await eventually('n2 is dumped while the dump of n1 waits', () =>
     readdirSync(taking.folder, { recursive: true, encoding: 'utf8' }).some((name) =>
       name.endsWith('n2/toc.dat'),
