@@ -156,7 +156,7 @@ export class Collections extends CollectionsCalls {
  * contain `undefined`, which leaves its field unchanged.
  */
 export function checkSentUnchanged(field: 'filter' | 'metadata', given: unknown): void {
-  JSON.stringify(given ?? null, (name, value: unknown) => {
+  const check = (name: string, value: unknown): unknown => {
     if (typeof value === 'bigint') return null; // the transport sends its digits
     const kind = Object.prototype.toString.call(value).slice(8, -1);
     const isKept =
@@ -165,7 +165,12 @@ export function checkSentUnchanged(field: 'filter' | 'metadata', given: unknown)
     const shown = kind === 'Number' || kind === 'Undefined' ? String(value) : `a ${kind}`;
     const detail = `${field}: ${name || 'it'} is ${shown}, which JSON cannot express; nothing was sent`;
     throw invalidRequest(detail);
-  });
+  };
+  try {
+    JSON.stringify(given ?? null, check);
+  } catch (cause) {
+    throw cause instanceof TypeError ? invalidRequest(`${field}: ${cause.message}; nothing was sent`) : cause;
+  }
 }
 
 export class Vectors extends Calls {
