@@ -138,6 +138,11 @@ describe('on three nodes with two gateways', () => {
     await eventually('the other one embeds', () =>
       endpoint.calls.some(({ model, input }) => /^(one|two)/.test(model) && input.length > 1),
     );
+    // No row has its new embedding. The job must not switch, although the rows have only just been queued.
+    await sleep(2500);
+    const filled = `select from pgquorum.collection
+      where name = 'twice' and (not definition ? 'nextEmbedder' or definition -> 'nextEmbedder' ? 'isFilled')`;
+    expect((await cluster.everywhere(filled)).flat()).toEqual([]);
     const { job } = jobs.find((one) => one.job.id !== loser.id)!;
     await client.jobs.cancel(job.id);
     await cluster.finished(job.id);

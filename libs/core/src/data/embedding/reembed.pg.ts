@@ -21,7 +21,7 @@ import { jobWaits, type JobHandle, type JobNode, type JobWork } from '../../jobs
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { until } from '../../platform/loops.ts';
 import { invalid } from '../../platform/requests/fields.ts';
-import { sleep } from '../../platform/runtime.ts';
+import { monotonicMs, sleep } from '../../platform/runtime.ts';
 import { columnsFrom } from '../../postgres/columns.pg.ts';
 import { quoteName, quoteTable } from '../../postgres/identifier.ts';
 import { awaitAll } from '../../postgres/await-all.ts';
@@ -40,7 +40,10 @@ import type { ReembedJob } from './reembed.ts';
 import { idSql } from '../../collections/row-address.ts';
 import { givesSameVectors, type NextEmbedder } from '../../collections/embedder.ts';
 
-/** The job switches only when no row has been waiting longer than this for its embedding. */
+/**
+ * Rows are written all the time, so some always wait for their embedding. The job switches when none has waited longer
+ * than this, and none is left of those that the scan of the table has queued.
+ */
 const freshMs = 3000;
 /** After this time all gateways know of the switch: they read a definition again after a second. */
 const gatewaysKnowMs = 3000;
@@ -53,6 +56,8 @@ class Move {
   readonly #job: JobHandle<ReembedJob>;
   readonly #place: { readonly home: JobNode; readonly nodes: readonly JobNode[] };
   #checkpoint: ReembedJob['checkpoint'];
+  /** When the job first saw that all nodes had scanned the table. Null while one has not. */
+  #scannedAtMs: number | null = null;
 
   constructor(job: JobHandle<ReembedJob>, place: Parameters<JobWork>[1]) {
     this.#job = job;
@@ -130,8 +135,10 @@ class Move {
   }
 
   async #whyNotFilled(nodes: readonly OpenNode[], { collection }: CollectionTable): Promise<string | null> {
-    const states = await awaitAll(nodes.map(({ client }) => readState(client, collection)));
+    const oldAfterMs = this.#scannedAtMs === null ? 0 : Math.min(freshMs, monotonicMs() - this.#scannedAtMs);
+    const states = await awaitAll(nodes.map(({ client }) => readState(client, collection, oldAfterMs)));
     if (states.includes(undefined)) throw givenUp();
+    this.#scannedAtMs = states.every((one) => one!.isScanned) ? (this.#scannedAtMs ?? monotonicMs()) : null;
     const waiting = Math.max(...states.map((one) => one!.waiting));
     const failed = states.reduce((sum, one) => sum + one!.failed, 0);
     const total = Math.max(this.#checkpoint.total ?? 0, waiting);
@@ -285,17 +292,17 @@ async function checkColumn(
   return true;
 }
 
-async function readState(client: pg.Client, name: string) {
+async function readState(client: pg.Client, name: string, oldAfterMs: number) {
   const { rows } = await client.query<
     Record<'waiting' | 'old' | 'failed', number> & { isScanned: boolean; problem: string | null }
   >(
     `select q.*, s.is_scanned as "isScanned", s.problem from pgquorum.embedding_state s, lateral (
        select count(*) filter (where e.error is null)::float8 as waiting, count(e.error)::float8 as failed,
          count(*) filter (where e.error is null
-           and e.since < statement_timestamp() - interval '${freshMs} ms')::float8 as old
+           and e.since < statement_timestamp() - $2::float8 * interval '1 ms')::float8 as old
        from pgquorum.embedding_queue e where e.collection = s.collection) q
      where s.collection = $1`,
-    [name],
+    [name, oldAfterMs],
   );
   return rows[0];
 }
