@@ -134,7 +134,7 @@ async function checkJoined({ servers }: Scene): Promise<void> {
     await query(
       third,
       `select body ->> 'status' as status from pgquorum.event where type = 'replica-status'
-        and body ->> 'before' = 'joining'`,
+        and body ->> 'was' = 'joining'`,
     ),
   ).toEqual([{ status: 'active' }]);
   await query(

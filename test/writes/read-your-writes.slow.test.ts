@@ -191,11 +191,14 @@ test('a repeated delete of many, one of which was found elsewhere, is named as a
   await gateways[0]!.send('POST', '/v1/collections/docs/vectors?consistency=all', {
     body: { vectors: ids.map((id) => ({ id, embedding: [1, 2, 3], metadata: { gone: true } })) },
   });
-  const remove = async (): Promise<{ token: string | null }> => {
+  const remove = async (isRetry: boolean): Promise<{ token: string | null }> => {
     const { status, body } = await gateways[0]!.send(
       'POST',
       '/v1/collections/docs/vectors/delete?consistency=quorum',
-      { body: { ids: [...ids, 'late'] }, headers: { 'idempotency-key': 'gone' } },
+      {
+        body: { ids: [...ids, 'late'] },
+        headers: { 'idempotency-key': 'gone', 'idempotency-retry': String(isRetry) },
+      },
     );
     expect(status).toBe(200);
     return body as { token: string | null };
@@ -210,8 +213,9 @@ test('a repeated delete of many, one of which was found elsewhere, is named as a
   const primary = await primaryOf('late');
   for (const place of [0, 1, 2].filter((one) => one !== primary))
     await cluster.query(place, `insert into docs (id, embedding) values ('late', '[1,2,3]')`);
-  await remove();
-  const { token } = await remove();
+  await remove(false);
+  // Without the header, the repeat would ask only the primary, which the delete of `late` need not have reached.
+  const { token } = await remove(true);
   // The row still exists on this node, but a client that has deleted it must not see it.
   const gone = (extra: object, query = '') =>
     gateways[behind]!.send('POST', `/v1/collections/docs/search${query}`, {
