@@ -13,7 +13,7 @@ import { until } from '../../platform/loops.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import { Sessions } from '../../postgres/sessions.pg.ts';
-import { awaitAll } from '../../postgres/await-all.ts';
+import { awaitAll, inLanes } from '../../postgres/await-all.ts';
 import { drain, lagText } from '../drain/drain.ts';
 import { logsOf } from '../drain/log-replica.pg.ts';
 import { CollectionPass } from '../verify/collection-pass.pg.ts';
@@ -28,6 +28,11 @@ export interface HandOverOptions {
 }
 
 const withinMs = 30_000;
+/**
+ * While users write, a comparison mostly waits for replication. So several collections are compared at once. Each takes
+ * one connection to every node.
+ */
+const comparedAtOnce = 4;
 
 const connection = { application: 'pgquorum membership', answerWithinMs: 60_000 };
 
@@ -159,31 +164,33 @@ async function shareRecords({ nodes, signal }: HandOverOptions): Promise<void> {
  * state, and their last changes arrive through the logs.
  */
 export async function compareAll(options: HandOverOptions): Promise<void> {
-  const { nodes, logger } = options;
-  for (const collection of await withConnection(nodes[0]!.address, connection, collectionNames)) {
-    const report = emptyReport();
-    await using pass = await CollectionPass.open(
-      { ...options, collection, deep: false, repair: { kind: 'merge' } },
-      report,
-    );
-    await pass.compare();
-    const left = report.differences - report.byOutcome.repaired;
-    if (report.differences > 0)
-      logger.warn(
-        { collection, differences: report.differences, left, kinds: kindsText(report) },
-        'found differences between the nodes before one of them leaves',
-      );
-    if (report.unreachable.length > 0)
-      throw new PgquorumError(
-        'not_ready',
-        `${report.unreachable.join(', ')} cannot be reached to compare rows`,
-      );
-    if (left > 0)
-      throw new PgquorumError(
-        'not_ready',
-        `${left} keys of ${collection} still differ between nodes after a repair: see dead letters, paused ` +
-          'collections and run pgquorum verify',
-      );
-  }
+  const collections = await withConnection(options.nodes[0]!.address, connection, collectionNames);
+  await inLanes(collections, comparedAtOnce, (collection) => compareOne(options, collection));
   await shareRecords(options);
+}
+
+async function compareOne(options: HandOverOptions, collection: string): Promise<void> {
+  const report = emptyReport();
+  await using pass = await CollectionPass.open(
+    { ...options, collection, deep: false, repair: { kind: 'merge' } },
+    report,
+  );
+  await pass.compare();
+  const left = report.differences - report.byOutcome.repaired;
+  if (report.differences > 0)
+    options.logger.warn(
+      { collection, differences: report.differences, left, kinds: kindsText(report) },
+      'found differences between the nodes before one of them leaves',
+    );
+  if (report.unreachable.length > 0)
+    throw new PgquorumError(
+      'not_ready',
+      `${report.unreachable.join(', ')} cannot be reached to compare rows`,
+    );
+  if (left > 0)
+    throw new PgquorumError(
+      'not_ready',
+      `${left} keys of ${collection} still differ between nodes after a repair: see dead letters, paused ` +
+        'collections and run pgquorum verify',
+    );
 }
