@@ -2,7 +2,7 @@
  * Carries Raft messages over gRPC, for programs that embed RaftNode. Each node keeps one stream open to each other
  * node.
  *
- * Whoever reaches the port can send messages in the name of any Raft member. So listen on a loopback or private
+ * The port has no authentication: any client can send messages as any Raft member. So listen on a loopback or private
  * address, or pass credentials that check the certificates of clients.
  */
 import type * as Grpc from '@grpc/grpc-js';

@@ -1,5 +1,5 @@
 /**
- * What a collection is: the definition that users give, and the facts about its table that generated SQL needs. Pure.
+ * The definition of a collection as users give it, and the facts about its table that generated SQL needs. Pure.
  */
 import type { z } from 'zod';
 import type { Partitioned, RangePartitioning } from '../model/placement/partitioning.ts';

@@ -41,7 +41,7 @@ export interface JobTypes {
   readonly arguments: unknown;
   /** The part of the arguments that is never shown to users. It is deleted when the job has ended. */
   readonly secret?: unknown;
-  /** What the progress counts, such as `keys` or `steps`. */
+  /** The unit of the job's progress, such as `keys` or `steps`. */
   readonly unit: string;
   readonly checkpoint: unknown;
   readonly result: unknown;

@@ -150,8 +150,8 @@ export class ArchiveWriter {
   #committed = new Frames();
   #open = new Frames();
   /**
-   * What the node had received from its peers, according to its last heartbeat (received.ts). `#received` counts only
-   * complete transactions, and `#openReceived` also counts the transaction that is being read.
+   * The positions up to which the node had received its peers' changes, according to its last heartbeat (received.ts).
+   * `#received` counts only complete transactions, and `#openReceived` also counts the transaction that is being read.
    */
   #received: Received | null = null;
   #openReceived: Received | null = null;

@@ -25,7 +25,7 @@ export interface MemberStatus {
   readonly learners: readonly number[];
   /** When its server started. Null once the member has taken part in the Raft group since that start. */
   readonly restartedMs: number | null;
-  /** What the member waits for after its restart. Only meaningful if `restartedMs` is not null. */
+  /** The reason why the member has not resumed since its restart. Only meaningful if `restartedMs` is not null. */
   readonly waitsFor?: WaitsFor | null;
   readonly generation?: Generation | null;
 }
@@ -36,7 +36,7 @@ export const latestStatus = <S extends Pick<MemberStatus, 'applied' | 'term'>>(
 ): S | undefined => all.toSorted((a, b) => b.applied - a.applied || b.term - a.term)[0];
 
 /**
- * What a Raft member waits for after its server has started, while too few voters answer it.
+ * A Raft member does not resume after a restart while too few voters answer it. It then waits for one of these:
  * - `majority`: more voters. Those that answer are no majority, so resuming would not help.
  * - `time`: a timeout. The member then resumes by itself.
  * - `setting`: an operator, because the settings do not let it resume by itself.

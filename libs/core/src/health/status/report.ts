@@ -103,7 +103,7 @@ export interface NodeFacts extends NodeState {
   } | null;
 }
 
-/** What a node reports about the writers of a leased collection. */
+/** One node's report about the writers of a leased collection. */
 export interface LeasedFacts {
   readonly collection: string;
   readonly shards: number;

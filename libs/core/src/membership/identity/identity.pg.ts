@@ -92,7 +92,7 @@ interface PeerFacts extends PeerIdentity {
   readonly index: number;
 }
 
-/** What the node and its peers answered in the last whole round. Short rounds only check that this is unchanged. */
+/** The answers of the node and its peers in the last whole round. Short rounds only check that they are unchanged. */
 interface Stable {
   readonly own: string;
   readonly peers: readonly StablePeer[];
