@@ -229,10 +229,16 @@ export class Run implements AsyncDisposable {
   /** Waits until each of these kinds of work has been done `count` more times. */
   async goesOn(kinds: readonly string[] = [...this.#work.keys()], count = 1): Promise<void> {
     const wanted = kinds.map((kind) => this.#work.get(kind)!.done + count);
+    let saidAtSeconds = this.seconds;
     await eventually('the clients go on', () => {
       const stalled = kinds.filter((kind, at) => this.#work.get(kind)!.done < wanted[at]!);
-      if (stalled.length > 0) throw new Error(inspect(stalled.map((kind) => [kind, this.#work.get(kind)])));
-      return true;
+      if (stalled.length === 0) return true;
+      const counts = JSON.stringify(Object.fromEntries(stalled.map((kind) => [kind, this.#work.get(kind)])));
+      if (this.seconds - saidAtSeconds > 60) {
+        this.say(`  still waiting for ${counts}`);
+        saidAtSeconds = this.seconds;
+      }
+      throw new Error(counts);
     });
   }
 

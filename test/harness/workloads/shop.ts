@@ -44,9 +44,8 @@ export const shop: Workload = async (run) => {
     return writer;
   }
 
-  async function write(client: Client): Promise<boolean> {
+  async function write(client: Client, home = client.choice.of(homes)): Promise<boolean> {
     const { id, choice } = client;
-    const home = choice.of(homes);
     const writer = await transfer(home, 10 * id + home, client);
     const calls = [
       `place_order(${writer}, ${choice.below(4)})`,
@@ -89,6 +88,8 @@ export const shop: Workload = async (run) => {
       await session.query(
         `begin; select from ${rows} order by ctid for ${choice.of(['share', 'update', 'no key update'])}`,
       );
+      // Write there at once. With many nodes and few writes, the other client would seldom do so in time.
+      await write(client, home);
       for (let looks = 0; looks < 20; looks++, await sleep(200))
         if ((await session.query('select from pgquorum.parked limit 1')).rowCount! > 0)
           return ((await read(place, client))?.parked ?? 0) > 0;
