@@ -7,6 +7,7 @@ import { Kafka, logLevel } from 'kafkajs';
 import type { Change } from '#core/model/changes/change.ts';
 import { codecs } from '#core/changelog/encoding/record-batch.ts';
 import { kafkaAvailable } from '#testing/kafka-jars.ts';
+import { eventually } from '#testing/wait.ts';
 import { BatchSource, collection } from '../changelog/log-batches.ts';
 import {
   beginning,
@@ -24,6 +25,21 @@ import {
 
 const availability = await kafkaAvailable();
 const describeWithKafka = availability.kind === 'available' ? describe : describe.skip;
+
+/** Starts a server that accepts connections and never answers. */
+async function silentBroker() {
+  const silent = net.createServer();
+  silent.listen(0, '127.0.0.1');
+  await once(silent, 'listening');
+  const sockets = new Set<net.Socket>();
+  silent.on('connection', (socket) => sockets.add(socket.on('error', () => undefined).resume()));
+  closing.push(async () => {
+    for (const socket of sockets) socket.destroy();
+    silent.close();
+  });
+  const { port } = silent.address() as net.AddressInfo;
+  return { address: `127.0.0.1:${port}`, sockets };
+}
 
 describeWithKafka('the topic of an origin', () => {
   test('is made with settings under which no change disappears unseen', async () => {
@@ -325,18 +341,8 @@ describeWithKafka('the reader', () => {
   });
 
   test('ends within a second when the broker accepts connections and never answers', async () => {
-    const silent = net.createServer();
-    silent.listen(0, '127.0.0.1');
-    await once(silent, 'listening');
-    const sockets = new Set<net.Socket>();
-    silent.on('connection', (socket) => sockets.add(socket.on('error', () => undefined)));
-    closing.push(async () => {
-      for (const socket of sockets) socket.destroy();
-      silent.close();
-    });
-    const { port } = silent.address() as net.AddressInfo;
     const reader = openReader({
-      kafka: { brokers: [`127.0.0.1:${port}`] },
+      kafka: { brokers: [(await silentBroker()).address] },
       topic: 't',
       source: new BatchSource(),
     });
@@ -346,5 +352,17 @@ describeWithKafka('the reader', () => {
     for await (const _ of reader.read({ from: beginning, signal: stop.signal }))
       throw new Error('nothing can arrive');
     expect(performance.now() - started).toBeLessThan(1_300);
+  });
+});
+
+describeWithKafka('if the first listed broker never answers', () => {
+  test('changes are written and read through another one, and no connection to it stays open', async () => {
+    const [usual, silent] = [await newLog(), await silentBroker()];
+    const log = { ...usual, kafka: { brokers: [silent.address, ...usual.kafka.brokers] } };
+    const writer = await openWriter(log);
+    await writer.append([log.source.batch([{ key: 'k', kind: 'put', size: 10 }])]);
+    expect(keysOf(await read(openReader(log), 1))).toEqual(['k']);
+    expect(silent.sockets.size).toBeGreaterThan(0);
+    await eventually('its connections are closed', () => [...silent.sockets].every(({ closed }) => closed));
   });
 });

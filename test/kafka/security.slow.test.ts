@@ -4,11 +4,14 @@ import { randomUUID } from 'node:crypto';
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
+import { setTimeout as sleep } from 'node:timers/promises';
+import { TopicConnection } from '#core/changelog/kafka/client.kafka.ts';
 import { kafkaAddress } from '#core/changelog/kafka/address.ts';
 import { freePorts } from '#embedded/ports.ts';
 import { run } from '#embedded/process.ts';
 import { loadSettings } from '#core/platform/config/settings.ts';
 import { startKafka, type KafkaBroker } from '#testing/broker.kafka.ts';
+import { eventually } from '#testing/wait.ts';
 import { kafkaAvailable } from '#testing/kafka-jars.ts';
 import { consumeChanges } from '../../libs/kafka/index.ts';
 import { BatchSource } from '../changelog/log-batches.ts';
@@ -146,6 +149,19 @@ describeWithKafka('with a broker that asks for it', () => {
     await roundTrip(ports.scram, alice);
     await roundTrip(ports.tls, { ...tls(), ...certificate() });
     await roundTrip(ports.both, { ...tls(), ...bob });
+  });
+
+  // Each connection asks all listed brokers, and closes the clients of the slower ones.
+  test('a connection that is closed at any moment of its login ends its request', async () => {
+    for (const { kafka, topic } of [log(ports.scram, alice), log(ports.both, { ...tls(), ...bob })])
+      for (let afterMs = 0; afterMs < 60; afterMs += 1) {
+        const connection = new TopicConnection(kafka, topic);
+        let isSettled = false;
+        void Promise.allSettled([connection.admin()]).then(() => (isSettled = true));
+        await sleep(afterMs);
+        connection.destroy();
+        await eventually(`the request has ended after ${afterMs} ms`, () => isSettled, { withinMs: 5000 });
+      }
   });
 
   test('consumeChanges ends if its password is wrong, instead of trying again', async () => {

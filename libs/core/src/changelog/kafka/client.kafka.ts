@@ -28,7 +28,8 @@ const keepAliveMs = 60_000;
 export class TopicConnection {
   readonly topic: string;
   readonly #address: KafkaAddress;
-  #admin: Admin | null = null;
+  readonly #clients = new Set<Admin>();
+  #admin: Promise<Admin> | null = null;
   #destroyed = false;
 
   constructor(address: KafkaAddress, topic: string) {
@@ -39,16 +40,38 @@ export class TopicConnection {
   async admin(): Promise<Admin> {
     const kafka = await kafkaLibrary();
     if (this.#destroyed) throw new Error('the connection was closed by this process');
-    return (this.#admin ??= new kafka.Admin({
-      clientId: 'pgquorum',
-      bootstrapBrokers: [...this.#address.brokers],
-      ...this.#address.security,
-      connectTimeout: connectTimeoutMs(),
-      requestTimeout: requestTimeoutMs,
-      keepAlive: { initialDelay: keepAliveMs },
-      // The library must not retry. Our class `Retries` does that instead, because its pauses can be aborted.
-      retries: 0,
+    return (this.#admin ??= this.#firstToAnswer(kafka).catch((error: unknown) => {
+      this.#admin = null;
+      throw error;
     }));
+  }
+
+  /**
+   * Asks all listed brokers at once, and keeps the client of the first that answers. The library would always take the
+   * first broker that accepts the connection, even if that broker hangs.
+   */
+  async #firstToAnswer(kafka: typeof KafkaLibrary): Promise<Admin> {
+    const ask = async (broker: string): Promise<Admin> => {
+      const client = new kafka.Admin({
+        clientId: 'pgquorum',
+        bootstrapBrokers: [broker],
+        ...this.#address.security,
+        connectTimeout: connectTimeoutMs(),
+        requestTimeout: requestTimeoutMs,
+        keepAlive: { initialDelay: keepAliveMs },
+        // The library must not retry. Our class `Retries` does that instead, because its pauses can be aborted.
+        retries: 0,
+      });
+      this.#clients.add(client);
+      await client.metadata({});
+      return client;
+    };
+    let first: Admin | undefined;
+    try {
+      return (first = await Promise.any(this.#address.brokers.map(ask)));
+    } finally {
+      for (const client of this.#clients) if (client !== first) this.#close(client);
+    }
   }
 
   /** Asks which brokers lead the partitions now. Throws if the topic does not exist. */
@@ -92,10 +115,14 @@ export class TopicConnection {
   /** Closes the sockets at once. Running requests are rejected. */
   destroy(): void {
     this.#destroyed = true;
-    if (this.#admin === null) return;
-    const sockets = [...this.#admin.connections].map(([, { socket }]) => socket);
+    for (const client of this.#clients) this.#close(client);
+  }
+
+  #close(client: Admin): void {
+    this.#clients.delete(client);
+    const sockets = [...client.connections].map(([, { socket }]) => socket);
     // Destroy the sockets too. `close` alone would wait until everything is sent, and a frozen broker accepts nothing.
-    void this.#admin.close();
+    void client.close();
     for (const socket of sockets) socket?.destroy();
   }
 }
