@@ -89,8 +89,8 @@ test('differences between the tables are conflicts, which a call resolves or res
     return ((await gateway.send('GET', `/v1/jobs/${id}`)).body as { result: unknown }).result;
   };
   const none = { refused: 0, listed: [] };
-  expect(await settle('restore', { origin: 'n1', key: '["4","k"]' })).toMatchObject({ settled: 1, ...none });
-  expect(await settle('resolve', { kind: 'insert-insert' })).toMatchObject({ settled: 3, ...none });
+  expect(await settle('restore', { origin: 'n1', key: '["4","k"]' })).toMatchObject({ decided: 1, ...none });
+  expect(await settle('resolve', { kind: 'insert-insert' })).toMatchObject({ decided: 3, ...none });
   for (const node of [0, 1, 2])
     await eventually(`node ${node} has what was chosen`, async () => {
       const found = await gateway.sql<{ notes: string }>(

@@ -528,10 +528,10 @@ describe('when nodes write concurrently,', () => {
     expect(await acme.conflicts.resolve(id, { metadata: { n: 3 } })).toMatchObject({ key });
     expect((await acme.vectors.get(collection, key)).metadata).toEqual({ org: 'acme', n: 3 });
     expect(await acme.jobs.wait(await acme.conflicts.restoreMany({ collection }))).toMatchObject({
-      result: { settled: 1 },
+      result: { decided: 1 },
     });
     expect(await acme.jobs.wait(await acme.conflicts.resolveMany({ collection }))).toMatchObject({
-      result: { settled: 0 },
+      result: { decided: 0 },
     });
     expect(await acm.conflicts.count({ collection, state: 'open' })).toMatchObject({ total: 2 });
   });
