@@ -8,12 +8,12 @@ import { expect } from '@jest/globals';
 import { testPages } from '#core/changelog/wal/heartbeat.pg.ts';
 import { historyMax } from '#core/cluster/topology/decide.ts';
 import { samplePeriodMs } from '#core/health/traffic/samples.ts';
-import { sqlStateOf } from '#core/postgres/sqlstate.ts';
 import { query } from '#testing/query.pg.ts';
 import type { TestNode } from '#testing/servers.pg.ts';
+import { eventually } from '#testing/wait.ts';
 import type { Program } from '../program.ts';
 import { isExplained, type Workload } from '../run.ts';
-import { trendOf, type Sample } from './level.ts';
+import { trendOf, withoutSteps, type Sample } from './level.ts';
 
 interface Usage {
   readonly heapBytes: number;
@@ -35,22 +35,49 @@ const slacks = {
   slots: 2,
   'kept WAL MB': 64,
   'own tables MB': 4,
+  'index tables': 4,
   rows: 100,
+  'expired rows': 30,
 };
 type Kind = keyof typeof slacks;
 
-/**
- * Lists the tables of pgquorum with their sizes. A version table grows with its collection, so only its tombstones are
- * counted below.
- */
 const tablesSql = `select relname::text as name, pg_total_relation_size(oid)::float8 as bytes from pg_class
   where relnamespace = to_regnamespace('pgquorum') and relkind = 'r'`;
+
+/**
+ * These tables grow with their collections. An index gets new tables with each build, so only their number is checked.
+ */
 const isVersions = (name: string): boolean => name.startsWith('version_');
+const isIndex = (name: string): boolean => /^index_(graph|tail)_\d+$/.test(name);
+
+/**
+ * A partition fills these tables at once, and the soak keeps their rows for ten minutes. So only rows that should have
+ * been deleted five minutes ago are counted.
+ */
+const expiring = new Map([
+  ['conflict', 'found_at'],
+  ['event', 'at'],
+  ['lost_write', 'at'],
+]);
 
 function countSql(table: string): string {
-  if (isVersions(table)) return `select 'tombstones', count(*) from pgquorum.${table} where deleted`;
-  if (table !== 'topology_part') return `select '${table}', count(*) from pgquorum.${table}`;
-  return `select case kind when 'history' then kind else '${table}' end, count(*) from pgquorum.${table} group by 1`;
+  if (table === 'topology_part')
+    return `select case kind when 'history' then kind else '${table}' end, count(*) from pgquorum.${table} group by 1`;
+  const counted = expiring.has(table) ? `${expiring.get(table)} < now() - interval '15 minutes'` : 'true';
+  return `select '${table}', count(*) from pgquorum.${table} where ${counted}`;
+}
+
+/**
+ * Tombstones are purged in waves, between faults, so their number shows no trend within an hour. Instead, this waits
+ * until a node has none left that is older than the given time.
+ */
+async function tombstonesArePurged(node: TestNode, beforeMs: number): Promise<void> {
+  for (const { name } of await query<{ name: string }>(node, tablesSql)) {
+    if (!isVersions(name)) continue;
+    const sql = `select from pgquorum.${name} where deleted and hlc < $1::bigint << 16 limit 1`;
+    const isPurged = async () => (await query(node, sql, [beforeMs])).length === 0;
+    await eventually(`${node.name} has no old tombstones in ${name}`, isPurged, { everyMs: 2000 });
+  }
 }
 
 const serverSql = `select count(*)::int as slots, coalesce(max(pg_current_wal_lsn() - restart_lsn), 0)::float8 as wal,
@@ -96,9 +123,10 @@ export const growth =
       add('slots', node.name, found!.slots);
       add('kept WAL MB', node.name, found!.wal / megabyte);
       const tables = await query<{ name: string; bytes: number | null }>(node, tablesSql);
-      const bytes = tables.reduce((sum, one) => sum + (isVersions(one.name) ? 0 : (one.bytes ?? 0)), 0);
-      add('own tables MB', node.name, bytes / megabyte);
-      const parts = tables.map(({ name }) => countSql(name)).join(' union all ');
+      add('index tables', node.name, tables.filter(({ name }) => isIndex(name)).length);
+      const own = tables.filter(({ name }) => !isVersions(name) && !isIndex(name));
+      add('own tables MB', node.name, own.reduce((sum, { bytes }) => sum + (bytes ?? 0), 0) / megabyte);
+      const parts = own.map(({ name }) => countSql(name)).join(' union all ');
       const sql = `select name, sum(n)::int as count from (${parts}) t (name, n) group by name`;
       for (const { name, count } of await query<{ name: string; count: number }>(node, sql))
         rows.set(name, Math.max(rows.get(name) ?? 0, count));
@@ -111,14 +139,13 @@ export const growth =
       const rows = new Map<string, number>();
       for (const place of run.initialNodes)
         await ofNode(cluster.nodes[place]!, rows).catch((cause: unknown) => {
-          // A migration may have dropped a version table.
-          if (!isExplained(cause) && sqlStateOf(cause) !== '42P01') throw cause;
+          if (!isExplained(cause)) throw cause;
         });
-      for (const [table, count] of rows) add('rows', table, count);
+      for (const [table, count] of rows) add(expiring.has(table) ? 'expired rows' : 'rows', table, count);
       return true;
     }
 
-    function check(): Promise<void> {
+    async function check(): Promise<void> {
       const minutes = minute();
       // Traffic samples are kept for a day, so their table grows during the whole run. Allow the rows of half a run,
       // which is the time between the two quarters that are compared.
@@ -131,16 +158,18 @@ export const growth =
       // replicator may lead.
       for (const { name } of replicators) more[`sockets of ${name}`] = 6 * replicators.length;
       const growing = [...series].filter(([name, { kind, samples }]) => {
-        const { early, late, peak, isLevel } = trendOf(samples, minutes, slacks[kind] + (more[name] ?? 0));
+        const slack = slacks[kind] + (more[name] ?? 0);
+        const { early, late, peak, isLevel } = trendOf(samples, minutes, slack);
         const [second, last, most] = [early, late, peak].map(Math.round);
         if (kind !== 'rows' || peak >= 50)
           run.say(`${name}: ${second} in the second quarter, ${last} in the last, peak ${most}`);
-        return !isLevel;
+        return kind === 'resident MB' ? !trendOf(withoutSteps(samples), minutes, slack).isLevel : !isLevel;
       });
       if (minutes < levelFromMinutes)
-        run.say(`growth is judged only in runs of ${levelFromMinutes} minutes or more`);
-      else expect(growing.map(([name]) => name)).toEqual([]);
-      return Promise.resolve();
+        return run.say(`growth is judged only in runs of ${levelFromMinutes} minutes or more`);
+      expect(growing.map(([name]) => name)).toEqual([]);
+      const halfTimeMs = Math.round(Date.now() - minutes * 30_000);
+      for (const node of cluster.members) await tombstonesArePurged(node, halfTimeMs);
     }
 
     return Promise.resolve({ steps: { samples: sample }, pauseMs: 5000, check });

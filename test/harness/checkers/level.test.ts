@@ -1,13 +1,13 @@
 import { expect, test } from '@jest/globals';
-import { trendOf } from './level.ts';
+import { trendOf, withoutSteps } from './level.ts';
 
-const isLevel = (valueAt: (minute: number) => number, sampledMinutes = 60): boolean => {
-  const samples = Array.from({ length: sampledMinutes }, (_, at) => ({
-    minute: at + 1,
-    value: valueAt(at + 1),
-  }));
-  return trendOf(samples, 60, 5).isLevel;
-};
+type ValueAt = (minute: number) => number;
+
+const samplesOf = (valueAt: ValueAt, length = 60) =>
+  Array.from({ length }, (_, at) => ({ minute: at + 1, value: valueAt(at + 1) }));
+
+const isLevel = (valueAt: ValueAt, sampledMinutes?: number): boolean =>
+  trendOf(samplesOf(valueAt, sampledMinutes), 60, 5).isLevel;
 
 test('a figure that fills at first, or has peaks, is level', () => {
   expect(isLevel((minute) => 100 * Math.min(minute, 15))).toBe(true);
@@ -16,6 +16,14 @@ test('a figure that fills at first, or has peaks, is level', () => {
 
 test('a figure that keeps growing is not level', () => {
   expect(isLevel((minute) => 40 + minute)).toBe(false);
+});
+
+test('without its steps, a figure is level unless it also grows between them', () => {
+  const stepping: ValueAt = (minute) => (minute < 40 ? 40 : 90);
+  const isSteady = (valueAt: ValueAt) => trendOf(withoutSteps(samplesOf(valueAt)), 60, 5).isLevel;
+  expect(isLevel(stepping)).toBe(false);
+  expect(isSteady(stepping)).toBe(true);
+  expect(isSteady((minute) => stepping(minute) + minute)).toBe(false);
 });
 
 test('a figure whose samples have stopped is not level', () => {

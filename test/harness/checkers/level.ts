@@ -24,6 +24,19 @@ function median(samples: readonly Sample[]): number {
 }
 
 /**
+ * For a measurement that keeps its highest value, such as resident memory. It takes a step whenever a fault needs more
+ * than any fault before. Replaces each rise between two samples with the median rise, so that only steady growth is
+ * left.
+ */
+export function withoutSteps(samples: readonly Sample[]): Sample[] {
+  const rises = samples
+    .slice(1)
+    .map(({ minute, value }, at) => ({ minute, value: value - samples[at]!.value }));
+  const usual = median(rises);
+  return samples.map(({ minute }, at) => ({ minute, value: samples[0]!.value + at * usual }));
+}
+
+/**
  * A measurement is level if it grows by at most 20 % plus `slack`. It is not level if one of the two compared quarters
  * has no samples.
  */

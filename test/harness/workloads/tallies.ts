@@ -9,9 +9,9 @@ import { withClient } from '../checkers/states.ts';
 import type { Client, Workload } from '../run.ts';
 import { attach } from './contended.ts';
 
-const tablesSql = `create schema if not exists store;
-  create table store.tally (id int primary key, sum numeric(20, 2) not null default 0, by_0 text, by_1 text, by_2 text,
-    long text);
+const tablesSql = (places: readonly number[]): string => `create schema if not exists store;
+  create table store.tally (id int primary key, sum numeric(20, 2) not null default 0,
+    ${places.map((place) => `by_${place} text`).join()}, long text);
   create table store.receipt (id text primary key, tally int not null, amount numeric not null)`;
 
 /** The column `long` is stored out of line (TOAST), so the WAL omits it from each update. */
@@ -23,7 +23,7 @@ const wrongSql = `select t.id, t.sum, r.sum as receipts from store.tally t,
 
 export const tallies: Workload = async (run) => {
   const { cluster } = run;
-  for (const place of cluster.nodes.keys()) await cluster.query(place, tablesSql);
+  for (const place of cluster.nodes.keys()) await cluster.query(place, tablesSql(run.initialNodes));
   await cluster.query(0, rowsSql);
   const attached = [
     await attach(run, 'tally', { counters: ['sum'], merge: 'columns' }),
@@ -37,7 +37,7 @@ export const tallies: Workload = async (run) => {
     const [place, id, tally] = [choice.of(run.initialNodes), `receipt ${(turn += 1)}`, choice.below(2)];
     const amount = choice.between(-500, 1000) / 100;
     return withClient(cluster.nodes[place]!, async (client) => {
-      await client.query(`update store.tally set sum = sum + ${amount}, by_${place % 3} = '${id}' where id = ${tally};
+      await client.query(`update store.tally set sum = sum + ${amount}, by_${place} = '${id}' where id = ${tally};
         insert into store.receipt values ('${id}', ${tally}, ${amount})`);
       try {
         await client.query(`call pgquorum.await_replicas('quorum', 3000)`);
