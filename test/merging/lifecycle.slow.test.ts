@@ -213,6 +213,8 @@ describe('on servers of their own', () => {
     await cluster.query(0, 'update account set balance = 0');
     await convergedRows(cluster, 'account');
     await cluster.query(2, add(5, 'true'));
+    // Without its replicator the node sends no token. So only the WAL positions show that it has lost writes.
+    await cluster.replicators[2]!.stop();
     await baseBackup(server, backup, []);
     await cluster.query(2, `${add(40, 'true')}; update account set name = 'lost here'`);
     // Gives the lost writes higher write counters than the node will assign after the restore.
@@ -220,11 +222,17 @@ describe('on servers of their own', () => {
       2,
       `select pgquorum.advance_dot(last_value + 1000) from pgquorum.dot; ${add(-1, 'true')}; ${add(1, 'true')}`,
     );
-    await convergedRows(cluster, 'account');
-    await cluster.replicators[2]!.stop();
+    await eventually('the others have these writes', async () => {
+      const versions = await cluster.everywhere(
+        'select origin, counter from pgquorum.version_account order by id',
+      );
+      return new Set(versions.map((one) => JSON.stringify(one))).size === 1;
+    });
     await server.stop();
     await copyFolder(backup, server.dataDir);
     await server.start();
+    // Before its first write to a collection, the node has more WAL than it has lost.
+    await cluster.query(2, `select pg_logical_emit_message(false, 'filler', repeat('x', 2000000))`);
     await cluster.query(
       2,
       `${add(100, 'true')}; ${add(200)}; update account set city = 'unconfirmed' where id = 1`,

@@ -136,11 +136,20 @@ const isNotedSql =
 
 const indexSql = '(select coalesce(max(t.index), 0)::float8 from pgquorum.topology t) as index';
 
+/**
+ * SQL: the end of the WAL that the server has recovered at its start, if the node is not confirmed since. A server
+ * writes WAL of its own before the first unconfirmed write, which could hide a small loss. Null after a clean start. It
+ * is also null after a promotion, where the timeline shows the other history.
+ */
+const recoveredSql = `case when n.started <> pg_postmaster_start_time() and n.timeline = ${timelineSql}
+  then (pg_last_wal_replay_lsn() - '0/0'::pg_lsn)::bigint end`;
+
 const ownSql = `select n.name, n.number, n.spare, n.zone, n.former, ${indexSql},
   coalesce(n.started = pg_postmaster_start_time(), false) as confirmed, n.timeline,
     ${timelineSql} as timeline_now,
-    case when u.last_value in (0, coalesce((extract(epoch from n.started) * 1000000)::bigint, 0)) then
-    (pg_current_wal_insert_lsn() - '0/0'::pg_lsn)::bigint else l.last_value end::text as since,
+    least(case when u.last_value in (0, coalesce((extract(epoch from n.started) * 1000000)::bigint, 0)) then
+    (pg_current_wal_insert_lsn() - '0/0'::pg_lsn)::bigint else l.last_value end,
+    ${recoveredSql})::text as since,
     ${isNotedSql} as noted, array(select m.number from pgquorum.member m where not m.spare) as known,
     array(select m.number from pgquorum.member m where m.retired) as left,
     exists (select from pgquorum.source s where s.awaited is not null) as awaits,

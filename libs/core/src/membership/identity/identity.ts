@@ -10,7 +10,7 @@
  * Signs of another history:
  * - a peer remembers a token that the database lacks (a token is a random value that the node stores, and then sends to
  *   its peers);
- * - peers have read more of its WAL than there was at the first unconfirmed write;
+ * - peers have read more of its WAL than it has recovered, or than there was at the first unconfirmed write;
  * - the timeline has changed;
  * - a peer knows its number as retired.
  *
@@ -24,7 +24,9 @@ export interface LocalIdentity {
   readonly confirmed: boolean;
   readonly timeline: string;
   readonly timelineNow: string;
-  /** The WAL position where unconfirmed writes began. The end of the WAL if there are none. */
+  /**
+   * Where the WAL ended at the start of the server, as exactly as is known: no later than the first unconfirmed write.
+   */
   readonly sinceLsn: bigint;
   /** The tokens that peers remember and that the database has too. */
   readonly tokens: ReadonlySet<string>;
