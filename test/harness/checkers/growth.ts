@@ -41,6 +41,9 @@ const slacks = {
 };
 type Kind = keyof typeof slacks;
 
+/** Resident memory may rise in steps, but not beyond this. A leak that grows with each fault would look like steps. */
+const residentMaxMegabytes = 512;
+
 const tablesSql = `select relname::text as name, pg_total_relation_size(oid)::float8 as bytes from pg_class
   where relnamespace = to_regnamespace('pgquorum') and relkind = 'r'`;
 
@@ -163,7 +166,8 @@ export const growth =
         const [second, last, most] = [early, late, peak].map(Math.round);
         if (kind !== 'rows' || peak >= 50)
           run.say(`${name}: ${second} in the second quarter, ${last} in the last, peak ${most}`);
-        return kind === 'resident MB' ? !trendOf(withoutSteps(samples), minutes, slack).isLevel : !isLevel;
+        if (kind !== 'resident MB') return !isLevel;
+        return late > residentMaxMegabytes || !trendOf(withoutSteps(samples), minutes, slack).isLevel;
       });
       if (minutes < levelFromMinutes)
         return run.say(`growth is judged only in runs of ${levelFromMinutes} minutes or more`);
