@@ -150,7 +150,7 @@ export class ArchiveWriter {
   #committed = new Frames();
   #open = new Frames();
   /**
-   * The positions up to which the node had received its peers' changes, according to its last heartbeat (received.ts).
+   * The times up to which the node had received its peers' changes, according to its last heartbeat (received.ts).
    * `#received` counts only complete transactions, and `#openReceived` also counts the transaction that is being read.
    */
   #received: Received | null = null;
