@@ -71,6 +71,37 @@ describeWithKafka('with Kafka as the change log', () => {
     await allReady(writing);
   });
 
+  test('a cold copy is noticed by its WAL position alone, even if it writes much at its start', async () => {
+    const [server, peers] = [servers[1]!, [servers[0]!, servers[2]!]];
+    const [copy, { spare }] = [join(cluster.folder, 'backup-second'), await identityOf(server)];
+    await server.stop();
+    await copyFolder(server.dataDir, copy);
+    const tokenSql = `select token, lsn from pgquorum.remembered where name = 'n2'`;
+    const tokens = await Promise.all(
+      peers.map((peer) => query<{ token: string; lsn: string }>(peer, tokenSql)),
+    );
+    await server.start();
+    const lost = await written(writers[1]!);
+    await writers[1]!.pause();
+    await fed(server);
+    for (const peer of peers) await arrives(peer, lost);
+    await replicators[1]!.stop();
+    await server.kill9();
+    // As if no token had reached the peers since the copy was made.
+    const resetSql = `update pgquorum.remembered set token = $1, lsn = $2 where name = 'n2'`;
+    for (const [at, peer] of peers.entries())
+      await query(peer, resetSql, [tokens[at]![0]!.token, tokens[at]![0]!.lsn]);
+    await copyFolder(copy, server.dataDir);
+    await server.start();
+    await query(server, `select pg_logical_emit_message(false, 'filler', repeat('x', 8000000))`);
+    await replicators[1]!.start();
+    await eventually('the spare number', async () => (await identityOf(server)).number === spare);
+    writers[1]!.resume();
+    await settled(writing);
+    await arrives(server, lost);
+    await allReady(writing);
+  });
+
   if (long)
     test('a standby that was behind and is promoted takes another number', async () => {
       const third = servers[2]!;

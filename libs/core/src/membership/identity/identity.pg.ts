@@ -34,6 +34,7 @@ import { closeClient, connect, withConnection } from '../../postgres/connect.pg.
 import { Sessions } from '../../postgres/sessions.pg.ts';
 import type { StatusSession } from '../../postgres/status-session.ts';
 import { dropPurged } from '../../replication/door.pg.ts';
+import { reachedSql } from '../../replication/apply/reached.ts';
 import { reconcileNode } from '../../schema/door.pg.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { judge, type LocalIdentity, type Memory, unconfirmed, type Verdict } from './identity.ts';
@@ -137,12 +138,13 @@ const isNotedSql =
 const indexSql = '(select coalesce(max(t.index), 0)::float8 from pgquorum.topology t) as index';
 
 /**
- * SQL: the end of the WAL that the server has recovered at its start, if the node is not confirmed since. A server
- * writes WAL of its own before the first unconfirmed write, which could hide a small loss. Null after a clean start. It
- * is also null after a promotion, where the timeline shows the other history.
+ * SQL: where the WAL ended at the start of the server, if the node is not confirmed since. A server writes WAL of its
+ * own before the first unconfirmed write, which could hide a small loss. After a clean start nothing was replayed, and
+ * the shutdown checkpoint shows the end until the next checkpoint. Null after a promotion, where the timeline shows the
+ * other history.
  */
 const recoveredSql = `case when n.started <> pg_postmaster_start_time() and n.timeline = ${timelineSql}
-  then (pg_last_wal_replay_lsn() - '0/0'::pg_lsn)::bigint end`;
+  then (coalesce(pg_last_wal_replay_lsn(), (pg_control_checkpoint()).checkpoint_lsn) - '0/0'::pg_lsn)::bigint end`;
 
 const ownSql = `select n.name, n.number, n.spare, n.zone, n.former, ${indexSql},
   coalesce(n.started = pg_postmaster_start_time(), false) as confirmed, n.timeline,
@@ -166,7 +168,8 @@ const fingerprintSql = `to_hex(hashtextextended(concat_ws(' ', n.name, n.number,
 /** Reads what a peer knows about the node with this name, number and spare number, and the identity of the peer. */
 const memorySql = `select n.name, n.number, n.spare, n.zone, r.number as remembered_number, r.token::text, r.lsn::text,
     (extract(epoch from clock_timestamp() - r.at) * 1000)::float8 as ago_ms,
-    (select max(p.position)::text from pgquorum.progress p where p.origin = $2 and p.log = 'wal') as read_lsn,
+    (select max(${reachedSql('p')})::text from pgquorum.progress p
+      where p.origin = $2 and p.log in ('wal', 'kafka')) as read_lsn,
     exists (select from pgquorum.member m where m.number = $2 and m.retired) as retired,
     exists (select from pgquorum.member m where m.number = $3 and not m.spare) as spare_used,
     array(select m.number from pgquorum.member m where m.name = $1 and not m.spare) as numbers,

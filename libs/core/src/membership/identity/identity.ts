@@ -25,7 +25,8 @@ export interface LocalIdentity {
   readonly timeline: string;
   readonly timelineNow: string;
   /**
-   * Where the WAL ended at the start of the server, as exactly as is known: no later than the first unconfirmed write.
+   * For an unconfirmed node: where the WAL ended at the start of the server, as exactly as is known, and no later than
+   * the first unconfirmed write. For a confirmed node: where the WAL ends now.
    */
   readonly sinceLsn: bigint;
   /** The tokens that peers remember and that the database has too. */
