@@ -95,9 +95,9 @@ async function expectRows({ nodes }: Servers, rows: number): Promise<void> {
   }
 }
 
-/** pg_restore creates the triggers of the table, so their functions must exist. */
+/** pg_restore creates the triggers of both tables, so their functions must exist. */
 const triggerFunctionsSql = `select distinct pg_get_functiondef(g.tgfoid) as text from pg_trigger g
-  where g.tgrelid = 'public.${table}'::regclass`;
+  where g.tgrelid in ('public.${table}'::regclass, 'pgquorum.version_${table}'::regclass)`;
 
 async function measure(source: Servers, rows: number) {
   const folder = mkdtempSync(join(source.folder, 'backups-'));

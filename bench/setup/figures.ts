@@ -57,7 +57,7 @@ export function show(figure: Figure): void {
   const goal = figure.goal === undefined ? '' : `${figure.goal.met ? 'met' : 'MISSED'}: ${figure.goal.text}`;
   shown.push({ title: lastTitle, ...figure });
   missed ||= figure.goal?.met === false;
-  say(`${figure.name.padEnd(44)}${figure.value.padStart(26)}  ${ratio.padEnd(26)}${goal}`.trimEnd());
+  say(`${figure.name.padEnd(44)}${figure.value.padStart(26)}  ${ratio.padEnd(25)} ${goal}`.trimEnd());
 }
 
 /**
