@@ -2,6 +2,7 @@
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import type { StatePlace } from '#core/model/changes/change.ts';
 import type { CopyStep } from '#core/replication/copy/copy.pg.ts';
+import { Regions } from '#embedded/regions.ts';
 import { initTestCluster, listeningLogger, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { copying } from '#testing/copier.pg.ts';
@@ -27,6 +28,8 @@ async function create(name: string): Promise<void> {
 interface Copy {
   readonly source?: number;
   readonly target?: number;
+  /** The URL by which the source is reached. */
+  readonly url?: string;
   readonly from?: StatePlace;
   /** The batch size. If one batch holds all keys, they are merged and nothing is bulk-loaded. */
   readonly rows?: number;
@@ -36,11 +39,12 @@ interface Copy {
 
 async function copy(
   name: string,
-  { source = 0, target = 1, from = start, rows = batchRows, onStep }: Copy = {},
+  { source = 0, target = 1, url, from = start, rows = batchRows, onStep }: Copy = {},
 ) {
+  const node = cluster.nodes[source]!;
   const options = {
     cluster: cluster.cluster,
-    source: cluster.nodes[source]!,
+    source: { ...node, address: { ...node.address, url: url ?? node.address.url } },
     target: cluster.nodes[target]!,
     logger: listeningLogger().logger,
     signal: new AbortController().signal,
@@ -96,6 +100,16 @@ test('rows, tombstones, requests and conflict records arrive as by a merge, also
   const [, , conflicts, requests] = await stateOf(1, 'docs');
   expect(Math.min(conflicts!.length, requests!.length)).toBeGreaterThan(20);
   await expectAsMerged('docs');
+});
+
+test('a far source is merged, because each page of a bulk load waits for many round trips', async () => {
+  await create('far');
+  await using regions = await Regions.of(cluster.nodes.map(({ address }) => address));
+  regions.shape({ roundTripMs: 100 });
+  const { url } = regions.seenFrom('n2')[0]!;
+  const copied = await copy('far', { url, rows: 20, onStep: ({ read }) => read > 20 });
+  expect(copied).toMatchObject({ loaded: 0, next: null });
+  await expectAsMerged('far');
 });
 
 test('keys that the target has, or gets meanwhile, are merged and not replaced', async () => {

@@ -23,6 +23,7 @@ import { countRowByRow } from '../../platform/observability/row-by-row.ts';
 import { monotonicMs } from '../../platform/runtime.ts';
 import { closeClient, connect } from '../../postgres/connect.pg.ts';
 import { bytesReadBy } from '../../postgres/session.pg.ts';
+import { roundTripMs } from '../../postgres/timeouts.ts';
 import { requireConfirmedOn } from '../../changelog/door.pg.ts';
 import { fill } from './fill.pg.ts';
 import { NodeSink, type NodeSinkOptions } from './node-sink.pg.ts';
@@ -73,6 +74,8 @@ const lackingShare = 0.75;
 const pageKeysMax = 50_000;
 /** After this many bulk loads that made no progress, the rest of the collection is merged. */
 const vainFillsMax = 3;
+/** Each page of a bulk load takes about eight round trips to the source, one after the other. */
+const fillRoundTripMsMax = 75;
 
 interface Range {
   readonly collection: string;
@@ -135,9 +138,7 @@ export class NodeCopy implements AsyncDisposable {
     for (let place: StatePlace | null = start, vainFills = 0; place !== null;) {
       /** The size of the last batch if the target lacked most of it, or else 0. */
       let lacked = 0;
-      // Under a bandwidth limit, keep merging: the link is the bottleneck, and batches use it evenly.
-      const stops = (): boolean =>
-        lacked > 0 && vainFills < vainFillsMax && this.#limiter?.askBytesMax == null;
+      const stops = (): boolean => lacked > 0 && vainFills < vainFillsMax && !this.#isLinkTheLimit;
       const batches = (await this.#open(collection, { lackedBy, stops })).from(place, lastShard);
       for await (const step of copyStates(batches, this.#sink, this.#options)) {
         if (step.read > 0) lacked = step.written >= lackingShare * (step.read + step.skipped) ? step.read : 0;
@@ -178,6 +179,13 @@ export class NodeCopy implements AsyncDisposable {
       signal.throwIfAborted();
       if (this.#limiter?.askBytesMax != null) return;
     }
+  }
+
+  /** If so, merging is better than a bulk load: its batches are read ahead, and use the link evenly. */
+  get #isLinkTheLimit(): boolean {
+    return (
+      this.#limiter?.askBytesMax != null || roundTripMs(this.#options.source.address) > fillRoundTripMsMax
+    );
   }
 
   get #limiter(): Limiter | undefined {
