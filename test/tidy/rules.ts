@@ -254,7 +254,7 @@ const isQuery = (path: string, line: string): boolean =>
 const width: Rule = {
   name: 'lines end at 120 characters, in the tables of documents too',
   check: (file) =>
-    /^(package-lock\.json|test\/schema\.sql|test\/upgrade\/v\d+\/.*)$/.test(file.path)
+    /^(package-lock\.json|bench\/results\/.*|test\/schema\.sql|test\/upgrade\/v\d+\/.*)$/.test(file.path)
       ? []
       : linesOf(file).flatMap((line, at) =>
           line.length > 120 && !isPattern(line) && !isQuery(file.path, line)
