@@ -1,5 +1,4 @@
 /** DDL statements for all nodes while users write, and with locks, slow nodes or job runners that have died. */
-import { randomUUID } from 'node:crypto';
 import type { INestApplicationContext } from '@nestjs/common';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import pg from 'pg';
@@ -10,6 +9,7 @@ import { createLogger } from '#core/platform/observability/logger.ts';
 import { startServers, type Servers } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { startReplicator } from '../../apps/replicator/src/app.module.ts';
+import { directJob } from '../support/direct-job.ts';
 import { settingsFor, startGateway, type TestGateway } from '../support/gateway-fixture.ts';
 import { whileWriting } from './ddl/users.ts';
 import { decideOn } from '#core/cluster/control/store.pg.ts';
@@ -224,18 +224,8 @@ test('a node that is done waits in its transaction longer than its server allows
     // On a busy machine this process may stall for a second. That must not count as frozen.
     for (const { client } of place.open) await client.query(`set idle_in_transaction_session_timeout = '4s'`);
     const statement = 'alter table uneven add lang text generated always as (slowly(metadata)) stored';
-    const report = (): Promise<void> => Promise.resolve();
     await alterOnAll(place, {
-      job: {
-        id: randomUUID(),
-        arguments: { collection: 'uneven', statement },
-        checkpoint: null,
-        signal,
-        secret: undefined,
-        isRollback: false,
-        report,
-        reportLast: report,
-      },
+      job: directJob({ collection: 'uneven', statement }),
       collection: 'uneven',
       nodes: nodes as unknown as JobNode[],
       statement,

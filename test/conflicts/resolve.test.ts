@@ -1,6 +1,10 @@
 /** Resolves conflicts with a call, and checks what readers see of open conflicts before that. */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import pg from 'pg';
+import { bulkDecisionWork } from '#core/data/conflicts/bulk-decision.pg.ts';
+import type { JobNode } from '#core/jobs/job.ts';
+import { isTemporary } from '#core/postgres/classify.ts';
+import { directJob } from '../support/direct-job.ts';
 import { addRecord } from './conflict-records.ts';
 import { freshGateway, type TestGateway } from '../support/gateway-fixture.ts';
 
@@ -214,4 +218,20 @@ test('a plain write on top leaves siblings open', async () => {
   const id = await addRecord(gateway, { key: 'i', row: lost('i'), counter: 1012 });
   await write('i');
   expect((await read('i')).body).toMatchObject({ siblings: [{ conflictId: id }] });
+});
+
+test('a job for many conflicts is repeated if a node is read-only, and reports no conflict as refused', async () => {
+  await write('j');
+  await addRecord(gateway, { key: 'j', row: lost('j'), counter: 1013 });
+  const resolveAll = (query: string) => {
+    const nodes = gateway.nodes.map(
+      (node) => ({ name: node.name, address: { ...node, weight: 1, url: node.url + query } }) as JobNode,
+    );
+    const job = directJob({ action: 'resolve', collection: 'docs', key: 'j' });
+    return bulkDecisionWork({ placement: 'ketama' })(job, { home: nodes[0]!, nodes });
+  };
+  const failed = resolveAll('?options=-c%20default_transaction_read_only%3Don');
+  await expect(failed).rejects.toMatchObject({ code: '25006' });
+  expect(await failed.catch(isTemporary)).toBe(true);
+  expect(await resolveAll('')).toMatchObject({ decided: 1, refused: 0 });
 });

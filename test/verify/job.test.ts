@@ -13,6 +13,7 @@ import { initTestCluster, listeningLogger, type TestCluster } from '#testing/clu
 import { eventually } from '#testing/wait.ts';
 import type { Report } from '#core/replication/verify/report.ts';
 import { verifyJob, verifyWork } from '#core/replication/verify/verify-job.pg.ts';
+import { directJob } from '../support/direct-job.ts';
 import { startGateway } from '../support/gateway-fixture.ts';
 import { GrpcClient } from '../support/grpc-client.ts';
 import { pretendCaughtUp, runVerify } from './run-verify.ts';
@@ -115,16 +116,7 @@ test('a node that is down is named in the report, and the others are compared', 
   const [n1, n2, n3] = cluster.nodes;
   const lost = { ...n3!, address: { ...n3!.address, url: 'postgres://nobody@127.0.0.1:1/none' } };
   const work = verifyWork({ cluster: cluster.cluster, logger: listeningLogger().logger });
-  const job = {
-    id: 'x',
-    arguments: { repair: 'merge' },
-    checkpoint: null,
-    signal: new AbortController().signal,
-    secret: undefined,
-    isRollback: false,
-    report: () => Promise.resolve(),
-    reportLast: () => Promise.resolve(),
-  };
+  const job = directJob({ repair: 'merge' });
   expect(await work(job, { home: n1!, nodes: [n1!, n2!, lost] })).toMatchObject({
     unreachable: ['n3'],
     byOutcome: { repaired: 1 },

@@ -37,6 +37,9 @@ interface Answer {
 
 /** An internal error may also appear in an item of a batch, in a job, or in a line of a stream. */
 const faultInText = /"code":"internal"/;
+/** In a long list, the error may be far from the beginning. */
+const aroundFault = (text: string): string =>
+  text.slice(Math.max(0, text.search(faultInText) - 100)).slice(0, 1000);
 const faultsOfGrpc: readonly grpc.status[] = [
   grpc.status.INTERNAL,
   grpc.status.UNKNOWN,
@@ -285,7 +288,7 @@ export class Callers implements Disposable {
       const end = (isWhole: boolean): void => {
         clearTimeout(leave);
         const fault = status === 500 ? text : text.split('\n').find((line) => faultInText.test(line));
-        if (fault !== undefined) this.wrong.push(`${method} ${path}: ${status} ${fault.slice(0, 1000)}`);
+        if (fault !== undefined) this.wrong.push(`${method} ${path}: ${status} ${aroundFault(fault)}`);
         const code = status >= 400 ? /"code":"(\w+)"/.exec(text)?.[1] : undefined;
         // The gateway must understand the requests, or they would test nothing.
         if (code === 'unknown_field' || (code === 'invalid_request' && text.includes('not valid JSON')))

@@ -10,7 +10,7 @@ import type pg from 'pg';
 import { readCollection, type CollectionRow } from '../../collections/catalog.pg.ts';
 import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import { defineJob, type JobHandle, type JobNode, type JobWork } from '../../jobs/job.ts';
-import { isConnectionError, isUnreachable } from '../../postgres/classify.ts';
+import { isNodeFailure, isUnreachable } from '../../postgres/classify.ts';
 import { closeClient, connect } from '../../postgres/connect.pg.ts';
 import { requestError } from '../../postgres/request-error.ts';
 import { deadlineIn } from '../../postgres/deadline.ts';
@@ -159,7 +159,8 @@ class BulkDecisionRun {
       const done = await retryOnLock(client, attempt, (on, record) => this.#work(on, record));
       if (done !== null) this.#at = { ...this.#at, decided: this.#at.decided + 1 };
     } catch (cause) {
-      if (isConnectionError(cause)) throw cause;
+      // The key is not to blame, so the job runs again, or fails as a whole.
+      if (isNodeFailure(cause)) throw cause;
       const error = requestError(cause);
       const reason = isPgquorumError(error)
         ? { code: error.code, reason: error.detail }
