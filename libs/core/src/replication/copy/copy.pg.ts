@@ -177,7 +177,7 @@ export class NodeCopy implements AsyncDisposable {
       [done, spentBytes] = [done + loaded + left.length, bytesReadBy(this.client)];
       if (perSecond < Infinity) await keepRate({ done, startedMs, perSecond }, signal);
       signal.throwIfAborted();
-      if (this.#limiter?.askBytesMax != null) return;
+      if (this.#isLinkTheLimit) return;
     }
   }
 
