@@ -59,7 +59,7 @@ const processorMs = (pid: number): number =>
 async function idle(): Promise<void> {
   title(`an idle control plane, ${seconds} s`);
   await leader(3);
-  await sleep(20_000);
+  await sleep(40_000); // pools close their unused connections after half a minute
   const sessions = await Promise.all(
     servers.nodes.map((node) =>
       query<{ pid: number }>(
