@@ -4,9 +4,7 @@
  * to docs/images/benchmarks.svg. Each bar is the ratio of two figures from the same run, so that the speed of the
  * machine does not matter.
  */
-import { readFileSync } from 'node:fs';
-import { join } from 'node:path';
-import { projectRoot } from './prepare.mjs';
+import { figureOf } from './bench-results.mjs';
 
 /** A bar has its label, its benchmark, and the name of its figure there. With `isTime`, a smaller figure is better. */
 const groups = [
@@ -37,11 +35,10 @@ const groups = [
   },
 ];
 
-function figureOf({ bench, name, isTime = false }) {
-  const { figures } = JSON.parse(readFileSync(join(projectRoot, `bench/results/${bench}.json`), 'utf8'));
-  const figure = figures.find((one) => one.name === name && one.ratio !== undefined);
-  if (figure === undefined) throw new Error(`bench/results/${bench}.json has no ratio for "${name}"`);
-  return { value: figure.value, speed: isTime ? 1 / figure.ratio : figure.ratio };
+function speedOf(bar) {
+  const { ratio } = figureOf(bar);
+  if (ratio === undefined) throw new Error(`bench/results/${bar.bench}.json has no ratio for "${bar.name}"`);
+  return bar.isTime ? 1 / ratio : ratio;
 }
 
 function inWords(speed) {
@@ -51,7 +48,7 @@ function inWords(speed) {
 }
 
 const [width, labelWidth, barsWidth, rowHeight] = [820, 270, 290, 28];
-const fastest = Math.max(1, ...groups.flatMap(({ bars }) => bars.map((bar) => figureOf(bar).speed)));
+const fastest = Math.max(1, ...groups.flatMap(({ bars }) => bars.map(speedOf)));
 const xOf = (speed) => labelWidth + Math.round((barsWidth * speed) / fastest);
 const text = (x, y, content, style = '') => `<text x="${x}" y="${y}"${style}>${content}</text>`;
 
@@ -61,7 +58,7 @@ for (const { title, bars } of groups) {
   shapes.push(text(16, y + 22, title, ' font-weight="600"'));
   const top = (y += 34);
   for (const bar of bars) {
-    const { speed, value } = figureOf(bar);
+    const [speed, { value }] = [speedOf(bar), figureOf(bar)];
     const color = speed >= 1 ? '#2f7d5b' : '#b9652a';
     shapes.push(
       text(16, y + 18, bar.label),

@@ -41,6 +41,9 @@ const pythons = pythonFiles(
   ),
 );
 
+const outputOf = (script: string): string =>
+  execFileSync(process.execPath, [join(projectRoot, 'scripts', script)], { encoding: 'utf8' });
+
 test.each<[string, () => string]>([
   ['docs/reference/errors.md', errorsDocument],
   ['docs/reference/settings.md', settingsDocument],
@@ -50,10 +53,10 @@ test.each<[string, () => string]>([
   ['libs/client/calls.ts', clientCalls],
   ...[...protos].map(([file, text]): [string, () => string] => [protoFolder + file, () => text]),
   ...[...pythons].map(([file, text]): [string, () => string] => [pythonFolder + file, () => text]),
+  ['docs/images/benchmarks.svg', () => outputOf('bench-chart.mjs')],
   [
-    'docs/images/benchmarks.svg',
-    () =>
-      execFileSync(process.execPath, [join(projectRoot, 'scripts/bench-chart.mjs')], { encoding: 'utf8' }),
+    'bench/README.md',
+    () => page('bench/README.md').replace(/(^\|.*\n)+\n(\[.*\n)+/m, () => outputOf('bench-table.mjs')),
   ],
   ['clients/python/LICENSE', () => page('LICENSE')],
 ])('%s says what the code says', async (file, make) => {

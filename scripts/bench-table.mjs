@@ -1,0 +1,144 @@
+#!/usr/bin/env node
+/** Prints the table of bench/README.md from the figures in bench/results. `npm run generate` writes it there. */
+import { readdirSync } from 'node:fs';
+import { join } from 'node:path';
+import { figureOf, resultOf } from './bench-results.mjs';
+import { projectRoot } from './prepare.mjs';
+
+/**
+ * The main figures of each result: what it is, its name in the result, and how to say its ratio. The last item, if any,
+ * is a part of the figure's title.
+ */
+const results = {
+  'beside-weaviate': [
+    ['single writes, 16 clients', 'single upserts, 16 clients', "Weaviate's rate"],
+    ['loading in batches', 'loading in batches of 200, 2 clients', "Weaviate's rate"],
+    ['searches, 8 clients', 'searches, 8 clients, by default', "Weaviate's rate"],
+    ['one write at a time', 'one upsert, one client, median', "Weaviate's time"],
+  ],
+  'gateway-levels': [
+    ['16 clients write at `quorum`', 'quorum, 16 clients', 'the rate at `one`'],
+    ['the same at `all`', 'all, 16 clients', 'the rate at `one`'],
+  ],
+  'scale-out': [
+    ['processor ms for a write, 6 nodes', 'processor for a single upsert, ms', 'that with 3', '6 nodes'],
+    ['the same with 12 nodes', 'processor for a single upsert, ms', 'that with 3', '12 nodes'],
+    ['for a row of a batch, 6 nodes', 'processor for a row in a batch, ms', 'that with 3', '6 nodes'],
+  ],
+  'vector-index': [
+    ['loading into 30,000 rows', 'async: rate of writes', 'the rate of `hnsw`', 'never ends'],
+    ['a search during that load', 'async: a search meanwhile, p50', 'the time of `hnsw`', 'never ends'],
+    ['a search without a load', 'no filter: async', 'the time of `hnsw`'],
+  ],
+  search: [
+    ['20,000 rows, 10 % pass a filter', '10 %: async', 'the time of `hnsw`'],
+    ['the same with `hnsw`', '10 %', 'the time of SQL'],
+  ],
+  'gateway-batches': [
+    ['batches by HTTP', 'HTTP, base64', 'the rate of SQL'],
+    ['batches by gRPC', 'gRPC', 'the rate of SQL'],
+  ],
+  import: [['an import', 'import, base64', 'the rate of batches']],
+  embedding: [['an import of texts', 'import, remote', "the endpoint's rate"]],
+  transactions: [['two phases, `quorum`', 'two phases, two replicas, at QUORUM', 'the time of two writes']],
+  leases: [
+    ['fenced writes, `quorum`', 'fenced', 'the rate without', 'quorum, 16 clients'],
+    ['writes to a leased collection', 'leased', 'the rate without', 'quorum, 16 clients'],
+  ],
+  rows: [['deleting 50,000 rows by filter', 'delete: 49,999 rows']],
+  'steady-load': [['the end of an import', 'import, all', 'the cost at first']],
+  'gateway-reads': [
+    ['a search of three nodes, `hnsw`', 'search, p50', "a bare server's time"],
+    ['a read by id', 'by id, p50', "a bare server's time"],
+  ],
+  tenants: [
+    ['a search of a tenant with 100 rows', '100 rows', 'its time alone'],
+    ['the same with 20,000 rows', '20,000 rows', 'its time alone'],
+  ],
+  quantization: [['an `hnsw` index with `halfvec`', 'size, halfvec', 'the full size', '768 dimensions']],
+  'metadata-index': [
+    ['100 new rows with `metadataIndex`', 'new rows in batches, metadata', 'the rate without'],
+  ],
+  'trigger-cost': [['single inserts by SQL, `hnsw`', 'inserting, collection', 'the plain rate', 'one row a']],
+  'trigger-cost.no-index': [
+    ['single inserts by SQL', 'inserting, collection', 'the plain rate', 'one row a'],
+    ['updates, 500 rows at once', 'updating, collection', 'the plain rate', 'batches of 500'],
+  ],
+  'sql-waits': [['commits that wait, `hnsw`', '16 clients: pgquorum, with the call', 'the native rate']],
+  merging: [
+    ['single updates of a counter', 'single, with its peer: counter', 'the plain rate'],
+    ['the same, 500 rows at once', 'bulk, with its peer: counter', 'the plain rate'],
+  ],
+  'peer-drain': [
+    ['a node catches up, `hnsw`', 'pgquorum through wal', 'the native rate'],
+    ['the same through Kafka', 'pgquorum through kafka', 'the native rate'],
+  ],
+  'peer-drain.no-index': [
+    ['a node catches up', 'pgquorum through wal', 'the native rate'],
+    ['the same through Kafka', 'pgquorum through kafka', 'the native rate'],
+  ],
+  'backlog-memory': [['a replicator, 100,000 rows behind', 'highest resident memory of a replicator']],
+  'visible-latency': [
+    ['lag when `hnsw` is overloaded', 'pgquorum through wal', 'the native time'],
+    ['the same through Kafka', 'pgquorum through kafka', 'the native time'],
+  ],
+  'visible-latency.no-index': [
+    ['a write shows on a peer', 'pgquorum through wal', 'the native time'],
+    ['the same through Kafka', 'pgquorum through kafka', 'the native time'],
+  ],
+  'capture-kafka': [
+    ['vectors to Kafka, `hnsw`', 'pgquorum', "Debezium's rate", '768 dimensions'],
+    ['rows of 200 bytes', 'pgquorum', "Debezium's rate", '200 bytes'],
+  ],
+  'large-transaction': [['20,000 rows at once, `hnsw`', 'pgquorum through wal', 'the native rate']],
+  'far-updates': [
+    ['an update 150 ms away, `hnsw`', 'one update is visible after: pgquorum', 'the native time'],
+  ],
+  'far-copies': [['a node joins 150 ms away', 'joining', '100 Mbit/s']],
+  joining: [['a node joins, `hnsw`', 'pgquorum, a new node', 'the rate of `pg_restore`']],
+  backup: [
+    ['a backup, `hnsw`', 'backup', 'the rate of `pg_dump`', '768 dimensions'],
+    ['the same with small rows', 'backup', 'the rate of `pg_dump`', 'of 3 dimensions'],
+    ['a restore', 'restore', 'the rate of `pg_restore`', '768 dimensions'],
+  ],
+  attach: [['a table of small rows, `hnsw`', 'attach']],
+  consensus: [['proposals of 16 clients', '16 clients', "etcd's rate"]],
+  'control-plane': [['until there is a new leader', 'until the others follow a new leader']],
+  'idle-cluster': [['three idle nodes', 'processor time of all processes']],
+  'command-start': [['`status` connects', 'status, through the gateway']],
+  'apply-stage': [['applying alone, `hnsw`', 'pgquorum, changes in memory', 'the native rate']],
+  'lone-changes': [['processor, fast path, `hnsw`', 'processor time of both', 'the slow path']],
+  'crdt-apply': [['one lane applies CRDT fields', 'one lane']],
+  'crdt-merge': [['increments with a merge', 'increment']],
+  'merge-plan': [['planning of overwrites', 'clean overwrite']],
+  'message-path': [['processor from the WAL to Kafka', 'fed']],
+  driver: [["the driver's public `Sync`", 'a Sync for each statement', 'our processor time']],
+};
+
+const missing = readdirSync(join(projectRoot, 'bench'))
+  .flatMap((file) => /^(.*)\.bench\.ts$/.exec(file)?.[1] ?? [])
+  .filter((bench) => !(bench in results));
+if (missing.length > 0) throw new Error(`the table has no row for ${missing.join(', ')}`);
+
+function goalsOf(bench) {
+  const goals = resultOf(bench).figures.flatMap(({ goal }) => goal ?? []);
+  return goals.length === 0 ? 'none' : `${goals.filter(({ met }) => met).length} of ${goals.length}`;
+}
+
+const line = (cells) => `| ${cells.join(' | ')} |`;
+const head = ['benchmark', 'what', 'pgquorum', 'compared with its baseline', 'goals met'];
+const lines = [line(head), line(head.map(() => '---'))];
+for (const [bench, rows] of Object.entries(results))
+  for (const [at, [what, name, baseline, title]] of rows.entries()) {
+    const { value, ratio } = figureOf({ bench, name, title });
+    const compared = baseline === undefined ? '' : `${ratio.toFixed(2)} times ${baseline}`;
+    // Further values follow a comma and a space. Percentiles have their unit only at the end.
+    const first = value.replace(/^p50 ([\d.,]+), p99 .* ms$/, 'p50 $1 ms').split(', ')[0];
+    lines.push(
+      line(
+        at === 0 ? [`[${bench}]`, what, first, compared, goalsOf(bench)] : ['', what, first, compared, ''],
+      ),
+    );
+  }
+const links = Object.keys(results).map((bench) => `[${bench}]: results/${bench}.json`);
+process.stdout.write(`${[...lines, '', ...links].join('\n')}\n`);
