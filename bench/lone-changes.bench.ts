@@ -11,7 +11,7 @@ import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { ApplySession } from '#core/replication/apply/target/session.pg.ts';
 import { applyTransaction } from '#core/replication/apply/transaction/transaction.pg.ts';
 import type { LogBatch, WriteChange } from '#core/model/changes/change.ts';
-import { readLog, startOf } from './setup/apply-link.ts';
+import { readLog, startOf } from './setup/read-log.ts';
 import { processCpuMs, serverCpuMs } from './setup/cpu.ts';
 import { finish, median, quantile, rounds, say, show, size, title, whole } from './setup/figures.ts';
 import { makeCollection, makePlainTable, removeCollection, settle, startPair } from './setup/servers.ts';

@@ -34,31 +34,11 @@ const results = {
     ['20,000 rows, 10 % pass a filter', '10 %: async', 'the time of `hnsw`'],
     ['the same with `hnsw`', '10 %', 'the time of SQL'],
   ],
-  'gateway-batches': [
-    ['batches by HTTP', 'HTTP, base64', 'the rate of SQL'],
-    ['batches by gRPC', 'gRPC', 'the rate of SQL'],
-  ],
-  import: [['an import', 'import, base64', 'the rate of batches']],
-  embedding: [['an import of texts', 'import, remote', "the endpoint's rate"]],
-  transactions: [['two phases, `quorum`', 'two phases, two replicas, at QUORUM', 'the time of two writes']],
-  leases: [
-    ['fenced writes, `quorum`', 'fenced', 'the rate without', 'quorum, 16 clients'],
-    ['writes to a leased collection', 'leased', 'the rate without', 'quorum, 16 clients'],
-  ],
-  rows: [['deleting 50,000 rows by filter', 'delete: 49,999 rows']],
-  'steady-load': [['the end of an import', 'import, all', 'the cost at first']],
   'gateway-reads': [
     ['a search of three nodes, `hnsw`', 'search, p50', "a bare server's time"],
     ['a read by id', 'by id, p50', "a bare server's time"],
   ],
-  tenants: [
-    ['a search of a tenant with 100 rows', '100 rows', 'its time alone'],
-    ['the same with 20,000 rows', '20,000 rows', 'its time alone'],
-  ],
   quantization: [['an `hnsw` index with `halfvec`', 'size, halfvec', 'the full size', '768 dimensions']],
-  'metadata-index': [
-    ['100 new rows with `metadataIndex`', 'new rows in batches, metadata', 'the rate without'],
-  ],
   'trigger-cost': [['single inserts by SQL, `hnsw`', 'inserting, collection', 'the plain rate', 'one row a']],
   'trigger-cost.no-index': [
     ['single inserts by SQL', 'inserting, collection', 'the plain rate', 'one row a'],
@@ -77,41 +57,10 @@ const results = {
     ['a node catches up', 'pgquorum through wal', 'the native rate'],
     ['the same through Kafka', 'pgquorum through kafka', 'the native rate'],
   ],
-  'backlog-memory': [['a replicator, 100,000 rows behind', 'highest resident memory of a replicator']],
-  'visible-latency': [
-    ['lag when `hnsw` is overloaded', 'pgquorum through wal', 'the native time'],
-    ['the same through Kafka', 'pgquorum through kafka', 'the native time'],
-  ],
-  'visible-latency.no-index': [
-    ['a write shows on a peer', 'pgquorum through wal', 'the native time'],
-    ['the same through Kafka', 'pgquorum through kafka', 'the native time'],
-  ],
-  'capture-kafka': [
-    ['vectors to Kafka, `hnsw`', 'pgquorum', "Debezium's rate", '768 dimensions'],
-    ['rows of 200 bytes', 'pgquorum', "Debezium's rate", '200 bytes'],
-  ],
   'large-transaction': [['20,000 rows at once, `hnsw`', 'pgquorum through wal', 'the native rate']],
-  'far-updates': [
-    ['an update 150 ms away, `hnsw`', 'one update is visible after: pgquorum', 'the native time'],
-  ],
-  'far-copies': [['a node joins 150 ms away', 'joining', '100 Mbit/s']],
-  joining: [['a node joins, `hnsw`', 'pgquorum, a new node', 'the rate of `pg_restore`']],
-  backup: [
-    ['a backup, `hnsw`', 'backup', 'the rate of `pg_dump`', '768 dimensions'],
-    ['the same with small rows', 'backup', 'the rate of `pg_dump`', 'of 3 dimensions'],
-    ['a restore', 'restore', 'the rate of `pg_restore`', '768 dimensions'],
-  ],
-  attach: [['a table of small rows, `hnsw`', 'attach']],
-  consensus: [['proposals of 16 clients', '16 clients', "etcd's rate"]],
   'control-plane': [['until there is a new leader', 'until the others follow a new leader']],
   'idle-cluster': [['three idle nodes', 'processor time of all processes']],
-  'command-start': [['`status` connects', 'status, through the gateway']],
-  'apply-stage': [['applying alone, `hnsw`', 'pgquorum, changes in memory', 'the native rate']],
   'lone-changes': [['processor, fast path, `hnsw`', 'processor time of both', 'the slow path']],
-  'crdt-apply': [['one lane applies CRDT fields', 'one lane']],
-  'crdt-merge': [['increments with a merge', 'increment']],
-  'merge-plan': [['planning of overwrites', 'clean overwrite']],
-  'message-path': [['processor from the WAL to Kafka', 'fed']],
   driver: [["the driver's public `Sync`", 'a Sync for each statement', 'our processor time']],
 };
 

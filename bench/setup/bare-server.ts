@@ -17,12 +17,9 @@ export class BareServer implements AsyncDisposable {
   readonly #server: GuardedServer;
   readonly #sender: HttpSender;
 
-  readonly grpcPort: number;
-
-  private constructor(server: GuardedServer, port: number, grpcPort: number) {
+  private constructor(server: GuardedServer, port: number) {
     this.#server = server;
     this.#sender = new HttpSender(port);
-    this.grpcPort = grpcPort;
   }
 
   get pid(): number {
@@ -35,14 +32,14 @@ export class BareServer implements AsyncDisposable {
     statements: Readonly<Record<string, string>> = {},
     options = '',
   ): Promise<BareServer> {
-    const [port, grpcPort] = (await freePorts(2)) as [number, number];
-    const reported = { port, grpcPort, urls: servers.nodes.map(({ url }) => url), statements, options };
+    const [port] = (await freePorts(1)) as [number];
+    const reported = { port, urls: servers.nodes.map(({ url }) => url), statements, options };
     const server = await startGuarded({
       folder: mkdtempSync(join(servers.folder, 'bare-')),
       command: process.execPath,
       args: [join(projectRoot, 'dist/bench/setup/bare.js'), JSON.stringify(reported)],
     });
-    const bare = new BareServer(server, port, grpcPort);
+    const bare = new BareServer(server, port);
     const until = Date.now() + readyWithinMs;
     while ((await bare.#sender.send('GET', '/').catch(() => 0)) === 0) {
       if (Date.now() > until) throw new Error(`the bare server does not answer:\n${server.log()}`);
@@ -63,12 +60,7 @@ export class BareServer implements AsyncDisposable {
     return JSON.parse(text) as R[];
   }
 
-  /** Takes the same body as a gateway, with embeddings in base64. */
-  writeBatch(body: string): Promise<void> {
-    return this.#post('/batch', body);
-  }
-
-  /** Writes a row to a majority of the nodes (bound.ts). Takes the same body. */
+  /** Writes a row to a majority of the nodes (bound.ts). Takes the same body as a gateway. */
   writeBound(body: string): Promise<void> {
     return this.#post('/bound', body);
   }

@@ -62,7 +62,7 @@ export async function makeLink({ kind, pair, table, index, kafkaBrokers }: LinkO
 }
 
 /** Drops pgvector's index on the origin, because only its cost on the peer is measured. */
-export async function dropOriginIndex(
+async function dropOriginIndex(
   pair: Pair,
   table: string,
   index: CollectionDefinition['index'],

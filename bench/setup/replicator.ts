@@ -68,11 +68,6 @@ export class ReplicatorProcess implements AsyncDisposable {
     return this.#server.log().trim();
   }
 
-  /** Kills the process, like a power failure. */
-  async kill(): Promise<void> {
-    await this.#server.end('SIGKILL', 5000);
-  }
-
   async [Symbol.asyncDispose](): Promise<void> {
     if (!(await this.#server.end('SIGTERM', drainMsMax))) {
       await this.#server.end('SIGKILL', 5000);

@@ -7,15 +7,6 @@ import { arrayOf, jsonbArray, textArray } from '#core/postgres/binary-array.ts';
 
 export const dimension = 768;
 
-export interface RowShape {
-  readonly dimension: number;
-  /** The minimum length of the metadata text. */
-  readonly metadataBytes: number;
-}
-export const wideRows: RowShape = { dimension, metadataBytes: 0 };
-/** 200 bytes of values: a key of 16 bytes, a vector of 16, and metadata of 168. */
-export const smallRows: RowShape = { dimension: 3, metadataBytes: 168 };
-
 /** The parameters of one upsert of many rows. */
 export type Batch = readonly [ids: Buffer, embeddings: Buffer, metadata: Buffer];
 
@@ -25,15 +16,12 @@ export type Batch = readonly [ids: Buffer, embeddings: Buffer, metadata: Buffer]
  */
 class Floats {
   #state: number;
-  readonly #dimension: number;
 
-  constructor(seed: number, dimension: number) {
+  constructor(seed: number) {
     this.#state = seed | 1;
-    this.#dimension = dimension;
   }
 
   vector(): Buffer {
-    const dimension = this.#dimension;
     const floats = new Float32Array(dimension);
     let state = this.#state;
     for (let at = 0; at < dimension; at += 1) {
@@ -66,17 +54,15 @@ export const vectorText = (value: Buffer): string =>
 export class RowSource {
   readonly #floats: Floats;
   readonly #vectorOid: number;
-  readonly #metadataBytes: number;
 
-  private constructor(vectorOid: number, seed: number, shape: RowShape) {
+  private constructor(vectorOid: number, seed: number) {
     this.#vectorOid = vectorOid;
-    this.#floats = new Floats(seed, shape.dimension);
-    this.#metadataBytes = shape.metadataBytes;
+    this.#floats = new Floats(seed);
   }
 
-  static async of(client: pg.Client, shape = wideRows, seed = Date.now()): Promise<RowSource> {
+  static async of(client: pg.Client): Promise<RowSource> {
     const found = await client.query<{ oid: string }>(`select 'public.vector'::regtype::oid::text as oid`);
-    return new RowSource(Number(found.rows[0]!.oid), seed, shape);
+    return new RowSource(Number(found.rows[0]!.oid), Date.now());
   }
 
   vector(): Buffer {
@@ -88,18 +74,8 @@ export class RowSource {
     return [
       textArray(ids),
       arrayOf(this.#vectorOid, vectors),
-      jsonbArray(ids.map((id) => this.#metadata(id))),
+      jsonbArray(ids.map((id) => JSON.stringify({ source: id }))),
     ];
-  }
-
-  #metadata(id: string): string {
-    const shortest = JSON.stringify({ source: id });
-    if (shortest.length >= this.#metadataBytes) return shortest;
-    const filler = this.#metadataBytes - JSON.stringify({ source: id, text: '' }).length;
-    return JSON.stringify({
-      source: id,
-      text: id.repeat(filler / id.length + 1).slice(0, Math.max(0, filler)),
-    });
   }
 
   /** A generator, so that a large number of rows is never in memory at once. */

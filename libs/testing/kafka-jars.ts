@@ -59,18 +59,6 @@ const connectArtifacts: readonly Artifact[] = [
   logging,
 ];
 
-/**
- * The Debezium connector that runs beside a Postgres. It is newer than the classes above, which only read messages in
- * Debezium's format.
- */
-const connectorVersion = '3.5.0.Final';
-const connectorArtifacts: readonly Artifact[] = [
-  { group: 'org.apache.kafka', name: 'connect-runtime', version: kafkaVersion },
-  { group: 'io.debezium', name: 'debezium-connector-postgres', version: connectorVersion },
-  logging,
-];
-export const connectorName = `Debezium ${connectorVersion} on Kafka Connect ${kafkaVersion}`;
-
 export type KafkaAvailability = { kind: 'available'; jars: string } | { kind: 'unavailable'; reason: string };
 
 let known: Promise<KafkaAvailability> | undefined;
@@ -109,10 +97,6 @@ export async function connectAvailable(): Promise<KafkaAvailability> {
     ? mavenJars(`connect-${kafkaVersion}-debezium-jdbc-${debeziumVersion}`, connectArtifacts)
     : { kind: 'unavailable', reason: java };
 }
-
-/** Returns Kafka Connect with Debezium's Postgres connector. The caller provides Java. */
-export const connectorJars = (): Promise<KafkaAvailability> =>
-  mavenJars(`connect-${kafkaVersion}-debezium-postgres-${connectorVersion}`, connectorArtifacts);
 
 async function mavenJars(name: string, artifacts: readonly Artifact[]): Promise<KafkaAvailability> {
   const folder = join(machineCacheDir(), name);

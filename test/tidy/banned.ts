@@ -286,8 +286,7 @@ const banned: readonly Banned[] = [
     pattern: /\bnoIndex\b|\btype"?: ['"]none['"]/,
     instead: 'index of bench/setup/vector-index.ts, which gives the figure at default settings first',
     where: /^bench\/.*\.ts$/,
-    // `joining` fills its source without an index. `metadata-index` compares indexes, the default first.
-    except: /^bench\/(setup\/(servers|vector-index)|(joining|metadata-index)\.bench)\.ts$/,
+    except: /^bench\/setup\/(servers|vector-index)\.ts$/,
     broken: { path: 'bench/x.bench.ts', text: `await put('docs', { index: { type: 'none' } });` },
   },
 ];
