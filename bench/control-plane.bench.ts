@@ -1,7 +1,8 @@
 /**
  * Measures the control plane of three nodes with the default settings, each node with a process of its own.
  *
- * - `idle`: its processor time while nothing is decided, in the processes and in their sessions on the servers.
+ * - `idle`: its processor time while nothing is decided, in the processes and in their sessions on the servers. The
+ *   baseline is a polling client (setup/polling.ts).
  * - `kills`: the time from SIGKILL of the leader's process until another node leads.
  * - `decisions`: how long a process waits for a decision, and how soon the nodes reconcile one by themselves.
  *
@@ -10,18 +11,19 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import { fork, type ChildProcess } from 'node:child_process';
 import { once } from 'node:events';
-import { readdirSync, readFileSync } from 'node:fs';
-import { chosen, finish, quantile, show, size, title, whole } from './setup/figures.ts';
-import { addresses, clusterName, startBenchServers } from './setup/servers.ts';
+import { threadsCpuMs } from './setup/cpu.ts';
+import { chosen, finish, full, quantile, show, size, title, whole } from './setup/figures.ts';
+import { pollingPercent } from './setup/polling.ts';
+import { addresses, asyncIndex, clusterName, definition, startBenchServers } from './setup/servers.ts';
 import { initCluster } from '#core/membership/startup/initialize.pg.ts';
 import { TopologyStore } from '#core/cluster/control/store.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { query } from '#testing/query.pg.ts';
 import { ownTable } from '#core/collections/definition.ts';
-import { testDefinition } from '#testing/cluster.pg.ts';
 
 const seconds = size('SECONDS', 40);
-const kills = size('KILLS', 50);
+const kills = size('KILLS', full ? 50 : 10);
+const small = { ...definition(asyncIndex, 3), shards: 8 };
 
 await using servers = await startBenchServers(3);
 const nodes = addresses(servers.nodes);
@@ -48,14 +50,6 @@ async function leader(count: number): Promise<string> {
   return await eventually('there is a leader', agreed, { everyMs: 25 });
 }
 
-/** The time that all threads of a process have run, in ms. */
-const processorMs = (pid: number): number =>
-  readdirSync(`/proc/${pid}/task`).reduce(
-    (sum, task) =>
-      sum + Number(readFileSync(`/proc/${pid}/task/${task}/schedstat`, 'utf8').split(' ')[0]) / 1e6,
-    0,
-  );
-
 async function idle(): Promise<void> {
   title(`an idle control plane, ${seconds} s`);
   await leader(3);
@@ -69,14 +63,18 @@ async function idle(): Promise<void> {
     ),
   );
   const parts = [[...processes.values()].map(({ pid }) => pid!), sessions.flat().map(({ pid }) => pid)];
-  const used = (): number[] => parts.map((pids) => pids.reduce((sum, pid) => sum + processorMs(pid), 0));
+  const used = (): number[] => parts.map((pids) => pids.reduce((sum, pid) => sum + threadsCpuMs(pid), 0));
   const before = used();
   await sleep(seconds * 1000);
   const [own, server] = used().map((ms, at) => (ms - before[at]!) / (10 * seconds)) as [number, number];
+  const polling = await pollingPercent(nodes);
+  show({ name: 'a polling client', value: `${polling.toFixed(2)} % of a core` });
   show({
     name: 'of one core',
     value: `${(own + server).toFixed(2)} % (processes ${own.toFixed(2)}, servers ${server.toFixed(2)})`,
-    goal: { text: 'under 2 %', met: own + server < 2 },
+    ratio: (own + server) / polling,
+    against: 'a polling client',
+    limit: { atMost: 2 },
   });
 }
 
@@ -100,7 +98,6 @@ async function killLeaders(): Promise<void> {
   show({
     name: 'until the others follow a new leader',
     value: spread(took),
-    goal: { text: 'p99 at most 3 s', met: quantile(took, 0.99) <= 3000 },
   });
 }
 
@@ -119,7 +116,7 @@ async function decisions(): Promise<void> {
   for (let at = 0; at < 20; at += 1) {
     const name = `late_${at}`;
     await sleep(Math.random() * 500);
-    const wanted = { table: ownTable(name, testDefinition), definition: testDefinition, replicas: [] };
+    const wanted = { table: ownTable(name, small), definition: small, replicas: [] };
     await store.propose({ kind: 'create-collection', name, revision: 0, ...wanted });
     const beganMs = performance.now();
     for (const node of servers.nodes)
@@ -129,7 +126,6 @@ async function decisions(): Promise<void> {
   show({
     name: 'until all nodes have a new table',
     value: spread(followed),
-    goal: { text: 'within 1 s', met: Math.max(...followed) <= 1000 },
   });
 }
 

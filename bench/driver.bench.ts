@@ -67,7 +67,8 @@ async function compare(name: string, times: number, ours: Run, theirs: Run): Pro
     value: `${whole(median(pairs.map(({ theirs }) => theirs.us)))} us, answers: ${first!.theirs.answers}`,
     ratio,
     against: `ours, answers: ${first!.ours.answers}`,
-    goal: { text: 'more than 1.1, or the public way should be used', met: ratio > 1.1 },
+    // A private part that saves nothing must be replaced by the public way.
+    limit: { atLeast: 1 },
   });
 }
 

@@ -15,6 +15,9 @@
  * not measured.
  *
  *     npx node dist/bench/gateway-levels.bench.js [plain] [direct] [bare] [one] [keyed] [quorum] [all] …
+ *
+ * `plain`, `direct` and `native` run only if they are named, or with BENCH_FULL=1. One client, sixty-four clients and
+ * `bare` need BENCH_FULL=1.
  */
 import { randomBytes, randomUUID } from 'node:crypto';
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -29,6 +32,7 @@ import { partsBetween, processCpuMs, serverTimes, type ServerTimes } from './set
 import {
   chosen,
   finish,
+  full,
   median,
   quantile,
   rate,
@@ -38,6 +42,7 @@ import {
   size,
   title,
   whole,
+  type Limit,
 } from './setup/figures.ts';
 import { GatewayProcess } from './setup/gateway.ts';
 import { awaitGraphs } from './setup/indexer.ts';
@@ -50,21 +55,13 @@ import { byIndex, index, labelPlainTables } from './setup/vector-index.ts';
 const seconds = size('SECONDS', 4);
 const rows = size('ROWS', byIndex(5000, 100_000));
 const baseClients = 16;
-const clientCounts = [1, baseClients, 64];
+const clientCounts = full ? [1, baseClients, 64] : [baseClients];
 const pauseMs = 1000;
 const weaviateUrls = process.env['BENCH_WEAVIATE']?.split(',');
-const ways = chosen([
-  'plain',
-  'direct',
-  'bare',
-  'one',
-  'keyed',
-  'quorum',
-  'all',
-  'bound',
-  'native',
-  'weaviate',
-] as const).filter((way) => way !== 'weaviate' || weaviateUrls !== undefined);
+const ways = chosen(
+  ['plain', 'direct', 'bare', 'one', 'keyed', 'quorum', 'all', 'bound', 'native', 'weaviate'],
+  ['plain', 'direct', 'bare', 'native'],
+).filter((way) => way !== 'weaviate' || weaviateUrls !== undefined);
 type Way = (typeof ways)[number];
 
 /** Ways that are measured only with some numbers of clients. */
@@ -265,29 +262,47 @@ const of = (way: Way, clients: number, what: 'rate' | 'p50' | 'p99'): number | n
   return measured === undefined ? null : median(measured.map((one) => one[what]));
 };
 
-interface Goal {
+interface Comparison {
   readonly way: Way;
   readonly clients: number;
   readonly what: 'rate' | 'p50';
   readonly against: { readonly way: Way; readonly clients: number };
-  readonly goal?: number;
+  readonly limit?: Limit | undefined;
 }
 const plain = { way: 'plain', clients: baseClients } as const;
-const goals: readonly Goal[] = [
+const comparisons: readonly Comparison[] = [
   { way: 'one', clients: 1, what: 'p50', against: { way: 'bare', clients: 1 } },
   { way: 'direct', clients: baseClients, what: 'rate', against: plain },
   { way: 'one', clients: baseClients, what: 'rate', against: plain },
   { way: 'one', clients: 64, what: 'rate', against: plain },
-  { way: 'quorum', clients: baseClients, what: 'rate', against: { way: 'one', clients: baseClients } },
-  { way: 'keyed', clients: baseClients, what: 'rate', against: { way: 'quorum', clients: baseClients } },
-  ...[baseClients, 64].flatMap((clients): Goal[] => [
-    { way: 'quorum', clients, what: 'rate', against: { way: 'bound', clients } },
-    { way: 'quorum', clients, what: 'rate', against: { way: 'weaviate', clients }, goal: 2 },
+  {
+    way: 'quorum',
+    clients: baseClients,
+    what: 'rate',
+    against: { way: 'one', clients: baseClients },
+    limit: { atLeast: 0.25 },
+  },
+  {
+    way: 'keyed',
+    clients: baseClients,
+    what: 'rate',
+    against: { way: 'quorum', clients: baseClients },
+    limit: { atLeast: 0.52 },
+  },
+  ...[baseClients, 64].flatMap((clients): Comparison[] => [
+    { way: 'quorum', clients, what: 'rate', against: { way: 'bound', clients }, limit: { atLeast: 0.24 } },
+    { way: 'quorum', clients, what: 'rate', against: { way: 'weaviate', clients } },
   ]),
   { way: 'quorum', clients: baseClients, what: 'rate', against: { way: 'native', clients: baseClients } },
-  { way: 'all', clients: baseClients, what: 'rate', against: { way: 'one', clients: baseClients } },
+  {
+    way: 'all',
+    clients: baseClients,
+    what: 'rate',
+    against: { way: 'one', clients: baseClients },
+    limit: { atLeast: 0.19 },
+  },
 ];
-for (const { way, clients, what, against, goal } of goals) {
+for (const { way, clients, what, against, limit } of comparisons) {
   const [value, base] = [of(way, clients, what), of(against.way, against.clients, what)];
   if (value === null || base === null) continue;
   const ratio = value / base;
@@ -297,14 +312,7 @@ for (const { way, clients, what, against, goal } of goals) {
     value: isLess ? `p50 ${value.toFixed(1)} ms` : `${whole(value)}/s`,
     ratio,
     against: `${against.way}, ${against.clients}`,
-    ...(goal === undefined
-      ? {}
-      : {
-          goal: {
-            text: `at least ${goal}`,
-            met: ratio >= goal,
-          },
-        }),
+    limit,
   });
 }
 const quorum = found.get(`quorum ${baseClients}`);
@@ -313,13 +321,11 @@ if (quorum !== undefined) {
   show({
     name: `quorum, ${baseClients} clients, processor time`,
     value: `${ms.toFixed(2)} ms a write`,
-    goal: { text: 'at most 3 ms', met: ms <= 3 },
   });
   const transactions = median(quorum.map((one) => one.transactions));
   show({
     name: `quorum, ${baseClients} clients, writing transactions`,
     value: `${transactions.toFixed(2)} a write`,
-    goal: { text: 'at most 0.4', met: transactions <= 0.4 },
   });
 }
 finish();

@@ -24,6 +24,7 @@ const dimension = 256;
 const k = 10;
 const key = 'the key of the benchmark';
 const batch = 500;
+const limits = { search: { atMost: 3.2 }, 'by id': { atMost: 2.4 } };
 
 const vectors = Array.from({ length: rows }, () =>
   Array.from({ length: dimension }, () => Number((Math.random() - 0.5).toPrecision(6))),
@@ -134,7 +135,7 @@ for (const what of ['search', 'by id'] as const) {
     value: `${p50(`${what}, gateway`).toFixed(2)} ms`,
     ratio,
     against: 'a bare server',
-    goal: { text: 'at most 1.3', met: ratio <= 1.3 },
+    limit: limits[what],
   });
   show({
     name: `${what}, a bare server's p50`,

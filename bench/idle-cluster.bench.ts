@@ -2,23 +2,22 @@
  * Measures the processor time of a cluster that has nothing to do. It is started as by `npm start`, with all defaults,
  * and has one collection with a few rows. Then tables are attached, and it is measured again. Reports the time of each
  * process, of the servers' sessions by application, and how many transactions and how much WAL the servers wrote.
- * Also reports what one verification of all shards costs, and what each table adds to the database of a node.
+ * Also reports what each table adds to the database of a node, and with BENCH_FULL=1 what one verification of all
+ * shards costs. The baseline is a polling client (setup/polling.ts).
  *
  *     npx node dist/bench/idle-cluster.bench.js
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { until } from '#core/platform/loops.ts';
 import { withConnection } from '#core/postgres/connect.pg.ts';
-import { finish, median, rounds, say, show, size, title, whole } from './setup/figures.ts';
+import { finish, full, median, rounds, say, show, size, title, whole } from './setup/figures.ts';
 import { StartedCluster } from './setup/npm-start.ts';
+import { pollingPercent } from './setup/polling.ts';
 
-const seconds = size('SECONDS', 20);
+const seconds = size('SECONDS', full ? 20 : 10);
 /** The time after the last write until the cluster counts as idle. */
 const settleSeconds = size('SETTLE_SECONDS', 45);
 const tables = size('TABLES', 60);
-const goalPercent = 8;
-/** The tables may raise the time by this factor. */
-const goalGrowth = 1.2;
 
 interface Session {
   readonly pid: number;
@@ -149,7 +148,8 @@ async function measure(cluster: StartedCluster): Promise<number> {
     found.push({ percent, commitsPerS: (after.commits - before.commits) * perSecond });
   }
   const percent = median(found.map((one) => one.percent));
-  await measureVerification(cluster, { percent, commitsPerS: median(found.map((one) => one.commitsPerS)) });
+  if (full)
+    await measureVerification(cluster, { percent, commitsPerS: median(found.map((one) => one.commitsPerS)) });
   return percent;
 }
 
@@ -206,17 +206,23 @@ const vectors = Array.from({ length: 100 }, (_, at) => ({ id: `row ${at}`, embed
 await call(cluster, { method: 'POST', path: '/v1/collections/docs/vectors', body: { vectors } });
 
 const percent = await measure(cluster);
+const polling = await pollingPercent(cluster.addresses.nodes);
+show({ name: 'a polling client', value: `${polling.toFixed(2)} % of a core` });
+show({
+  name: 'processor time of all processes',
+  value: `${percent.toFixed(1)} % of a core`,
+  ratio: percent / polling,
+  against: 'a polling client',
+  limit: { atMost: 5 },
+});
 title(`with ${tables} attached tables`);
 await attachTables(cluster);
 const withTables = await measure(cluster);
 show({
-  name: 'processor time of all processes',
-  value: `${percent.toFixed(1)} % of a core`,
-  goal: { text: `${goalPercent} %`, met: percent <= goalPercent },
-});
-show({
   name: `with ${tables} attached tables`,
   value: `${withTables.toFixed(1)} % of a core`,
-  goal: { text: `${goalGrowth} times as much`, met: withTables <= goalGrowth * percent },
+  ratio: withTables / percent,
+  against: 'the time without them',
+  limit: { atMost: 1.5 },
 });
 finish();

@@ -5,10 +5,11 @@
  * 1 GB) with BENCH_FULL=1. With Kafka there are two processes: one feeds the topic, the other one applies.
  *
  *     npx node dist/bench/large-transaction.bench.js [wal] [kafka]
+ *
+ * `kafka` runs only if it is named, or with BENCH_FULL=1.
  */
 import { setTimeout as delay } from 'node:timers/promises';
 import { startKafka } from '#testing/broker.kafka.ts';
-import { kafkaAvailable } from '#testing/kafka-jars.ts';
 import {
   chosen,
   finish,
@@ -30,7 +31,7 @@ import { byIndex, indexOnTable } from './setup/vector-index.ts';
 const index = indexOnTable();
 const rows = size('ROWS', full ? 300_000 : byIndex(20_000, 60_000));
 const times = full ? 1 : byIndex(1, rounds);
-const memoryMax = 400;
+const limits = { wal: { atLeast: byIndex(0.9, 0.09) }, kafka: { atLeast: byIndex(0.7, 0.04) } };
 const sampleMs = 50;
 const arriveMsMax = 1_800_000;
 
@@ -126,17 +127,16 @@ async function run(log: 'wal' | 'kafka'): Promise<void> {
     value: `${whole(median(ours.map((one) => one.rowsPerSecond)))} rows/s`,
     ratio: median(ours.map((one, round) => one.rowsPerSecond / native[round]!)),
     against: 'native',
+    limit: limits[log],
   });
   show({
     name: 'highest resident memory of a replicator',
     value: `${whole(highest)} MiB`,
-    goal: { text: `under ${memoryMax} MB`, met: highest * 1.048576 < memoryMax },
+    ratio: highest / Math.max(...ours.flatMap((one) => one.idle)),
+    against: 'an idle replicator',
+    limit: { atMost: 4 },
   });
 }
 
-const kafka = await kafkaAvailable();
-for (const log of chosen(['wal', 'kafka'])) {
-  if (log === 'kafka' && kafka.kind === 'unavailable') say(`\nkafka is left out: ${kafka.reason}`);
-  else await run(log);
-}
+for (const log of chosen(['wal', 'kafka'], ['kafka'])) await run(log);
 finish();

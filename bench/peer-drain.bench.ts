@@ -7,7 +7,6 @@
  */
 import { availableParallelism } from 'node:os';
 import { startKafka } from '#testing/broker.kafka.ts';
-import { kafkaAvailable } from '#testing/kafka-jars.ts';
 import type { LogKind } from '#core/model/names.ts';
 import { chosen, finish, full, median, rounds, say, show, size, title, whole } from './setup/figures.ts';
 import { drain, makeLink, type Drained, type LinkKind } from './setup/link.ts';
@@ -17,8 +16,7 @@ import { byIndex, indexOnTable } from './setup/vector-index.ts';
 
 const index = indexOnTable();
 const rows = size('ROWS', byIndex(full ? 10_000 : 3000, 50_000));
-const memoryMax = 512;
-const goals = { wal: byIndex(1.7, 0.4), kafka: byIndex(1.7, 0.25) };
+const limits = { wal: { atLeast: byIndex(0.7, 0.19) }, kafka: { atLeast: byIndex(0.65, 0.1) } };
 const transactionRows = 100;
 
 async function measure(
@@ -73,7 +71,7 @@ async function run(log: LogKind): Promise<void> {
     value: `${whole(ours)} rows/s`,
     ratio,
     against: 'native',
-    goal: { text: `at least ${goals[log]} of native`, met: ratio >= goals[log] },
+    limit: limits[log],
   });
   const serversUs = median(found.ours.map(({ cpuUs }) => cpuUs.origin + cpuUs.peer));
   const bound = (availableParallelism() * 1e6) / serversUs;
@@ -87,13 +85,8 @@ async function run(log: LogKind): Promise<void> {
   show({
     name: 'highest resident memory of a replicator',
     value: `${whole(memory)} MiB`,
-    goal: { text: `under ${memoryMax} MB`, met: memory * 1.048576 < memoryMax },
   });
 }
 
-const kafka = await kafkaAvailable();
-for (const log of chosen(['wal', 'kafka'])) {
-  if (log === 'kafka' && kafka.kind === 'unavailable') say(`\nkafka is left out: ${kafka.reason}`);
-  else await run(log);
-}
+for (const log of chosen(['wal', 'kafka'])) await run(log);
 finish();

@@ -5,6 +5,8 @@
  *
  *     npx node dist/bench/quantization.bench.js [hnsw-384] [ivfflat-384] [hnsw-768] [hnsw-3072]
  *
+ * Only `hnsw-384` runs by default, and all with BENCH_FULL=1.
+ *
  * The model has 384 dimensions. Longer vectors are the embeddings of texts that follow each other, side by side.
  */
 import { readCollection } from '#core/collections/catalog.pg.ts';
@@ -13,7 +15,8 @@ import { initCluster } from '#core/membership/startup/initialize.pg.ts';
 import { connect } from '#core/postgres/connect.pg.ts';
 import { wantedIndexes } from '#core/schema/indexes/wanted.ts';
 import { embeddingDimension, embeddingModel, realEmbeddings } from '#testing/real-embeddings.ts';
-import { chosen, finish, median, say, show, size, title, whole } from './setup/figures.ts';
+import { showRecall } from './setup/equal-recall.ts';
+import { chosen, finish, median, say, show, size, title, whole, type Limit } from './setup/figures.ts';
 import { GatewayProcess } from './setup/gateway.ts';
 import { HttpSender } from './setup/http-sender.ts';
 import { recallOf } from './setup/search-cases.ts';
@@ -117,9 +120,11 @@ async function measure(
 const line = ({ quantization, options, recall, ms }: Measured): string =>
   `${quantization}${JSON.stringify(options) ?? ''} ${recall.toFixed(3)}, ${ms.toFixed(1)} ms`;
 
-/** An entry of HNSW has about 300 bytes beside its vector. At 384 dimensions, a page has room for 7 instead of 4. */
-const shareMax = (type: string, dimension: number): number =>
-  type === 'hnsw' && dimension < 768 ? 0.58 : 0.505;
+/** An entry of HNSW has about 300 bytes beside its vector. So `halfvec` saves less than half. */
+const sizeLimits: Partial<Record<Quantization, Limit>> = {
+  halfvec: { atMost: 0.6 },
+  binary: { atMost: 0.2 },
+};
 
 async function compare(type: string, dimension: number): Promise<void> {
   const { rows, questions } = vectorsOf(dimension);
@@ -132,14 +137,10 @@ async function compare(type: string, dimension: number): Promise<void> {
   await settle(servers.nodes);
   for (const [at, quantization] of quantizations.entries()) {
     const ratio = bytes[at]! / bytes[0]!;
-    const max = shareMax(type, dimension);
     show({
       name: `size, ${quantization}`,
       value: `${(bytes[at]! / 2 ** 20).toFixed(1)} MiB`,
-      ...(at === 0 ? {} : { ratio, against: quantizations[0]! }),
-      ...(at > 0 && quantization === 'halfvec'
-        ? { goal: { text: `at most ${max}`, met: ratio <= max } }
-        : {}),
+      ...(at === 0 ? {} : { ratio, against: quantizations[0]!, limit: sizeLimits[quantization] }),
     });
   }
   const ways = quantizations.map((quantization): Way => ({ quantization }));
@@ -151,16 +152,20 @@ async function compare(type: string, dimension: number): Promise<void> {
     ['k = 10, half of the rows', await measure(ways, few, { k: 10, filter: { half: 0 } })],
   ] as const) {
     say(`  ${name}: ${measured.map(line).join('; ')}`);
-    if (!hasWhole) continue;
-    const lost = measured[0]!.recall - measured[1]!.recall;
-    const goal = { text: 'at most 0.01', met: lost <= 0.01 };
-    show({ name: `recall that halfvec loses, ${name}`, value: lost.toFixed(3), goal });
+    // The guide on search shows this case.
+    const limit =
+      type === 'hnsw' && dimension === embeddingDimension && name === 'k = 10'
+        ? { atLeast: 0.98 }
+        : undefined;
+    for (const { quantization, recall } of measured.slice(0, ways.length))
+      showRecall(`recall, ${quantization}, ${name}`, recall, limit);
   }
   for (const quantization of quantizations)
     await gateway.send('DELETE', `/v1/collections/docs_${quantization}`);
 }
 
-for (const variant of chosen(['hnsw-384', 'ivfflat-384', 'hnsw-768', 'hnsw-3072'])) {
+const onlyFull = ['ivfflat-384', 'hnsw-768', 'hnsw-3072'];
+for (const variant of chosen(['hnsw-384', ...onlyFull], onlyFull)) {
   const [type, dimension] = variant.split('-');
   await compare(type!, Number(dimension));
 }

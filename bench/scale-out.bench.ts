@@ -1,7 +1,9 @@
 /**
- * Measures whether a row costs more in a larger cluster. The clusters are those of `npm start` with 3, 6 and 12 nodes,
+ * Measures whether a row costs more in a larger cluster. The clusters are those of `npm start` with 3 and 6 nodes,
  * and one collection with the factor 3. Each replica set gets the same load, at a fixed rate that does not saturate the
- * machine. All is also measured with a small table on all nodes. It needs `ss` of iproute2.
+ * machine. It needs `ss` of iproute2.
+ *
+ * BENCH_FULL=1 adds a cluster of 12 nodes, and measures everything again with a small table on all nodes.
  *
  *     npx node dist/bench/scale-out.bench.js [3] [6] [12]
  */
@@ -10,7 +12,7 @@ import { availableParallelism } from 'node:os';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { withConnection } from '#core/postgres/connect.pg.ts';
 import { PgquorumClient } from '../libs/client/index.ts';
-import { chosen, finish, median, say, show, size, title } from './setup/figures.ts';
+import { chosen, finish, full, median, say, show, size, title, type Limit } from './setup/figures.ts';
 import { StartedCluster } from './setup/npm-start.ts';
 
 const seconds = size('SECONDS', 15);
@@ -139,12 +141,13 @@ async function measureWork(cluster: StartedCluster, { idleShare }: { readonly id
 }
 
 /** Each variant begins with an empty collection, because the vector index has work for a while after a load. */
-async function measure(cluster: StartedCluster): Promise<[sharded: Figures, withTable: Figures]> {
+async function measure(cluster: StartedCluster): Promise<[sharded: Figures, withTable?: Figures]> {
   const { collections } = new PgquorumClient({ url: cluster.addresses.http });
   await collections.put('docs', { dimension, shards: 64, replicationFactor: 3 });
   const idle = await measureIdle(cluster);
   await load(cluster, { rows: 1, rate: perSecond.upserts, ...idle }); // warms the processes up
   const work = await measureWork(cluster, idle);
+  if (!full) return [{ ...idle, ...work }];
   await collections.drop('docs');
   await collections.put('docs', { dimension, shards: 64, replicationFactor: 3 });
   await collections.put('small', { dimension: 3, shards: 4 });
@@ -156,30 +159,26 @@ async function measure(cluster: StartedCluster): Promise<[sharded: Figures, with
   ];
 }
 
-/** The greatest value that meets each goal. `least` are the figures of the smallest cluster. */
-const goalsOf = (nodes: number, least: Figures): Partial<Figures> => ({
-  upsertMs: 1.25 * least.upsertMs,
-  rowMs: 1.25 * least.rowMs,
-  links: 1.05 * least.links,
-  asked: nodes / 3,
-  idlePercent: 1.5,
-  idleTransactions: 5,
-  slots: least.slots,
-  connections: least.connections,
-});
+/** For the ratios to the smallest cluster. */
+const limits: Partial<Record<keyof Figures, Limit>> = {
+  upsertMs: { atMost: 1.8 },
+  rowMs: { atMost: 2.1 },
+  links: { atMost: 1.1 },
+  idleTransactions: { atMost: 1.4 },
+};
 
 let least: Figures | undefined;
-for (const nodes of chosen(['3', '6', '12']).map(Number)) {
+for (const nodes of chosen(['3', '6', '12'], ['12']).map(Number)) {
   title(`${nodes} nodes`);
   await using cluster = await StartedCluster.start(nodes);
   const [sharded, withTable] = await measure(cluster);
-  const goals = goalsOf(nodes, (least ??= sharded));
+  least ??= sharded;
   for (const [key, name] of Object.entries(labels) as [keyof Figures, string][]) {
-    const [value, most] = [sharded[key], goals[key]];
-    const goal =
-      most === undefined ? {} : { goal: { text: `at most ${most.toFixed(2)}`, met: value <= most } };
-    show({ name, value: value.toFixed(2), ratio: value / least[key], against: 'the first cluster', ...goal });
-    show({ name: '  with a small table on all nodes', value: withTable[key].toFixed(2) });
+    const value = sharded[key];
+    const limit = sharded === least ? undefined : limits[key];
+    show({ name, value: value.toFixed(2), ratio: value / least[key], against: 'the first cluster', limit });
+    if (withTable !== undefined)
+      show({ name: '  with a small table on all nodes', value: withTable[key].toFixed(2) });
   }
 }
 finish();

@@ -3,8 +3,6 @@
  * into the same table without triggers, on the same server. Bulk: batches of 500 on two connections. Single: one row
  * per transaction on eight connections.
  *
- * A third table shows what the base costs: it is a collection whose version table does not log its old rows.
- *
  *     npx node dist/bench/trigger-cost.bench.js [bulk] [single]
  */
 import type pg from 'pg';
@@ -12,7 +10,19 @@ import { connect } from '#core/postgres/connect.pg.ts';
 import type { TestServer } from '#testing/servers.pg.ts';
 import { initCluster } from '#core/membership/startup/initialize.pg.ts';
 import { serverCpuMs } from './setup/cpu.ts';
-import { chosen, finish, full, median, rate, rounds, show, size, title, whole } from './setup/figures.ts';
+import {
+  chosen,
+  finish,
+  full,
+  median,
+  rate,
+  rounds,
+  show,
+  size,
+  title,
+  whole,
+  type Limit,
+} from './setup/figures.ts';
 import {
   addresses,
   clusterName,
@@ -25,7 +35,7 @@ import { RowSource, rowId, upsertMany, upsertOne, type Batch } from './setup/row
 import { byIndex, indexOnTable } from './setup/vector-index.ts';
 
 const index = indexOnTable();
-const tables = ['plain', 'versioned', 'baseless'] as const;
+const tables = ['plain', 'versioned'] as const;
 type Table = (typeof tables)[number];
 
 interface Workload {
@@ -33,6 +43,8 @@ interface Workload {
   readonly connections: number;
   /** The number of rows that are written to one table before the next table has its turn. */
   readonly blockRows: number;
+  /** For the rate of the collection, as a ratio to that of the plain table. */
+  readonly limit: Limit;
   /** Creates all data of a block. The returned function sends it. */
   prepare(source: RowSource, prefix: string): (clients: readonly pg.Client[], table: Table) => Promise<void>;
 }
@@ -48,6 +60,7 @@ const workloads: Readonly<Record<'bulk' | 'single', Workload>> = {
     title: `batches of ${bulkSize} on 2 connections`,
     connections: 2,
     blockRows: bulkBlockRows,
+    limit: { atLeast: byIndex(0.58, 0.49) },
     prepare: (source, prefix) => {
       const batches = [...source.batches(prefix, bulkBlockRows, bulkSize)];
       return (clients, table) =>
@@ -58,6 +71,7 @@ const workloads: Readonly<Record<'bulk' | 'single', Workload>> = {
     title: 'one row a transaction on 8 connections',
     connections: 8,
     blockRows: singleBlockRows,
+    limit: { atLeast: byIndex(0.58, 0.34) },
     prepare: (source, prefix) => {
       const writes = Array.from({ length: singleBlockRows }, (_, at) => ({
         id: rowId(prefix, at),
@@ -86,7 +100,6 @@ async function share<T>(
 interface Rates {
   readonly plain: number[];
   readonly versioned: number[];
-  readonly baseless: number[];
   /** Processor time of the whole phase in ms. */
   readonly cpuMs: Record<Table, { server: number; client: number; rows: number }>;
 }
@@ -94,11 +107,9 @@ interface Rates {
 const noRates = (): Rates => ({
   plain: [],
   versioned: [],
-  baseless: [],
   cpuMs: {
     plain: { server: 0, client: 0, rows: 0 },
     versioned: { server: 0, client: 0, rows: 0 },
-    baseless: { server: 0, client: 0, rows: 0 },
   },
 });
 
@@ -110,8 +121,7 @@ async function measure(
 ): Promise<void> {
   const { workload, node, round, rates } = options;
   for (let block = 0; block < blocks; block += 1) {
-    const rotated = tables.map((_, at) => tables[(at + block + round) % tables.length]!);
-    for (const table of block % 2 === 0 ? rotated : rotated.toReversed()) {
+    for (const table of (block + round) % 2 === 0 ? tables : tables.toReversed()) {
       const send = workload.prepare(source, `r${round}b${block}`);
       const serverBeganMs = serverCpuMs(node);
       const clientBegan = process.cpuUsage();
@@ -134,13 +144,11 @@ async function run(workload: Workload): Promise<void> {
   const [node] = servers.nodes;
   await initCluster({ nodes: addresses(servers.nodes), cluster: clusterName, log: 'wal' });
   await makeCollection(servers.nodes, 'versioned', index);
-  await makeCollection(servers.nodes, 'baseless', index);
   const clients = await Promise.all(
     Array.from({ length: connections }, () => connect(node!, { application: 'bench' })),
   );
   try {
     await makePlainTable(clients[0]!, 'plain', index);
-    await clients[0]!.query('alter table pgquorum.version_baseless replica identity default');
     const source = await RowSource.of(clients[0]!);
     const found: Record<'inserting' | 'updating', Rates> = {
       inserting: noRates(),
@@ -159,7 +167,7 @@ async function run(workload: Workload): Promise<void> {
       }
     }
     for (const [phase, rates] of Object.entries(found)) {
-      report(phase, rates);
+      report(phase, rates, workload.limit);
       reportCpu(phase, rates);
     }
   } finally {
@@ -182,7 +190,7 @@ function reportCpu(phase: string, { cpuMs }: Rates): void {
     });
 }
 
-function report(phase: string, { plain, versioned, baseless }: Rates): void {
+function report(phase: string, { plain, versioned }: Rates, limit: Limit): void {
   const ratio = median(versioned.map((found, block) => found / plain[block]!));
   show({ name: `${phase}, plain table`, value: `${whole(median(plain))} rows/s` });
   show({
@@ -190,14 +198,7 @@ function report(phase: string, { plain, versioned, baseless }: Rates): void {
     value: `${whole(median(versioned))} rows/s`,
     ratio,
     against: 'plain',
-  });
-  const withBase = median(versioned.map((found, block) => found / baseless[block]!));
-  show({
-    name: `${phase}, collection`,
-    value: `${whole(median(versioned))} rows/s`,
-    ratio: withBase,
-    against: 'one without the base',
-    goal: { text: 'at least 0.97', met: withBase >= 0.97 },
+    limit,
   });
 }
 

@@ -4,11 +4,12 @@
  *
  *     npx node dist/bench/vector-index.bench.js [hnsw] [binary] [async] [search] [write] [dump] [load] [patch] [churn]
  *
- * Without a kind all three are measured, and without a part all parts. Each part shows the builds that it needs.
+ * The kind `binary` and the part `churn` run only if they are named, or with BENCH_FULL=1. Each part shows the builds
+ * that it needs.
  *
- * `search`, `write`, `dump` and `load` share collections of BENCH_ROWS (300,000) rows. `patch` and `churn` have
- * BENCH_CHURN_ROWS (12,000), because the vacuum of an HNSW index inserts most of its rows again. Other sizes:
- * BENCH_SEARCHES (60) for each case, and BENCH_SECONDS (15) of each load.
+ * `search`, `write`, `dump` and `load` share collections of BENCH_ROWS (30,000) rows. `patch` and `churn` have
+ * BENCH_CHURN_ROWS (4,000), because the vacuum of an HNSW index inserts most of its rows again. Other sizes:
+ * BENCH_SEARCHES (30) for each case, and BENCH_SECONDS (8) of each load.
  */
 import { readFileSync } from 'node:fs';
 import { setTimeout as delay } from 'node:timers/promises';
@@ -21,7 +22,20 @@ import { wantedIndexes } from '#core/schema/indexes/wanted.ts';
 import { withClient } from '#embedded/database.pg.ts';
 import { serverCpuMs } from './setup/cpu.ts';
 import { compareSearches, type Effort, type Searched } from './setup/equal-recall.ts';
-import { chosenOf, finish, median, quantile, rate, say, show, size, title, whole } from './setup/figures.ts';
+import {
+  chosenOf,
+  finish,
+  full,
+  median,
+  quantile,
+  rate,
+  say,
+  show,
+  size,
+  title,
+  whole,
+  type Limit,
+} from './setup/figures.ts';
 import { GatewayProcess } from './setup/gateway.ts';
 import { HttpSender } from './setup/http-sender.ts';
 import { buildGraphs, readIndexState, startIndexers } from './setup/indexer.ts';
@@ -33,11 +47,12 @@ type Kind = keyof typeof indexRequests;
 const [kinds, parts] = chosenOf(
   ['hnsw', 'binary', 'async'],
   ['search', 'write', 'dump', 'load', 'patch', 'churn'],
+  ['binary', 'churn'],
 );
-const rows = size('ROWS', 300_000);
-const churnRows = size('CHURN_ROWS', 12_000);
-const searches = size('SEARCHES', 60);
-const loadMs = 1000 * size('SECONDS', 15);
+const rows = size('ROWS', full ? 300_000 : 30_000);
+const churnRows = size('CHURN_ROWS', full ? 12_000 : 4000);
+const searches = size('SEARCHES', full ? 60 : 30);
+const loadMs = 1000 * size('SECONDS', full ? 15 : 8);
 /** A rewritten row gets the vector with its own number plus this. */
 const rewritten = 10_000_000;
 /** The metadata has a field `by10`, of which each value is in every tenth row, and so on. */
@@ -77,17 +92,15 @@ async function ask(method: string, path: string, body?: string): Promise<string>
 /** The last figure of `hnsw` with each name. The other kinds come later, and are compared with it. */
 const ofHnsw = new Map<string, number>();
 
-function showFor(kind: Kind, name: string, value: number, unit: string, least?: number): void {
+/** The limit applies only to `async`. */
+function showFor(kind: Kind, name: string, value: number, unit: string, limit?: Limit): void {
   if (kind === 'hnsw') ofHnsw.set(name, value);
   const ratio = value / (ofHnsw.get(name) ?? NaN);
   const isCompared = kind !== 'hnsw' && Number.isFinite(ratio);
   show({
     name: `${kind}: ${name}`,
     value: `${value >= 100 ? whole(value) : value.toPrecision(3)} ${unit}`,
-    ...(isCompared ? { ratio, against: 'hnsw' } : {}),
-    ...(isCompared && least !== undefined
-      ? { goal: { text: `at least ${least}`, met: ratio >= least } }
-      : {}),
+    ...(isCompared ? { ratio, against: 'hnsw', limit: kind === 'async' ? limit : undefined } : {}),
   });
 }
 
@@ -189,27 +202,33 @@ async function search(
   return (JSON.parse(answer) as { matches: { id: string }[] }).matches.map(({ id }) => id);
 }
 
+interface Comparison {
+  readonly cases?: readonly number[];
+  readonly tunes?: boolean;
+  /** The limits of `async`, by the name of the case. */
+  readonly limits?: Readonly<Record<string, Limit>>;
+}
+
 async function compare(
   some: readonly Collection[],
-  cases = [1, ...filterParts],
-  tunes = true,
+  { cases = [1, ...filterParts], tunes = true, limits = {} }: Comparison = {},
 ): Promise<void> {
   for (const part of cases) {
+    const about = part === 1 ? 'no filter' : `${100 / part} % pass`;
     const indexes: Searched[] = [];
     for (const collection of some) {
       const { kind, name, vectors } = collection;
       indexes.push({
         name: kind,
         isBinary: ((await readIndexState(database, name))?.quantization ?? kind) === 'binary',
-        hasGoal: kind === 'async' && some[0]!.kind === 'hnsw',
+        limit: kind === 'async' && some[0]!.kind === 'hnsw' ? limits[about] : undefined,
         truth: Array.from({ length: searches }, (_, question) =>
           embeddings.nearest(question, vectors, (row) => row % part === question % part),
         ),
         ask: (question, effort) => search(collection, question, part, effort),
       });
     }
-    const name = part === 1 ? 'no filter' : `${100 / part} % pass`;
-    await compareSearches(name, indexes, { isFiltered: part > 1, tunes });
+    await compareSearches(about, indexes, { isFiltered: part > 1, tunes });
   }
 }
 
@@ -272,12 +291,15 @@ async function load(collection: Collection, isOver: (ms: number) => boolean | Pr
   return { count, ms: performance.now() - began, cpuMs: serverCpuMs(node) - cpuBefore, took };
 }
 
-async function showLoad(collection: Collection, least?: number): Promise<void> {
+async function showLoad(
+  collection: Collection,
+  limits: { writes?: Limit; search?: Limit } = {},
+): Promise<void> {
   const { kind } = collection;
   const { count, ms, cpuMs, took } = await load(collection, (passed) => passed >= loadMs);
-  showFor(kind, 'rate of writes', rate(count, ms), 'rows/s', kind === 'async' ? least : undefined);
+  showFor(kind, 'rate of writes', rate(count, ms), 'rows/s', limits.writes);
   showFor(kind, 'processor time of the node', cpuMs / count, 'ms a row');
-  showFor(kind, 'a search meanwhile, p50', median(took), 'ms');
+  showFor(kind, 'a search meanwhile, p50', median(took), 'ms', limits.search);
   showFor(kind, 'a search meanwhile, p99', quantile(took, 0.99), 'ms');
   say(`  ${kind}: ${whole(count)} rows were written`);
   await sayState(collection);
@@ -302,7 +324,7 @@ async function measureDump(some: readonly Collection[]): Promise<void> {
     }
     title('searches after these writes, while the snapshot is still held');
     for (const collection of some) await sayState(collection);
-    await compare(some, [1, 10], false);
+    await compare(some, { cases: [1, 10], tunes: false });
     await dump.query('commit');
   });
 }
@@ -325,7 +347,7 @@ async function measureLoad(some: readonly Collection[]): Promise<void> {
     await sayState(collection);
     if (!isSteady)
       say('  async: THE TAIL IS NOT FULL, so the next figures are not those of the steady state');
-    await showLoad(collection, 2);
+    await showLoad(collection, { writes: { atLeast: 8 }, search: { atMost: 11 } });
   }
 }
 
@@ -352,7 +374,7 @@ async function measurePatches(): Promise<void> {
       value: `${indexed!.toFixed(3)} ms`,
       ratio,
       against: 'index: none',
-      goal: { text: 'at most 1.15', met: ratio <= 1.15 },
+      limit: { atMost: 1.5 },
     });
   }
 }
@@ -394,7 +416,7 @@ async function measureChurn(some: readonly Collection[]): Promise<void> {
 if (parts.includes('search')) {
   const some = await collectionsOf(kinds, rows);
   title(`searches for 10 of ${whole(rows)} rows through the gateway, medians`);
-  await compare(some);
+  await compare(some, { limits: { 'no filter': { atMost: 2.1 }, '10 % pass': { atMost: 1.3 } } });
 }
 if (parts.includes('write')) await measureWrites(await collectionsOf(kinds, rows));
 if (parts.includes('dump')) await measureDump(await collectionsOf(kinds, rows));

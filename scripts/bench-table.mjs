@@ -2,7 +2,7 @@
 /** Prints the table of bench/README.md from the figures in bench/results. `npm run generate` writes it there. */
 import { readdirSync } from 'node:fs';
 import { join } from 'node:path';
-import { figureOf, resultOf } from './bench-results.mjs';
+import { figureOf } from './bench-results.mjs';
 import { projectRoot } from './prepare.mjs';
 
 /**
@@ -22,7 +22,6 @@ const results = {
   ],
   'scale-out': [
     ['processor ms for a write, 6 nodes', 'processor for a single upsert, ms', 'that with 3', '6 nodes'],
-    ['the same with 12 nodes', 'processor for a single upsert, ms', 'that with 3', '12 nodes'],
     ['for a row of a batch, 6 nodes', 'processor for a row in a batch, ms', 'that with 3', '6 nodes'],
   ],
   'vector-index': [
@@ -38,7 +37,7 @@ const results = {
     ['a search of three nodes, `hnsw`', 'search, p50', "a bare server's time"],
     ['a read by id', 'by id, p50', "a bare server's time"],
   ],
-  quantization: [['an `hnsw` index with `halfvec`', 'size, halfvec', 'the full size', '768 dimensions']],
+  quantization: [['an `hnsw` index with `halfvec`', 'size, halfvec', 'the full size', '384 dimensions']],
   'trigger-cost': [['single inserts by SQL, `hnsw`', 'inserting, collection', 'the plain rate', 'one row a']],
   'trigger-cost.no-index': [
     ['single inserts by SQL', 'inserting, collection', 'the plain rate', 'one row a'],
@@ -57,9 +56,18 @@ const results = {
     ['a node catches up', 'pgquorum through wal', 'the native rate'],
     ['the same through Kafka', 'pgquorum through kafka', 'the native rate'],
   ],
-  'large-transaction': [['20,000 rows at once, `hnsw`', 'pgquorum through wal', 'the native rate']],
-  'control-plane': [['until there is a new leader', 'until the others follow a new leader']],
-  'idle-cluster': [['three idle nodes', 'processor time of all processes']],
+  'large-transaction': [
+    ['20,000 rows at once, `hnsw`', 'pgquorum through wal', 'the native rate'],
+    ['memory of the replicator', 'highest resident memory of a replicator', 'an idle one'],
+  ],
+  'control-plane': [
+    ['processor while idle', 'of one core', 'a polling client'],
+    ['until there is a new leader', 'until the others follow a new leader'],
+  ],
+  'idle-cluster': [
+    ['three idle nodes', 'processor time of all processes', 'a polling client'],
+    ['the same with 60 tables', 'with 60 attached tables', 'that without'],
+  ],
   'lone-changes': [['processor, fast path, `hnsw`', 'processor time of both', 'the slow path']],
   driver: [["the driver's public `Sync`", 'a Sync for each statement', 'our processor time']],
 };
@@ -69,25 +77,21 @@ const missing = readdirSync(join(projectRoot, 'bench'))
   .filter((bench) => !(bench in results));
 if (missing.length > 0) throw new Error(`the table has no row for ${missing.join(', ')}`);
 
-function goalsOf(bench) {
-  const goals = resultOf(bench).figures.flatMap(({ goal }) => goal ?? []);
-  return goals.length === 0 ? 'none' : `${goals.filter(({ met }) => met).length} of ${goals.length}`;
+function limitText(limit) {
+  if (limit === undefined) return '';
+  return 'atLeast' in limit ? `at least ${limit.atLeast}` : `at most ${limit.atMost}`;
 }
 
 const line = (cells) => `| ${cells.join(' | ')} |`;
-const head = ['benchmark', 'what', 'pgquorum', 'compared with its baseline', 'goals met'];
+const head = ['benchmark', 'what', 'pgquorum', 'compared with its baseline', 'limit'];
 const lines = [line(head), line(head.map(() => '---'))];
 for (const [bench, rows] of Object.entries(results))
   for (const [at, [what, name, baseline, title]] of rows.entries()) {
-    const { value, ratio } = figureOf({ bench, name, title });
-    const compared = baseline === undefined ? '' : `${ratio.toFixed(2)} times ${baseline}`;
-    // Further values follow a comma and a space. Percentiles have their unit only at the end.
-    const first = value.replace(/^p50 ([\d.,]+), p99 .* ms$/, 'p50 $1 ms').split(', ')[0];
-    lines.push(
-      line(
-        at === 0 ? [`[${bench}]`, what, first, compared, goalsOf(bench)] : ['', what, first, compared, ''],
-      ),
-    );
+    const { value, ratio, limit } = figureOf({ bench, name, title });
+    const compared = ratio === undefined ? '' : `${ratio.toFixed(2)} times ${baseline}`;
+    // Further values follow a comma or a parenthesis. Percentiles have their unit only at the end.
+    const first = value.replace(/^p50 ([\d.,]+), p99 .* ms$/, 'p50 $1 ms').split(/, | \(/)[0];
+    lines.push(line([at === 0 ? `[${bench}]` : '', what, first, compared, limitText(limit)]));
   }
 const links = Object.keys(results).map((bench) => `[${bench}]: results/${bench}.json`);
 process.stdout.write(`${[...lines, '', ...links].join('\n')}\n`);

@@ -3,7 +3,7 @@
  * Commands for developers: `node scripts/dev.mjs <command>`. Each is also an npm script. If packages are not installed,
  * the commands print what to do.
  */
-import { readdirSync, readFileSync } from 'node:fs';
+import { readdirSync } from 'node:fs';
 import { join } from 'node:path';
 import { parseArgs } from 'node:util';
 import { buildIfStale, projectNode, projectRoot, requireInstalled, runHere } from './prepare.mjs';
@@ -82,13 +82,10 @@ async function bench(names) {
   await buildIfStale();
   let worst = 0;
   for (const name of names.length > 0 ? names : all) {
-    // A benchmark that writes vectors runs twice: with the default vector index, and then without an index. BENCH_INDEX
-    // selects only one of the two runs.
-    const writes = readFileSync(join(projectRoot, `bench/${name}.bench.ts`), 'utf8').includes(
-      '/vector-index.ts',
-    );
+    // These run twice: with a vector index, and then without one. BENCH_INDEX selects only one of the two runs.
+    const runsTwice = ['lone-changes', 'peer-drain', 'trigger-cost'].includes(name);
     const asked = process.env.BENCH_INDEX;
-    for (const index of asked === undefined && writes ? ['default', 'none'] : [asked]) {
+    for (const index of asked === undefined && runsTwice ? ['default', 'none'] : [asked]) {
       process.stderr.write(`\n=== ${name}\n`);
       const args = ['--enable-source-maps', `dist/bench/${name}.bench.js`];
       worst = Math.max(

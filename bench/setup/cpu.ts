@@ -1,5 +1,5 @@
 /** Reads processor times from /proc. Other load on the machine reduces rates, but hardly affects processor times. */
-import { readFileSync } from 'node:fs';
+import { readdirSync, readFileSync } from 'node:fs';
 import { connect } from '#core/postgres/connect.pg.ts';
 import { processesIn } from '#embedded/process.ts';
 import type { TestServer } from '#testing/servers.pg.ts';
@@ -21,6 +21,14 @@ export function processCpuMs(pid: number): number {
     throw cause;
   }
 }
+
+/** The time that all threads of a process have run, in ms. It is more precise than `processCpuMs`. */
+export const threadsCpuMs = (pid: number): number =>
+  readdirSync(`/proc/${pid}/task`).reduce(
+    (sum, task) =>
+      sum + Number(readFileSync(`/proc/${pid}/task/${task}/schedstat`, 'utf8').split(' ')[0]) / 1e6,
+    0,
+  );
 
 /**
  * The processor time of a server with all its backends. Backends that have ended are included in the time of the

@@ -1,8 +1,8 @@
 /**
  * Compares the searches of several indexes: at default settings, and at the recall that the first has by default. An
- * index that finds more takes longer, so only the second figure has a goal.
+ * index that finds more takes longer, so a limit of the time always comes with a limit of the recall.
  */
-import { median, show } from './figures.ts';
+import { median, show, type Limit } from './figures.ts';
 import { recallOf } from './search-cases.ts';
 
 export interface Effort {
@@ -14,7 +14,8 @@ export interface Searched {
   readonly name: string;
   /** The index holds binary codes, so its recall depends mostly on `candidates`. */
   readonly isBinary: boolean;
-  readonly hasGoal: boolean;
+  /** For the time at default settings, as a ratio to that of the first index. */
+  readonly limit: Limit | undefined;
   /** The nearest rows of each question. */
   readonly truth: readonly (readonly string[])[];
   ask(question: number, effort: Effort): Promise<readonly string[]>;
@@ -76,6 +77,10 @@ async function leastEffort(index: Searched, ladder: readonly Effort[], recall: n
 
 const valueOf = ({ ms, recall }: Measured): string => `${ms.toFixed(2)} ms, recall ${recall.toFixed(3)}`;
 
+export function showRecall(name: string, recall: number, limit: Limit | undefined): void {
+  show({ name, value: recall.toFixed(3), ratio: recall, against: 'the exact answer', limit });
+}
+
 /** Without `tunes`, or with only one index, it shows only the default settings. */
 export async function compareSearches(
   name: string,
@@ -93,14 +98,19 @@ export async function compareSearches(
   const measured = await measure([...defaults, ...tuned]);
   const base = measured[0]!;
   const compared = ({ ms }: Measured) => ({ ratio: ms / base.ms, against: base.index.name });
-  for (const one of measured.slice(0, indexes.length))
-    show({ name: `${name}: ${one.index.name}`, value: valueOf(one), ...(one === base ? {} : compared(one)) });
+  for (const one of measured.slice(0, indexes.length)) {
+    const { name: kind, limit } = one.index;
+    show({
+      name: `${name}: ${kind}`,
+      value: valueOf(one),
+      ...(one === base ? {} : { ...compared(one), limit }),
+    });
+    if (limit !== undefined) showRecall(`${name}: ${kind}, recall`, one.recall, { atLeast: 0.97 });
+  }
   for (const index of tunes ? indexes.slice(1) : []) {
     const own = measured.filter((one) => one.index === index);
     const [fastest] = own.filter(({ recall }) => recall >= enough).toSorted((a, b) => a.ms - b.ms);
     const best = fastest ?? own.toSorted((a, b) => b.recall - a.recall)[0]!;
-    const max = isFiltered ? 1.5 : 1;
-    const goal = { text: `at most ${max}`, met: fastest !== undefined && best.ms <= max * base.ms };
     const { efSearch, candidates } = best.effort;
     const effort =
       efSearch === undefined ? 'default' : `ef ${efSearch}${candidates ? `, ${candidates} cand.` : ''}`;
@@ -108,7 +118,6 @@ export async function compareSearches(
       name: `${name}: ${index.name}, tuned`,
       value: `${valueOf(best)} (${fastest === undefined ? 'LOWER' : 'equal'}; ${effort})`,
       ...compared(best),
-      ...(index.hasGoal ? { goal } : {}),
     });
   }
 }

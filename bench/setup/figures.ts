@@ -1,4 +1,4 @@
-/** Summarizes the results of several rounds, prints them with their goals, and records them if that is asked for. */
+/** Summarizes the results of several rounds, prints them, judges their limits, and records them on request. */
 import { execFileSync } from 'node:child_process';
 import { mkdirSync, writeFileSync } from 'node:fs';
 import { availableParallelism } from 'node:os';
@@ -20,6 +20,9 @@ export const rate = (count: number, ms: number): number => (count * 1000) / ms;
 
 export const whole = (value: number): string => Math.round(value).toLocaleString('en');
 
+/** A limit applies to a ratio, because times and rates differ too much between machines. */
+export type Limit = { readonly atLeast: number } | { readonly atMost: number };
+
 export interface Figure {
   readonly name: string;
   /** The measured value with its unit. */
@@ -27,10 +30,25 @@ export interface Figure {
   /** The ratio to the baseline of the same run. `against` names the baseline. */
   readonly ratio?: number;
   readonly against?: string;
-  readonly goal?: { readonly text: string; readonly met: boolean };
+  readonly limit?: Limit | undefined;
 }
 
-let missed = false;
+/** A figure also misses its limit if its ratio could not be measured. */
+function isMissed({ ratio = NaN, limit }: Figure): boolean {
+  if (limit === undefined) return false;
+  if (!Number.isFinite(ratio)) return true;
+  return 'atLeast' in limit ? ratio < limit.atLeast : ratio > limit.atMost;
+}
+
+const limitText = (limit: Limit): string =>
+  'atLeast' in limit ? `at least ${limit.atLeast}` : `at most ${limit.atMost}`;
+
+function lineOf(figure: Figure): string {
+  const { name, value, ratio, against, limit } = figure;
+  const compared = ratio === undefined ? '' : `${ratio.toFixed(2)} of ${against}`;
+  const verdict = limit === undefined ? '' : `${isMissed(figure) ? 'MISSED' : 'met'}: ${limitText(limit)}`;
+  return `${name.padEnd(44)}${value.padStart(26)}  ${compared.padEnd(25)} ${verdict}`.trimEnd();
+}
 
 let label = '';
 
@@ -53,24 +71,28 @@ export function say(text: string): void {
 }
 
 export function show(figure: Figure): void {
-  const ratio = figure.ratio === undefined ? '' : `${figure.ratio.toFixed(2)} of ${figure.against}`;
-  const goal = figure.goal === undefined ? '' : `${figure.goal.met ? 'met' : 'MISSED'}: ${figure.goal.text}`;
   shown.push({ title: lastTitle, ...figure });
-  missed ||= figure.goal?.met === false;
-  say(`${figure.name.padEnd(44)}${figure.value.padStart(26)}  ${ratio.padEnd(25)} ${goal}`.trimEnd());
+  say(lineOf(figure));
 }
 
-/**
- * With BENCH_STRICT=1, a missed goal sets an exit code. Otherwise it is only printed, because a busy machine may miss
- * goals that a quiet one reaches.
- */
+/** Sets the exit code if a limit is missed, or if no figure has one. Returns the reasons. */
+export function judge(figures: readonly Figure[]): string[] {
+  const reasons = figures.some(({ limit }) => limit !== undefined)
+    ? figures.filter(isMissed).map(lineOf)
+    : [
+        'no limit was judged: the chosen variants have none, or lack their baseline. Run the default variants.',
+      ];
+  if (reasons.length > 0) process.exitCode = 1;
+  return reasons;
+}
+
 export function finish(): void {
-  if (missed && process.env['BENCH_STRICT'] === '1') process.exitCode = 1;
+  for (const reason of judge(shown)) say(`failed: ${reason}`);
   if (process.env['BENCH_RECORD'] === '1') record();
 }
 
 /** These variables name programs or choose the output. All others that begin with BENCH_ change the measurement. */
-const unrecorded = /^BENCH_(INDEX|PROFILE|RECORD|STRICT|WEAVIATE)/;
+const unrecorded = /^BENCH_(INDEX|PROFILE|RECORD|WEAVIATE)/;
 
 /** Keeps the figures in bench/results. The table of bench/README.md and the chart of the README are made from them. */
 function record(): void {
@@ -105,24 +127,30 @@ export function size(name: string, otherwise: number): number {
   return value;
 }
 
-/** If set, benchmarks use their full sizes, which take many minutes. */
+/** If set, benchmarks use their large sizes and all their variants, which take many minutes. */
 export const full = process.env['BENCH_FULL'] === '1';
 
-/** Returns the variants that were named on the command line, or all. */
-export function chosen<T extends string>(all: readonly T[]): readonly T[] {
-  const named = process.argv.slice(2);
-  const unknown = named.filter((name) => !all.includes(name as T));
-  if (unknown.length > 0) throw new Error(`there is no ${unknown.join(', ')}; there are ${all.join(', ')}`);
-  return named.length > 0 ? all.filter((name) => named.includes(name)) : all;
+/** Returns the variants that the command line names. Otherwise returns all, but `onlyFull` only with BENCH_FULL. */
+export function chosen<T extends string>(
+  all: readonly T[],
+  onlyFull: readonly NoInfer<T>[] = [],
+): readonly T[] {
+  return chosenOf(all, [], onlyFull)[0];
 }
 
 /** Like `chosen`, for two lists from which the command line chooses independently. */
 export function chosenOf<A extends string, B extends string>(
   first: readonly A[],
   second: readonly B[],
+  onlyFull: readonly string[],
 ): [readonly A[], readonly B[]] {
-  const named: readonly string[] = chosen<string>([...first, ...second]);
+  const named = process.argv.slice(2);
+  const known: readonly string[] = [...first, ...second];
+  const unknown = named.filter((name) => !known.includes(name));
+  if (unknown.length > 0) throw new Error(`there is no ${unknown.join(', ')}; there are ${known.join(', ')}`);
   const among = <T extends string>(all: readonly T[]): readonly T[] =>
-    all.some((name) => named.includes(name)) ? all.filter((name) => named.includes(name)) : all;
+    all.some((name) => named.includes(name))
+      ? all.filter((name) => named.includes(name))
+      : all.filter((name) => full || !onlyFull.includes(name));
   return [among(first), among(second)];
 }

@@ -1,7 +1,6 @@
 /**
  * The indexes of the tables that a benchmark writes. They are those of a collection with default settings, unless
- * BENCH_INDEX=none asks for the second figure. Every title says which it is. `npm run bench` runs each benchmark that
- * imports this file in both ways, the default first.
+ * BENCH_INDEX=none asks for the second figure. Every title says which it is.
  */
 import { labelTitles } from './figures.ts';
 import { asyncIndex, hnsw, noIndex } from './servers.ts';
@@ -9,7 +8,7 @@ import { asyncIndex, hnsw, noIndex } from './servers.ts';
 const asked = process.env['BENCH_INDEX'] ?? 'default';
 if (asked !== 'default' && asked !== 'none') throw new Error(`BENCH_INDEX is ${asked}: use default or none`);
 
-/** Chooses a size or a goal. An index makes each row many times as expensive. */
+/** Chooses a size or a limit. An index makes each row many times as expensive. */
 export const byIndex = <T>(withDefault: T, withNone: T): T => (asked === 'default' ? withDefault : withNone);
 
 /** Only a replicator builds the default index. A benchmark without one needs indexer.ts. */
