@@ -52,6 +52,10 @@ jobs:
           init-shell: none
       - if: matrix.script == 'soak:applications'
         run: sudo DEBIAN_FRONTEND=noninteractive apt-get install -y redmine redmine-pgsql
-      - run: sudo env "PATH=$PATH" bash .ci/run "npm ci && npm run $SCRIPT"
+      - if: matrix.script == 'bench -- beside-weaviate'
+        run: |
+          GOTOOLCHAIN=auto GOBIN="$RUNNER_TEMP" go install github.com/weaviate/weaviate/cmd/weaviate-server@v1.35.2
+          echo "BENCH_WEAVIATE_BIN=$RUNNER_TEMP/weaviate-server" >>"$GITHUB_ENV"
+      - run: sudo --preserve-env=BENCH_WEAVIATE_BIN env "PATH=$PATH" bash .ci/run "npm ci && npm run $SCRIPT"
         env:
           SCRIPT: ${{ matrix.script }}
