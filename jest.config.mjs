@@ -22,7 +22,7 @@ export default {
   setupFiles: ['<rootDir>/libs/testing/faults.ts'],
   // Tests wait for conditions, which come late on a slow machine (libs/testing/wait.ts). This ends only what
   // would never end.
-  testTimeout: process.env.PGQUORUM_TEST_LONG === '1' ? 4 * 3_600_000 : 1_200_000,
+  testTimeout: process.env.PGQUORUM_TEST_SIZE === 'long' ? 4 * 3_600_000 : 1_200_000,
   // What a file has loaded is never quite let go of, and a worker with gigabytes of it spends its time collecting: the
   // servers in it then answer late.
   workerIdleMemoryLimit: '600MB',

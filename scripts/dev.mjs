@@ -113,7 +113,7 @@ async function soak(args) {
     // Six nodes and three brokers saturate two cores. A job such as a join then needs more than the usual five minutes.
     PGQUORUM_TEST_WAIT_MS: String(15 * 60_000),
     ...process.env,
-    PGQUORUM_TEST_SOAK_MINUTES: values.minutes,
+    PGQUORUM_TEST_SECONDS: String(60 * values.minutes),
     PGQUORUM_TEST_SEED: values.seed,
   };
   return runHere(projectNode, ['node_modules/jest/bin/jest.js', 'test/soak/soak.slow.test.ts'], { env });

@@ -1,5 +1,6 @@
 /** Chooses the change logs with which a test runs. */
 import { kafkaAvailable } from './kafka-jars.ts';
+import { isLong } from './variables.ts';
 
 export type LogName = 'wal' | 'kafka';
 
@@ -11,7 +12,7 @@ const all: readonly LogName[] = ['wal', 'kafka'];
  * is not available on this machine, this prints the reason and returns only the WAL.
  */
 export async function changeLogs(short: readonly LogName[] = all): Promise<readonly LogName[]> {
-  const wanted = process.env['PGQUORUM_TEST_LONG'] === '1' ? all : short;
+  const wanted = isLong ? all : short;
   if (!wanted.includes('kafka')) return wanted;
   const kafka = await kafkaAvailable();
   if (kafka.kind === 'available') return wanted;

@@ -3,9 +3,8 @@
  * available. Otherwise replacements are built from Debian packages (with mmdebstrap, which needs root), the Postgres of
  * the Python wheel, Kafka's jars and the Node of this machine.
  *
- * PGQUORUM_TEST_PG_IMAGE, PGQUORUM_TEST_KAFKA_IMAGE and PGQUORUM_TEST_NODE_IMAGE select other images. The recipes of
- * the replacements are in test/containers/images. Their tags contain a hash of the recipe, so an image is built again
- * if its recipe changes.
+ * To test another image, tag it with the official name. The recipes of the replacements are in test/containers/images.
+ * Their tags contain a hash of the recipe, so an image is built again if its recipe changes.
  */
 import { createHash } from 'node:crypto';
 import {
@@ -41,17 +40,13 @@ export const officialImages: Readonly<Record<ImageKind, string>> = {
   node: 'node:24-bookworm-slim',
 };
 
-interface Recipe {
-  /** The environment variable that selects another image. */
-  setting: string;
-  /** Adds the files that the recipe's Dockerfile copies to the build folder, and returns the build arguments. */
-  fill(context: string): Promise<Record<string, string>>;
-}
+/** Adds the files that the recipe's Dockerfile copies to the build folder, and returns the build arguments. */
+type Recipe = (context: string) => Promise<Record<string, string>>;
 
 const recipes: Readonly<Record<ImageKind, Recipe>> = {
-  postgres: { setting: 'PGQUORUM_TEST_PG_IMAGE', fill: fillPostgres },
-  kafka: { setting: 'PGQUORUM_TEST_KAFKA_IMAGE', fill: fillKafka },
-  node: { setting: 'PGQUORUM_TEST_NODE_IMAGE', fill: fillNode },
+  postgres: fillPostgres,
+  kafka: fillKafka,
+  node: fillNode,
 };
 
 /** Returns why containers cannot run here, or undefined if they can. */
@@ -66,8 +61,6 @@ export async function dockerProblem(): Promise<string | undefined> {
 /** Returns the name of an image of this kind. Pulls or builds the image first if necessary. */
 export async function testImage(kind: ImageKind): Promise<string> {
   const official = officialImages[kind];
-  const named = process.env[recipes[kind].setting];
-  if (named !== undefined && named !== '') return named;
   if (await isHere(official)) return official;
   const own = `pgquorum-test/${kind}:${recipeHash(kind)}`;
   if (await isHere(own)) return own;
@@ -117,7 +110,7 @@ async function make(kind: ImageKind, image: string): Promise<void> {
   const context = mkdtempSync(join(tmpdir(), 'pgquorum-image-'));
   try {
     cpSync(recipeFolder(kind), context, { recursive: true });
-    const args = await recipes[kind].fill(context);
+    const args = await recipes[kind](context);
     await build({ context, image, args: { DEBIAN_IMAGE: await debianImage(), ...args } });
   } finally {
     rmSync(context, { recursive: true, force: true });

@@ -4,6 +4,7 @@
  * everything that belongs to a session, such as `begin`, `set` or a lock.
  */
 import pg from 'pg';
+import { noteSeen } from './wait.ts';
 
 const pools = new Map<string, pg.Pool>();
 
@@ -17,7 +18,8 @@ export async function query<R extends object>(
     pool = new pg.Pool({
       connectionString: url,
       application_name: 'a test',
-      options: '-c pgquorum.scope=node', // tests check single nodes
+      // Tests check single nodes, and compare the texts of their values.
+      options: '-c pgquorum.scope=node -c timezone=UTC -c bytea_output=hex',
       max: 20,
       idleTimeoutMillis: 5000,
       allowExitOnIdle: true,
@@ -25,5 +27,7 @@ export async function query<R extends object>(
     pool.on('error', () => undefined); // an idle connection was lost; the next statement opens a new one
     pools.set(url, pool);
   }
-  return (await pool.query<R & pg.QueryResultRow>(sql, values)).rows;
+  const { rows } = await pool.query<R & pg.QueryResultRow>(sql, values);
+  noteSeen(sql, rows);
+  return rows;
 }

@@ -6,12 +6,11 @@ import { join } from 'node:path';
 import { CreateBucketCommand, PutObjectCommand, S3Client } from '@aws-sdk/client-s3';
 import { freePorts } from '#embedded/ports.ts';
 import { startGuarded, type GuardedServer } from './guarded-server.ts';
+import { skipped } from './variables.ts';
 import { eventually } from './wait.ts';
 
 /** Whether SeaweedFS can be used. If not, scripts/test.mjs reports the tests that are skipped. */
-export const s3Available = (): boolean =>
-  !(process.env['PGQUORUM_TEST_SKIP'] ?? '').split(',').includes('s3') &&
-  spawnSync('weed', ['version']).status === 0;
+export const s3Available = (): boolean => !skipped.has('s3') && spawnSync('weed', ['version']).status === 0;
 
 const users = { admin: ['Admin', 'Read', 'Write', 'List'], reader: ['Read', 'List'] };
 const region = 'us-east-1';

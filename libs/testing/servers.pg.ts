@@ -36,6 +36,7 @@ import {
   type Template,
   type TestMajor,
 } from './template.pg.ts';
+import { keepsFiles } from './variables.ts';
 
 export interface ServersOptions {
   readonly count?: number;
@@ -100,7 +101,7 @@ export async function startServers(options: ServersOptions = {}): Promise<Server
   if (serverAccount() !== undefined) chownTo(folder, serverAccount());
   const majors = majorsOf(options);
   const servers: Server[] = [];
-  let kept = process.env['PGQUORUM_TEST_KEEP'] === '1';
+  let kept = keepsFiles;
   const dispose = async () => {
     await Promise.all(servers.map((server) => server.dispose()));
     if (!kept) rmSync(folder, { recursive: true, force: true });

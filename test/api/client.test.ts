@@ -5,8 +5,9 @@
 import { afterAll, afterEach, beforeAll, describe, expect, test } from '@jest/globals';
 import { decodeToken } from '#core/replica/token.ts';
 import { PgquorumClient, type Change, type WrittenItem } from '../../libs/client/index.ts';
+import { freshGateway } from '../harness/cluster.ts';
 import { FaultyProxy } from './client/faulty-proxy.ts';
-import { freshGateway, type TestGateway } from '../support/gateway-fixture.ts';
+import { type TestGateway } from '../support/gateway-fixture.ts';
 import { allOf } from '../imports/line-client.ts';
 import { operationOf } from '#testing/openapi-exchange.ts';
 import { allOperations } from '#api/catalog.ts';
@@ -192,7 +193,7 @@ test('a stream of changes that breaks goes on behind the last one that it gave',
 });
 
 test('an import without answers writes each row once, and an interrupted export returns each row once', async () => {
-  await client.collections.put('many', { dimension: 2, index: { type: 'none' } });
+  await client.collections.put('many', { dimension: 2 });
   proxy.seen.length = 0;
   const items = async function* () {
     for (let at = 0; at < 9000; at += 1) yield { id: `k${at}`, embedding: new Float32Array([at, 0.1]) };

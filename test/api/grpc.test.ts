@@ -7,7 +7,9 @@ import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import { protoFileOf, protoPackage, services } from '#api/catalog.ts';
 import { projectRoot } from '#core/platform/config/project-root.ts';
 import { run } from '#embedded/process.ts';
-import { freshGateway, type TestGateway } from '../support/gateway-fixture.ts';
+import { skipped } from '#testing/variables.ts';
+import { freshGateway } from '../harness/cluster.ts';
+import { type TestGateway } from '../support/gateway-fixture.ts';
 import { failure } from '../support/grpc-client.ts';
 
 const definition = loadSync(
@@ -324,9 +326,7 @@ test('reflection names the services to those who have a key', async () => {
 });
 
 /** Whether grpcurl can be used. If not, the tests below are skipped, and scripts/test.mjs reports that. */
-const available =
-  !(process.env['PGQUORUM_TEST_SKIP'] ?? '').split(',').includes('grpcurl') &&
-  spawnSync('grpcurl', ['-version']).status === 0;
+const available = !skipped.has('grpcurl') && spawnSync('grpcurl', ['-version']).status === 0;
 
 (available ? describe : describe.skip)('grpcurl, by reflection alone,', () => {
   const names = ['grpc.health.v1.Health', ...services.map((name) => `${protoPackage}.${name}`)].toSorted();

@@ -1,6 +1,6 @@
 /** Invalid requests, definitions, options and conflict queries. */
 import { expect, test } from '@jest/globals';
-import { freshGateway } from '../support/gateway-fixture.ts';
+import { freshGateway } from '../harness/cluster.ts';
 import { good, one, testProblems, vectors, type ProblemCase } from '../support/gateway-problems.ts';
 
 const requests: ProblemCase[] = [

@@ -6,11 +6,13 @@ import v8 from 'node:v8';
 import vm from 'node:vm';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { status as grpcStatus } from '@grpc/grpc-js';
+import { seedOr } from '#testing/variables.ts';
+import { freshGateway } from '../harness/cluster.ts';
 import { Prng } from '../simulation/prng.ts';
-import { freshGateway, type TestGateway } from '../support/gateway-fixture.ts';
+import { type TestGateway } from '../support/gateway-fixture.ts';
 import { brokenConnection, changeBytes, malformedHttp, noise } from './malformed/requests.ts';
 import { grpcMethods, GrpcSender, HttpSender, sendBytes } from './malformed/senders.ts';
-const seed = Number(process.env['PGQUORUM_TEST_SEED'] ?? Math.floor(Math.random() * 2 ** 31));
+const seed = seedOr();
 const prng = new Prng(seed);
 const atOnce = 16;
 
@@ -18,7 +20,7 @@ let gateway: TestGateway;
 beforeAll(async () => {
   process.stderr.write(`malformed requests: PGQUORUM_TEST_SEED=${seed}\n`);
   gateway = await freshGateway({ count: 1, env: { PGQUORUM_LOG_LEVEL: 'error' } });
-  await gateway.send('PUT', '/v1/collections/docs', { body: { dimension: 3, index: { type: 'none' } } });
+  await gateway.send('PUT', '/v1/collections/docs', { body: { dimension: 3 } });
 });
 afterAll(async () => {
   await gateway[Symbol.asyncDispose]();

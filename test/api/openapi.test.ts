@@ -3,7 +3,8 @@
  * a wrong response would be noticed.
  */
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
-import { freshGateway, type TestGateway } from '../support/gateway-fixture.ts';
+import { freshGateway } from '../harness/cluster.ts';
+import { type TestGateway } from '../support/gateway-fixture.ts';
 import { exchangeProblem, operationOf } from '#testing/openapi-exchange.ts';
 import type { Operation } from '#api/operation.ts';
 import { allOperations } from '#api/catalog.ts';

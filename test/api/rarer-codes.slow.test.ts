@@ -12,22 +12,22 @@ import { readJob, startJob } from '#core/jobs/job-store.pg.ts';
 import { removeReplicaWork } from '#core/membership/leaving/remove-work.pg.ts';
 import { removeReplicaJob } from '#core/cluster/topology/replica-request.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
-import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { up } from '../../apps/cli/src/supervisor/up.ts';
 import { attach, runAttachJob, startAttachJob } from '../attach/attaching.ts';
-import { freshGateway, settingsFor, type TestGateway } from '../support/gateway-fixture.ts';
+import { freshGateway, startCluster, type Cluster } from '../harness/cluster.ts';
+import { settingsFor, type TestGateway } from '../support/gateway-fixture.ts';
 import { TopologyStore } from '#core/cluster/control/store.pg.ts';
 
 let gateway: TestGateway;
 /** A cluster without replication between its two nodes. */
-let cluster: TestCluster;
+let cluster: Cluster;
 let folder: string;
 const print = () => undefined;
 
 beforeAll(async () => {
   folder = mkdtempSync(join(tmpdir(), 'pgquorum-codes-'));
   gateway = await freshGateway({ count: 1 });
-  cluster = await initTestCluster({ count: 2 });
+  cluster = await startCluster({ count: 2, started: 'nodes' });
 });
 afterAll(async () => {
   await cluster[Symbol.asyncDispose]();
@@ -52,7 +52,7 @@ test('a collection does not take a table that is there', async () => {
 });
 
 test('an answer that would take the memory of everybody', async () => {
-  await gateway.send('PUT', '/v1/collections/heavy', { body: { dimension: 1, index: { type: 'none' } } });
+  await gateway.send('PUT', '/v1/collections/heavy', { body: { dimension: 1 } });
   await gateway.sql(
     0,
     `insert into heavy select i, '[1]', jsonb_build_object('a', repeat('x', 1000000)) from generate_series(1, 150) i`,
@@ -99,10 +99,10 @@ test('an attached table whose rows reach nobody', async () => {
 });
 
 test('a node that another process has removed already is not removed again', async () => {
-  const [home, other] = cluster.nodes;
-  const client = await cluster.client(0);
+  const [home, other] = cluster.numbered;
+  const client = await cluster.session(0);
   {
-    await using store = new TopologyStore(cluster.nodes);
+    await using store = new TopologyStore(cluster.numbered);
     const removal = { name: other!.name, job: 'another job' };
     await store.decide({ kind: 'begin-removal', ...removal, lost: false });
     await store.untilNoVoter(other!.number);
@@ -114,13 +114,13 @@ test('a node that another process has removed already is not removed again', asy
   });
   const logger = createLogger({ app: 'test', level: 'silent' });
   const work = removeReplicaWork({
-    cluster: cluster.cluster,
+    cluster: cluster.name,
     logger,
     limiters: new Limiters({ bytesPerSecond: null, totalBytesPerSecond: null }, () => performance.now()),
-    placement: settingsFor(cluster.servers, cluster.cluster),
+    placement: settingsFor(cluster.nodes, cluster.name),
     keysPerSecond: 1000,
   });
   const works = removeReplicaJob.runBy(work);
-  await runJob({ id, home: home!, nodes: cluster.nodes, works, logger }, new AbortController().signal);
+  await runJob({ id, home: home!, nodes: cluster.numbered, works, logger }, new AbortController().signal);
   expect(await readJob(client, id)).toMatchObject({ state: 'failed', error: { code: 'node_removed' } });
 });

@@ -7,7 +7,7 @@ import { hlcFromMs } from '#core/model/clocks/hlc.ts';
 import type { Epoch, ShardNumber, Version } from '#core/model/versioning/version.ts';
 import { ApplySession } from '#core/replication/apply/target/session.pg.ts';
 import { applyTransaction, type ApplyRequest } from '#core/replication/apply/transaction/transaction.pg.ts';
-import type { TestCluster } from '#testing/cluster.pg.ts';
+import type { Cluster } from '../harness/cluster.ts';
 
 export const originNumber = 9 as NodeNumber;
 
@@ -43,7 +43,7 @@ export function changeOf(table: TableImage, key: string, version: Version, conte
 let made = 0;
 
 export class ApplyScene implements AsyncDisposable {
-  readonly cluster: TestCluster;
+  readonly cluster: Cluster;
   readonly name: string;
   readonly session: ApplySession;
   readonly image: TableImage;
@@ -54,7 +54,7 @@ export class ApplyScene implements AsyncDisposable {
   readonly #winners = new Map<string, Version>();
   #counter = 0;
 
-  private constructor(cluster: TestCluster, name: string, session: ApplySession) {
+  private constructor(cluster: Cluster, name: string, session: ApplySession) {
     this.cluster = cluster;
     this.name = name;
     this.session = session;
@@ -65,10 +65,10 @@ export class ApplyScene implements AsyncDisposable {
     session.client.on('notice', ({ message }) => this.refusals.push(message!));
   }
 
-  static async on(cluster: TestCluster, url = cluster.servers[0]!.url): Promise<ApplyScene> {
+  static async on(cluster: Cluster, url = cluster.nodes[0]!.url): Promise<ApplyScene> {
     const name = `docs${(made += 1)}`;
     await cluster.create(name, { shards: 2 });
-    const node = { ...cluster.nodes[0]!.address, url };
+    const node = { ...cluster.numbered[0]!.address, url };
     return new ApplyScene(
       cluster,
       name,

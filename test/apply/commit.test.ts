@@ -6,19 +6,19 @@ import { expect, test } from '@jest/globals';
 import { ConcurrentLocalWrite } from '#core/replication/apply/target/outcomes.ts';
 import { ApplySession } from '#core/replication/apply/target/session.pg.ts';
 import { applyTransaction, type ApplyRequest } from '#core/replication/apply/transaction/transaction.pg.ts';
-import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
-import { SlotReading } from '#testing/slot-reading.pg.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
+import { SlotReading } from '../harness/slot-reading.ts';
 
-const openSession = (cluster: TestCluster): Promise<ApplySession> =>
+const openSession = (cluster: Cluster): Promise<ApplySession> =>
   ApplySession.open({
-    node: cluster.nodes[1]!.address,
+    node: cluster.numbered[1]!.address,
     application: 'commit test',
-    originName: `pgquorum_${cluster.cluster}_commit`,
+    originName: `pgquorum_${cluster.name}_commit`,
   });
 
 /** Writes rows on the first node, and tries to apply their changes to the second one. */
 async function applyRows(
-  cluster: TestCluster,
+  cluster: Cluster,
   count: number,
   also: NonNullable<ApplyRequest['also']>,
 ): Promise<unknown> {
@@ -48,7 +48,7 @@ async function applyRows(
   }
 }
 
-const rowsAndVersions = async (cluster: TestCluster) =>
+const rowsAndVersions = async (cluster: Cluster) =>
   (
     await cluster.query(
       1,
@@ -59,7 +59,7 @@ const rowsAndVersions = async (cluster: TestCluster) =>
 test.each([1, 50])(
   'of %i rows nothing stays when the driver refuses to send one of the statements',
   async (count) => {
-    await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
+    await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
     // This statement fails, because the session already has another prepared statement with the name `shards`.
     const refused = (session: ApplySession) => session.run('shards', 'select 1', []);
     expect(await applyRows(cluster, count, refused)).toMatchObject({
@@ -72,7 +72,7 @@ test.each([1, 50])(
 );
 
 test('nothing stays when a version is not what it was read as', async () => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
   expect(await applyRows(cluster, 1, () => Promise.resolve())).toBeNull();
   await cluster.asSuper(
     1,

@@ -3,20 +3,20 @@
  * which it cannot be used.
  */
 import { expect, test } from '@jest/globals';
-import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { copyIn } from '#testing/copy-in.pg.ts';
 import { eventually } from '#testing/wait.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
 
-const expectAlike = async (cluster: TestCluster) => {
+const expectAlike = async (cluster: Cluster) => {
   const [first, ...others] = await cluster.states('docs');
   for (const other of others) expect(other).toEqual(first);
 };
 
-const settled = async (cluster: TestCluster) => {
-  for (let round = 0; round < 2; round += 1) await cluster.caughtUp();
+const settled = async (cluster: Cluster) => {
+  for (let round = 0; round < 2; round += 1) await cluster.edges.caughtUp();
 };
 
-const insertMany = (cluster: TestCluster, place: number, count: number) =>
+const insertMany = (cluster: Cluster, place: number, count: number) =>
   cluster.query(
     place,
     `insert into docs select 'k' || i, array_fill(i::real, array[3])::vector,
@@ -25,7 +25,7 @@ const insertMany = (cluster: TestCluster, place: number, count: number) =>
   );
 
 /** Waits until the applier on the other node waits for a lock, and returns its query. */
-const waitingApplier = (cluster: TestCluster, place: number) =>
+const waitingApplier = (cluster: Cluster, place: number) =>
   eventually('the applier waits for a lock', async () => {
     const found = await cluster.query<{ query: string }>(
       place,
@@ -35,9 +35,9 @@ const waitingApplier = (cluster: TestCluster, place: number) =>
   });
 
 test('what a user copies in reaches the others, also in a transaction that goes on with those rows', async () => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
-  cluster.replicate();
-  const user = await cluster.client(0);
+  await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
+  cluster.edges.startAll();
+  const user = await cluster.session(0);
   const lines = (prefix: string) =>
     Array.from({ length: 200 }, (_, i) => `${prefix}${i}\t[1,2,${i}]\t{"n": ${i}}\n`).join('');
   await copyIn(user, 'copy docs (id, embedding, metadata) from stdin', lines('a'));
@@ -59,7 +59,7 @@ test('what a user copies in reaches the others, also in a transaction that goes 
 });
 
 test('keys and values with signs that mean something to copy arrive as they are', async () => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
   const signs = [
     '\t',
     '\n',
@@ -85,7 +85,7 @@ test('keys and values with signs that mean something to copy arrive as they are'
     [keys],
   );
   await cluster.query(0, `insert into docs select 'null' || i, null from generate_series(1, 50) i`);
-  cluster.replicate();
+  cluster.edges.startAll();
   await settled(cluster);
   await expectAlike(cluster);
   const arrived = await cluster.query<{ id: string; key: string }>(
@@ -97,11 +97,11 @@ test('keys and values with signs that mean something to copy arrive as they are'
 });
 
 test('a row that a user inserts while many are copied in becomes a conflict, and nobody loses a row', async () => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
-  const user = await cluster.client(1);
+  await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
+  const user = await cluster.session(1);
   await user.query(`begin; insert into docs values ('k7', '[9,9,9]', '{"by": "user"}')`);
   await insertMany(cluster, 0, 200);
-  cluster.replicate();
+  cluster.edges.startAll();
   expect(await waitingApplier(cluster, 1)).toMatch(/^copy "public"."docs"/);
   await user.query('commit');
   await settled(cluster);
@@ -115,11 +115,11 @@ test('a row that a user inserts while many are copied in becomes a conflict, and
 });
 
 test('of many new rows only that one waits which a unique index does not let in', async () => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
   await cluster.query(1, `create unique index on docs ((metadata ->> 'u'))`);
   await cluster.query(1, `insert into docs values ('mine', '[1,1,1]', '{"u": 7}')`);
   await insertMany(cluster, 0, 100);
-  cluster.replicate();
+  cluster.edges.startAll();
   await eventually('all but one', async () => {
     const found = await cluster.query<{ rows: number }>(1, 'select count(*)::int as rows from docs');
     return found[0]!.rows === 100;
@@ -135,8 +135,8 @@ test('of many new rows only that one waits which a unique index does not let in'
 });
 
 test('a table that can not be copied into is written by other statements', async () => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
-  cluster.replicate();
+  await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
+  cluster.edges.startAll();
   await insertMany(cluster, 0, 50);
   await settled(cluster);
   // Appliers cache what they know about the table for a while.

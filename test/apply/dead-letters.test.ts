@@ -4,16 +4,16 @@ import { storeDeadLetter } from '#core/replication/apply/parking/parking.pg.ts';
 import { ApplySession } from '#core/replication/apply/target/session.pg.ts';
 import type { DataChange } from '#core/model/changes/change.ts';
 import { changeCodec } from '#core/changelog/encoding/codec.ts';
-import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { startGateway, type TestGateway } from '../support/gateway-fixture.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
+import { type TestGateway } from '../support/gateway-fixture.ts';
 import { GrpcClient } from '../support/grpc-client.ts';
 import { metricIn } from '../support/metric-lines.ts';
 import type { Health } from '#core/health/problems/problem.ts';
 
 const apiKey = 'the-key';
 const headers = { 'x-api-key': apiKey };
-let cluster: TestCluster;
+let cluster: Cluster;
 let gateway: TestGateway;
 
 interface Letter {
@@ -29,15 +29,11 @@ interface Page {
 }
 
 beforeAll(async () => {
-  cluster = await initTestCluster({ count: 2, collections: ['docs', 'counts'] });
-  cluster.replicate();
+  cluster = await startCluster({ count: 2, collections: ['docs', 'counts'], started: 'nodes' });
+  cluster.edges.startAll();
   await cluster.query(1, `alter table docs add constraint small check ((metadata ->> 'n')::int < 10)`);
   await cluster.query(1, `alter table counts add constraint small check ((metadata ->> 'n')::int < 10)`);
-  gateway = await startGateway({
-    nodes: cluster.servers,
-    cluster: cluster.cluster,
-    env: { PGQUORUM_API_KEYS: apiKey },
-  });
+  gateway = await cluster.startGateway({ PGQUORUM_API_KEYS: apiKey });
 });
 
 afterAll(async () => {
@@ -58,7 +54,7 @@ const write = (id: string, n: number, collection = 'docs') =>
 /** Writes a row that the second node refuses, and returns its dead letter. */
 async function refused(id: string, n = 50): Promise<Letter> {
   await write(id, n);
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   const { items } = await list(`?collection=docs&key=${id}`);
   expect(items).toHaveLength(1);
   return items[0]!;
@@ -84,7 +80,7 @@ const happened = async (key: string): Promise<unknown[]> =>
     )
   ).map(({ body }) => body);
 const alike = async (key: string): Promise<void> => {
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   const [one, two] = (await cluster.states('docs')).map((lines) =>
     lines.filter((line) => line.includes(key)),
   );
@@ -176,7 +172,7 @@ test('a letter that is replayed too early is kept with the new reason; later its
 test('a replayed change does nothing if later versions have seen it, and is a conflict if not', async () => {
   const overtaken = await refused('overtaken');
   await write('overtaken', 1);
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   expect(await call('POST', `/v1/dead-letters/${overtaken.id}/replay`)).toMatchObject({
     status: 200,
     body: { outcome: 'seen' },
@@ -184,7 +180,7 @@ test('a replayed change does nothing if later versions have seen it, and is a co
   // The second node writes the key itself, without having seen the write in the dead letter. So the replay conflicts.
   const beside = await refused('beside');
   await cluster.query(1, `insert into docs values ('beside', '[3,2,1]', '{"n":2}')`);
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   await repaired(async () => {
     expect(await call('POST', `/v1/dead-letters/${beside.id}/replay`)).toMatchObject({
       status: 200,
@@ -208,7 +204,7 @@ test('a change that is delivered again is the letter that it was, and two replay
   )) as [{ payload: Buffer }];
   const { change, ...commit } = changeCodec().decode(payload, 'application/protobuf');
   const session = await ApplySession.open({
-    node: cluster.nodes[1]!.address,
+    node: cluster.numbered[1]!.address,
     application: 'pgquorum apply test',
     originName: null,
   });
@@ -236,7 +232,7 @@ test('letters of rows that hand a unique value to one another are replayed toget
       update docs set metadata = '{"n":50,"slug":"a"}' where id = 'swap 2';
      update docs set metadata = '{"n":50,"slug":"b"}' where id = 'swap 1'; commit`,
   );
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   const letters = (await list()).items.filter(({ key }) => key.startsWith('swap'));
   expect(letters).toHaveLength(2);
   await repaired(async () => {
@@ -252,7 +248,7 @@ test('letters of rows that hand a unique value to one another are replayed toget
 test('a replay waits for a user who holds the row, and says so when that takes long', async () => {
   const { id } = await refused('held');
   await cluster.query(1, `insert into docs values ('held', '[1,2,3]', '{"n":3}')`);
-  const user = await cluster.client(1);
+  const user = await cluster.session(1);
   await user.query(`begin; select from docs where id = 'held' for update`);
   expect(await call('POST', `/v1/dead-letters/${id}/replay`)).toMatchObject({
     status: 409,
@@ -274,7 +270,7 @@ test('a discarded letter is gone, an event says who did it, and the next write m
     { happened: 'discarded', by: expect.stringMatching(/^key:sha256:[0-9a-f]{16}$/) },
   ]);
   await write('given up', 4);
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   expect(await cluster.query(1, `select metadata from docs where id = 'given up'`)).toEqual([
     { metadata: { n: 4 } },
   ]);
@@ -282,7 +278,7 @@ test('a discarded letter is gone, an event says who did it, and the next write m
 
 test('lists are filtered, in pages, newest first, and a metric has their number', async () => {
   for (let n = 0; n < 5; n += 1) await write(`page ${n}`, 20 + n, 'counts');
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   const kept = (await cluster.query(1, 'select from pgquorum.dead_letter')).length;
   expect(kept).toBeGreaterThanOrEqual(5);
   await eventually('the metric has their number', async () => {
@@ -358,7 +354,7 @@ test('the replay of a delta fetches its row, if the node no longer has the base'
   expect((await call('POST', `/v1/dead-letters/${letter.id}/replay`)).body).toMatchObject({
     outcome: 'conflict',
   });
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   const [one, two] = await cluster.states('wide');
   expect(two).toEqual(one);
 });

@@ -6,22 +6,22 @@ import { findWrites } from '#core/replica/postgres/arrivals.pg.ts';
 import type { Token } from '#core/replica/token.ts';
 import { awaitBarriers, barriersOf } from '#core/replication/drain/drain.ts';
 import { logsOf } from '#core/replication/drain/log-replica.pg.ts';
-import { initTestCluster } from '#testing/cluster.pg.ts';
+import { startCluster } from '../harness/cluster.ts';
 import { expectAlike, parked, unpaused } from './set-aside.ts';
 
 const dimension = 768;
 
 test('a delta that waits for a fetch does not count for tokens, quorums, purging or hand-overs', async () => {
-  await using cluster = await initTestCluster({ count: 2 });
+  await using cluster = await startCluster({ count: 2, started: 'nodes' });
   await cluster.create('docs', { dimension });
   await cluster.query(0, `insert into docs values ('k', array_fill(1, array[${dimension}]))`);
-  cluster.edge(0, 1);
-  await cluster.caughtUp();
-  await cluster.stopEdges();
+  cluster.edges.start(0, 1);
+  await cluster.edges.caughtUp();
+  await cluster.edges.stop();
   await cluster.query(1, `update docs set embedding = array_fill(2, array[${dimension}])`);
   await cluster.query(0, `update docs set metadata = '{"n": 1}'`);
-  const [origin, target] = [await cluster.client(0), await cluster.client(1)];
-  const barriers = await barriersOf(logsOf([{ node: cluster.nodes[0]!, client: origin }]));
+  const [origin, target] = [await cluster.session(0), await cluster.session(1)];
+  const barriers = await barriersOf(logsOf([{ node: cluster.numbered[0]!, client: origin }]));
   const [dot] = await cluster.query<{ origin: number; counter: number }>(
     0,
     'select origin, counter::int from pgquorum.version_docs',
@@ -41,7 +41,7 @@ test('a delta that waits for a fetch does not count for tokens, quorums, purging
     // Purging, verification and all hand-overs wait for barriers in this way.
     caughtUp:
       (
-        await awaitBarriers(barriers, logsOf([{ node: cluster.nodes[1]!, client: target }]), {
+        await awaitBarriers(barriers, logsOf([{ node: cluster.numbered[1]!, client: target }]), {
           collections: ['docs'],
           withinMs: 0,
           signal: new AbortController().signal,
@@ -51,8 +51,8 @@ test('a delta that waits for a fetch does not count for tokens, quorums, purging
 
   // The table lock blocks the fetch of the row, but not the reading of the change log.
   await origin.query('begin; lock table docs');
-  cluster.edge(0, 1);
-  await cluster.caughtUp();
+  cluster.edges.start(0, 1);
+  await cluster.edges.caughtUp();
   expect(await parked(cluster)).toBe(1);
   expect(await counted()).toEqual({
     tokenOfWrite: false,
@@ -68,7 +68,7 @@ test('a delta that waits for a fetch does not count for tokens, quorums, purging
     quorum: true,
     caughtUp: true,
   });
-  cluster.edge(1, 0);
-  await cluster.caughtUp();
+  cluster.edges.start(1, 0);
+  await cluster.edges.caughtUp();
   await expectAlike(cluster, 'docs');
 });

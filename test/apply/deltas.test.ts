@@ -9,8 +9,9 @@ import { ApplySession } from '#core/replication/apply/target/session.pg.ts';
 import { applyTransaction } from '#core/replication/apply/transaction/transaction.pg.ts';
 import { StateFetcher } from '#core/replication/unparking/state-fetcher.pg.ts';
 import { FaultProxy, totalTraffic } from '#embedded/fault-proxy.ts';
-import { initTestCluster, listeningLogger, type TestCluster } from '#testing/cluster.pg.ts';
-import { SlotReading } from '#testing/slot-reading.pg.ts';
+import { listeningLogger } from '#testing/logger.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
+import { SlotReading } from '../harness/slot-reading.ts';
 
 const [a, b, c] = [0, 1, 2] as const;
 const dimension = 768;
@@ -20,12 +21,12 @@ const wide = (seed: number): string =>
 const long = (seed: number): string =>
   `(select string_agg(md5((n * ${seed})::text), '') from generate_series(1, 300) n)`;
 
-let cluster: TestCluster;
+let cluster: Cluster;
 let readings: SlotReading[];
 let sessions: ApplySession[];
 
 beforeAll(async () => {
-  cluster = await initTestCluster({ count: 3 });
+  cluster = await startCluster({ count: 3, started: 'nodes' });
   await cluster.create('docs', { dimension });
   await cluster.create('hits', { dimension, conflicts: { strategy: 'crdt', crdt: { n: 'g-counter' } } });
   await cluster.create('pages', { dimension });
@@ -35,7 +36,7 @@ beforeAll(async () => {
     [a, b, c].map((origin) => SlotReading.start(cluster, { origin, target: (origin + 1) % 3, deltas: true })),
   );
   sessions = await Promise.all(
-    cluster.nodes.map(({ address }) =>
+    cluster.numbered.map(({ address }) =>
       ApplySession.open({ node: address, application: 'test', originName: null }),
     ),
   );
@@ -96,10 +97,13 @@ async function expectSame(places: readonly [number, number], id: string, table =
 
 async function fetchFrom(places: readonly number[], changes: readonly WriteChange[], bytesMax = 2 ** 20) {
   await using fetcher = new StateFetcher({ logger: listeningLogger().logger, bytesMax });
-  const dead = { ...cluster.nodes[a]!, address: { name: 'dead', url: 'postgres://nobody@127.0.0.1:1/none' } };
+  const dead = {
+    ...cluster.numbered[a]!,
+    address: { name: 'dead', url: 'postgres://nobody@127.0.0.1:1/none' },
+  };
   const { states, absent } = await fetcher.fetch(
     changes,
-    places.map((place) => cluster.nodes[place] ?? (dead as (typeof cluster.nodes)[number])),
+    places.map((place) => cluster.numbered[place] ?? (dead as (typeof cluster.numbered)[number])),
   );
   return { states: [...states.values()], absent };
 }
@@ -122,7 +126,7 @@ describe('capture', () => {
 
   test('an unchanged vector is not sent, and not read: the table may be locked meanwhile', async () => {
     await seed('docs', 'quiet');
-    const locker = await cluster.client(a);
+    const locker = await cluster.session(a);
     const before = readings[a]!.writes.length;
     await locker.query(`begin; ${tag('quiet', 1)}; lock table docs; commit and chain; lock table docs`);
     const [change] = await readings[a]!.until(
@@ -387,9 +391,9 @@ describe('a fetch', () => {
   test('takes one round trip for many keys, and returns only what is on disk', async () => {
     await seed('docs', ...Array.from({ length: 20 }, (_, at) => `far${at}`));
     const deltas = await write(a, `update docs set metadata = '{"a": 1}' where id like 'far%'`);
-    const { address } = cluster.nodes[a]!;
+    const { address } = cluster.numbered[a]!;
     await using link = await FaultProxy.beforeUrl(address.url);
-    const peers = [{ ...cluster.nodes[a]!, address: { ...address, url: link.through(address.url) } }];
+    const peers = [{ ...cluster.numbered[a]!, address: { ...address, url: link.through(address.url) } }];
     await using fetcher = new StateFetcher({ logger: listeningLogger().logger });
     await fetcher.fetch(deltas, peers);
     link.clearTraffic();

@@ -3,15 +3,16 @@
  */
 import { expect, test } from '@jest/globals';
 import { loadSettings } from '#core/platform/config/settings.ts';
-import { initTestCluster, openWal } from '#testing/cluster.pg.ts';
 import { runUnlimitedCopier } from '#testing/copier.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
 import { StatusBoard } from '#core/health/status.pg.ts';
+import { startCluster } from '../harness/cluster.ts';
+import { openWal } from '../harness/edges.ts';
 
 test('what keeps an edge from beginning stands in its source until it has begun', async () => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
   const problem = async () =>
     (
       await cluster.query<{ problem: string | null }>(
@@ -24,25 +25,25 @@ test('what keeps an edge from beginning stands in its source until it has begun'
     cluster.query(1, `update pgquorum.source set state = '${to}' where log = 'wal'`);
   expect(await problem()).toBeNull();
   await state('creating');
-  cluster.edge(0, 1);
+  cluster.edges.start(0, 1);
   await eventually('the problem is reported', async () =>
     (await problem())?.includes('is not yet registered as a source'),
   );
   await state('ready');
   await cluster.query(0, `insert into docs values ('a', '[1,2,3]')`);
   await eventually('the edge runs and has no problem', async () => (await problem()) === null);
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
 });
 
 test('what an edge has received before its log breaks off is applied, and its progress says so', async () => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
   let opened = 0;
-  const edge = cluster.edge(0, 1, {
+  const edge = cluster.edges.start(0, 1, {
     // With this long interval, the lanes are still waiting for more changes when the log fails.
     syncIntervalMs: 60_000,
     openReader: (start) => {
       if (opened++ > 0) throw new Error('the origin is gone');
-      const log = openWal(cluster.nodes[0]!, start);
+      const log = openWal(cluster.numbered[0]!, start);
       const read = async function* (options: Parameters<typeof log.read>[0]) {
         for await (const batch of log.read(options)) {
           yield batch;
@@ -68,18 +69,18 @@ test('what an edge has received before its log breaks off is applied, and its pr
   const reached = await cluster.query(
     1,
     `select bool_and(position > $1) as past from pgquorum.progress where log = 'wal' and origin = $2`,
-    [written!.at, cluster.nodes[0]!.number],
+    [written!.at, cluster.numbered[0]!.number],
   );
   expect(reached).toEqual([{ past: true }]);
 });
 
 test('a change that the target refuses to keep aside ends no edge: its collection is copied', async () => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
-  const edge = cluster.edge(0, 1);
+  await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
+  const edge = cluster.edges.start(0, 1);
   await cluster.query(1, 'alter table pgquorum.parked add constraint never check (false)');
   await cluster.query(0, `insert into docs values ('a', '[1,2,3]')`);
-  await cluster.caughtUp();
-  const user = await cluster.client(1);
+  await cluster.edges.caughtUp();
+  const user = await cluster.session(1);
   await user.query(`begin; select from docs where id = 'a' for update`);
   await cluster.query(0, `update docs set metadata = '{"later": true}'`);
   await eventually('it is reported', async () => {
@@ -87,7 +88,7 @@ test('a change that the target refuses to keep aside ends no edge: its collectio
     return rows.length === 1;
   });
   await user.query('commit');
-  cluster.copier(0, 1);
+  cluster.edges.startCopier(0, 1);
   await eventually('the change is there', async () => {
     const rows = await cluster.query(1, `select from docs where metadata ? 'later'`);
     return rows.length === 1;
@@ -96,8 +97,8 @@ test('a change that the target refuses to keep aside ends no edge: its collectio
 });
 
 test('what keeps a copy from going on is told until it is done', async () => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
-  const [origin, target] = cluster.nodes as [ClusterNode, ClusterNode];
+  await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
+  const [origin, target] = cluster.numbered as [ClusterNode, ClusterNode];
   await cluster.query(0, 'alter table docs add column note text');
   await cluster.query(0, `insert into docs (id, embedding, note) values ('a', '[1,2,3]', 'x')`);
   await cluster.query(1, `update pgquorum.source set state = 'resync' where origin = ${origin.number}`);
@@ -106,7 +107,7 @@ test('what keeps a copy from going on is told until it is done', async () => {
     `insert into pgquorum.resync (origin, log, reason, phase)
       values (${origin.number}, 'wal', 'it was asked for', 'copying')`,
   );
-  const nodes = new Nodes(cluster.nodes, { poolMax: 1, application: 'test' });
+  const nodes = new Nodes(cluster.numbered, { poolMax: 1, application: 'test' });
   const board = new StatusBoard(nodes, loadSettings({}));
   const problem = async () =>
     (await board.read()).edges.find(({ from, to }) => from === origin.name && to === target.name)!.problem;

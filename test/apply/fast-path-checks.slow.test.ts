@@ -7,13 +7,13 @@ import type { WriteChange } from '#core/model/changes/change.ts';
 import { ApplySession } from '#core/replication/apply/target/session.pg.ts';
 import { applyOnFastPath } from '#core/replication/apply/transaction/fast-path.pg.ts';
 import { applyTransaction } from '#core/replication/apply/transaction/transaction.pg.ts';
-import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { ApplyScene, originNumber } from './apply-scene.ts';
 
-let cluster: TestCluster;
+let cluster: Cluster;
 beforeAll(async () => {
-  cluster = await initTestCluster({ count: 1 });
+  cluster = await startCluster({ count: 1, started: 'nodes' });
 });
 afterAll(() => cluster[Symbol.asyncDispose]());
 
@@ -213,7 +213,7 @@ test('a pipeline and a change of the shard map exclude each other', async () => 
     ).toEqual([{ shard: 1 }]);
   };
   expect((await scene.apply(updates(scene), { turn })).path).toBe('fast');
-  const mover = await cluster.client(0);
+  const mover = await cluster.session(0);
   await mover.query(scene.sql(`begin; select pgquorum.take_shard_lock(${lockKey})`));
   expect(await send(scene, updates(scene))).toBe('refused');
   expectRefusal(scene, /role of a shard/);
@@ -261,7 +261,7 @@ test.each(races)(
   'a pipeline is refused when it waits for a session that $when',
   async ({ sql, changes = updates, reason }) => {
     await using scene = await preparedScene();
-    const user = await cluster.client(0);
+    const user = await cluster.session(0);
     await user.query(scene.sql(`begin; ${sql}`));
     const pipeline = send(scene, changes(scene));
     await waitsForLock(scene);
@@ -275,7 +275,7 @@ test.each(races)(
 test('a pipeline that waits for a gateway to deliver the same writes causes no error', async () => {
   await using scene = await preparedScene();
   const gateway = await ApplySession.open({
-    node: cluster.nodes[0]!.address,
+    node: cluster.numbered[0]!.address,
     application: 'gateway',
     originName: null,
   });
@@ -301,7 +301,7 @@ test('a pipeline that waits for a gateway to deliver the same writes causes no e
 test('a pipeline locks rows in key order and before any version, and yields to a user', async () => {
   await using scene = await preparedScene();
   await scene.apply([scene.write('c', whole)]);
-  const user = await cluster.client(0);
+  const user = await cluster.session(0);
   await user.query(scene.sql(`begin; select from $rows where id = 'b' for update`));
   const pipeline = send(scene, [
     scene.write('c'),

@@ -10,13 +10,13 @@ import { deltaState, mergeStates, type KeyState, type Stamped } from '#core/mode
 import { keyedRequestId } from '#core/model/versioning/request-id.ts';
 import { applyOnFastPath } from '#core/replication/apply/transaction/fast-path.pg.ts';
 import { FaultProxy } from '#embedded/fault-proxy.ts';
-import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
-import { histories } from '#testing/histories.ts';
+import { histories } from '#testing/variables.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { changeOf, ApplyScene, originNumber } from './apply-scene.ts';
 
-let cluster: TestCluster;
+let cluster: Cluster;
 beforeAll(async () => {
-  cluster = await initTestCluster({ count: 1 });
+  cluster = await startCluster({ count: 1, started: 'nodes' });
 });
 afterAll(() => cluster[Symbol.asyncDispose]());
 
@@ -29,7 +29,7 @@ const withoutBase = ({ base: _, ...change }: WriteChange): WriteChange => change
 const numbered = (count: number): string[] => Array.from({ length: count }, (_, at) => `n${at}`);
 
 test('the usual batch and its progress take one round trip and five statements; a large one uses copy', async () => {
-  const { url } = cluster.servers[0]!;
+  const { url } = cluster.nodes[0]!;
   await using proxy = await FaultProxy.beforeUrl(url);
   await using scene = await ApplyScene.on(cluster, proxy.through(url));
   await scene.keepDefinition();
@@ -258,9 +258,7 @@ const readSql = `select v.origin, v.counter::int, v.hlc::int, v.clock, v.seen, v
 
 test('wherever the fast path applies, its result is that of mergeStates', async () => {
   await using scene = await ApplyScene.on(cluster);
-  const writer = await cluster.client(0, {
-    config: { options: '-c pgquorum.apply=on -c synchronous_commit=off' },
-  });
+  const writer = await cluster.session(0, { options: '-c pgquorum.apply=on -c synchronous_commit=off' });
   const outcomes = { written: 0, skipped: 0, refused: 0, unfit: 0 };
   // The fast path pauses after a refusal. Each case begins an hour after the one before, so that the pause is over.
   const now = jest.spyOn(performance, 'now').mockReturnValue(performance.now());

@@ -6,12 +6,12 @@ import { expect, test } from '@jest/globals';
 import { WalChangeLog } from '#core/changelog/wal/log.pg.ts';
 import { originPrefix } from '#core/model/names.ts';
 import { ApplySession } from '#core/replication/apply/target/session.pg.ts';
-import { initOn, initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { freshNodes } from '#testing/fresh-nodes.pg.ts';
 import { startServers } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
 
-const conflicts = (cluster: TestCluster, place: number) =>
+const conflicts = (cluster: Cluster, place: number) =>
   cluster.query<{
     key: string;
     kind: string;
@@ -24,7 +24,7 @@ const conflicts = (cluster: TestCluster, place: number) =>
       from pgquorum.conflict order by key, loser_origin, loser_counter`,
   );
 
-const expectAlike = async (cluster: TestCluster, collection = 'docs') => {
+const expectAlike = async (cluster: Cluster, collection = 'docs') => {
   const [first, ...others] = await cluster.states(collection);
   for (const other of others) expect(other).toEqual(first);
   return first!;
@@ -34,18 +34,18 @@ const expectAlike = async (cluster: TestCluster, collection = 'docs') => {
  * Waits until no more changes are on their way. Two passes are needed, because an edge may publish something when it
  * applies a change.
  */
-const settled = async (cluster: TestCluster) => {
-  for (let round = 0; round < 2; round += 1) await cluster.caughtUp();
+const settled = async (cluster: Cluster) => {
+  for (let round = 0; round < 2; round += 1) await cluster.edges.caughtUp();
 };
 
 test('a loser stands again when the version above it is covered by one that is lesser than both', async () => {
-  await using cluster = await initTestCluster({ count: 3, collections: ['docs'] });
+  await using cluster = await startCluster({ count: 3, collections: ['docs'], started: 'nodes' });
   for (const place of [0, 1, 2])
     await cluster.query(place, `insert into docs values ('k', '[1,2,3]', '{"by":${place + 1}}')`);
-  cluster.replicate();
+  cluster.edges.startAll();
   await settled(cluster);
   // Simulates that n3 has created its table again: the row gets a new version of n3, with the lowest timestamp.
-  const anew = await cluster.client(2);
+  const anew = await cluster.session(2);
   await anew.query(
     `begin; set local pgquorum.apply = 'on'; update docs set embedding = '[4,5,6]';
      update pgquorum.version_docs set hlc = 1, counter = d, clock = jsonb_build_object(3, d), seen = null,
@@ -68,7 +68,12 @@ test('a loser stands again when the version above it is covered by one that is l
 test.each([false, true])(
   'changes that are delivered again change nothing (origin privileges: %s)',
   async (originPrivileges) => {
-    await using cluster = await initTestCluster({ count: 2, collections: ['docs'], originPrivileges });
+    await using cluster = await startCluster({
+      count: 2,
+      collections: ['docs'],
+      originPrivileges,
+      started: 'nodes',
+    });
     await cluster.query(0, `insert into docs select 'k' || i, '[1,2,3]' from generate_series(1, 50) i`);
     await cluster.query(
       1,
@@ -78,9 +83,9 @@ test.each([false, true])(
     await cluster.query(0, `update docs set metadata = '{"n":1}' where id = 'k3'`);
     // Starts edges that confirm nothing to their slots, as if the replicator had been killed each time.
     const forgetful = () =>
-      cluster.replicate({
+      cluster.edges.startAll({
         openReader: (from) => {
-          const origin = cluster.nodes.find((node) =>
+          const origin = cluster.numbered.find((node) =>
             from.source.slot!.endsWith(`_${node.number}_${3 - node.number}`),
           )!;
           const log = new WalChangeLog({
@@ -110,15 +115,17 @@ test.each([false, true])(
     const records = await conflicts(cluster, 0);
     expect(records).toHaveLength(11);
     for (let again = 0; again < 2; again += 1) {
-      await cluster.stopEdges();
+      await cluster.edges.stop();
       for (const place of [0, 1])
         await cluster.query(place, 'update pgquorum.progress set position = $1', [
           progress[place]![0]!.position,
         ]);
       forgetful();
       await settled(cluster);
-      expect(cluster.edges.reduce((sum, edge) => sum + edge.counts.written, 0)).toBe(0);
-      expect(cluster.edges.reduce((sum, edge) => sum + edge.counts.skipped, 0)).toBeGreaterThanOrEqual(50);
+      expect(cluster.edges.running.reduce((sum, edge) => sum + edge.counts.written, 0)).toBe(0);
+      expect(
+        cluster.edges.running.reduce((sum, edge) => sum + edge.counts.skipped, 0),
+      ).toBeGreaterThanOrEqual(50);
       expect(await expectAlike(cluster)).toEqual(before);
       expect(await conflicts(cluster, 0)).toEqual(records);
     }
@@ -126,7 +133,7 @@ test.each([false, true])(
 );
 
 test('the number of lanes may change between runs: the edge has one position', async () => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
   let written = 0;
   for (const lanes of [1, 4, 2, 3, 1]) {
     await cluster.query(
@@ -135,9 +142,9 @@ test('the number of lanes may change between runs: the edge has one position', a
       [written, written + 99],
     );
     written += 100;
-    cluster.replicate({ lanes });
+    cluster.edges.startAll({ lanes });
     await settled(cluster);
-    await cluster.stopEdges();
+    await cluster.edges.stop();
     expect(await cluster.query(1, 'select stream from pgquorum.progress')).toEqual([{ stream: 0 }]);
     await expectAlike(cluster);
   }
@@ -152,13 +159,14 @@ test.each([
 ] as const)(
   'replication origins granted: %s, on Postgres %i: peers do not send back replicated changes',
   async (originPrivileges, major) => {
-    await using cluster = await initTestCluster({
+    await using cluster = await startCluster({
       count: 3,
       major,
       originPrivileges,
       collections: ['docs'],
+      started: 'nodes',
     });
-    cluster.replicate();
+    cluster.edges.startAll();
     await Promise.all(
       [0, 1, 2].map((place) =>
         cluster.query(
@@ -171,11 +179,12 @@ test.each([
     await expectAlike(cluster);
     // Each of the six edges delivered the hundred rows that its origin wrote, but no rows that the origin had only
     // applied from other nodes.
-    for (const edge of cluster.edges) expect([edge.counts.written, edge.counts.skipped]).toEqual([100, 0]);
+    for (const edge of cluster.edges.running)
+      expect([edge.counts.written, edge.counts.skipped]).toEqual([100, 0]);
     const session = await ApplySession.open({
-      node: cluster.nodes[0]!.address,
+      node: cluster.numbered[0]!.address,
       application: 'probe',
-      originName: `pgquorum_${cluster.cluster}_probe`,
+      originName: `pgquorum_${cluster.name}_probe`,
     });
     try {
       expect([session.hasOrigin, session.replicaRole]).toEqual([originPrivileges, originPrivileges]);
@@ -184,14 +193,14 @@ test.each([
     }
     const origins = await cluster.asSuper(
       0,
-      `select from pg_replication_origin where roname like 'pgquorum\\_${cluster.cluster}/%'`,
+      `select from pg_replication_origin where roname like 'pgquorum\\_${cluster.name}/%'`,
     );
     if (originPrivileges) expect(origins.length).toBeGreaterThanOrEqual(4);
   },
 );
 
 test('records are the same on every node, whatever time zone a database has', async () => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
   for (const [place, zone] of [
     [0, 'Asia/Kathmandu'],
     [1, 'America/St_Johns'],
@@ -211,7 +220,7 @@ test('records are the same on every node, whatever time zone a database has', as
       `insert into docs values ('k', '[1,2,3]', '{"by":${place}}', '2026-01-31 12:00:00+00', '\\x00ff5c')`,
     );
   }
-  cluster.replicate();
+  cluster.edges.startAll();
   await settled(cluster);
   await expectAlike(cluster);
   expect(await eventually('a record', async () => (await conflicts(cluster, 1))[0])).toMatchObject({
@@ -220,19 +229,24 @@ test('records are the same on every node, whatever time zone a database has', as
 });
 
 test('a replication origin in use by another session is no obstacle: a session takes the next one', async () => {
-  await using cluster = await initTestCluster({ count: 2, originPrivileges: true, collections: ['docs'] });
-  const originName = originPrefix(cluster.cluster, 'n2');
+  await using cluster = await startCluster({
+    count: 2,
+    originPrivileges: true,
+    collections: ['docs'],
+    started: 'nodes',
+  });
+  const originName = originPrefix(cluster.name, 'n2');
   const holders = await Promise.all(
     [0, 1].map(() =>
-      ApplySession.open({ node: cluster.nodes[1]!.address, application: 'holder', originName }),
+      ApplySession.open({ node: cluster.numbered[1]!.address, application: 'holder', originName }),
     ),
   );
   expect(holders.map((holder) => holder.hasOrigin)).toEqual([true, true]);
-  cluster.replicate();
+  cluster.edges.startAll();
   await cluster.query(0, `insert into docs select 'k' || i, '[1,2,3]' from generate_series(1, 50) i`);
   await settled(cluster);
   await expectAlike(cluster);
-  const back = cluster.edges.find((edge) => edge.target === cluster.nodes[0])!;
+  const back = cluster.edges.running.find((edge) => edge.target === cluster.numbered[0])!;
   expect([back.counts.written, back.counts.skipped]).toEqual([0, 0]);
   await Promise.all(holders.map((holder) => holder.close()));
 });
@@ -246,11 +260,16 @@ test('a server without room for another replication origin gets the rows all the
   await using fresh = await freshNodes({ count: 1 });
   const { zone, major, url, superUrl } = own.nodes[0]!;
   const nodes = [...fresh.nodes, { name: 'n2', zone, major, url, superUrl }];
-  await using cluster = await initOn(nodes, { cluster: fresh.cluster, collections: ['docs'] });
+  await using cluster = await startCluster({
+    nodes,
+    name: fresh.cluster,
+    collections: ['docs'],
+    started: 'nodes',
+  });
   // A backlog of several transactions makes both lanes work.
   for (let at = 0; at < 10; at += 1)
     await cluster.query(0, `insert into docs select '${at} ' || i, '[1,2,3]' from generate_series(1, 200) i`);
-  cluster.replicate({ lanes: 2 });
+  cluster.edges.startAll({ lanes: 2 });
   await settled(cluster);
   await expectAlike(cluster);
   const lanes = `select from pg_stat_activity where datname = current_database()
@@ -260,17 +279,17 @@ test('a server without room for another replication origin gets the rows all the
 });
 
 test('siblings reach a node that received the later write first, even if replicated changes are marked', async () => {
-  await using cluster = await initTestCluster({ count: 3, originPrivileges: true });
+  await using cluster = await startCluster({ count: 3, originPrivileges: true, started: 'nodes' });
   await cluster.create('docs', { conflicts: { strategy: 'vector-clock' } });
   for (const place of [0, 1])
     await cluster.query(place, `insert into docs values ('k', '[1,2,3]', '{"by":${place}}')`);
-  cluster.edge(0, 1);
-  await cluster.caughtUp();
+  cluster.edges.start(0, 1);
+  await cluster.edges.caughtUp();
   await cluster.query(1, `update docs set metadata = '{"by":"on top"}'`);
-  cluster.edge(1, 2);
-  await cluster.caughtUp();
-  cluster.edge(0, 2);
-  await cluster.caughtUp();
+  cluster.edges.start(1, 2);
+  await cluster.edges.caughtUp();
+  cluster.edges.start(0, 2);
+  await cluster.edges.caughtUp();
   expect(await cluster.state(2, 'docs')).toEqual(await cluster.state(1, 'docs'));
   expect(await conflicts(cluster, 2)).toMatchObject([{ row: { metadata: '{"by": 0}' } }]);
 });

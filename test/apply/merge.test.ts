@@ -1,8 +1,8 @@
 /** Checks what nodes have after they received each other's writes. */
 import { expect, test } from '@jest/globals';
-import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
 
-const conflicts = (cluster: TestCluster, place: number) =>
+const conflicts = (cluster: Cluster, place: number) =>
   cluster.query<{
     key: string;
     kind: string;
@@ -15,7 +15,7 @@ const conflicts = (cluster: TestCluster, place: number) =>
       from pgquorum.conflict order by key, loser_origin, loser_counter`,
   );
 
-const expectAlike = async (cluster: TestCluster, collection = 'docs') => {
+const expectAlike = async (cluster: Cluster, collection = 'docs') => {
   const [first, ...others] = await cluster.states(collection);
   for (const other of others) expect(other).toEqual(first);
   return first!;
@@ -25,16 +25,16 @@ const expectAlike = async (cluster: TestCluster, collection = 'docs') => {
  * Waits until no more changes are on their way. Two passes are needed, because an edge may publish something when it
  * applies a change.
  */
-const settled = async (cluster: TestCluster) => {
-  for (let round = 0; round < 2; round += 1) await cluster.caughtUp();
+const settled = async (cluster: Cluster) => {
+  for (let round = 0; round < 2; round += 1) await cluster.edges.caughtUp();
 };
 
 test('concurrent writes on three nodes have one winner everywhere, and every node records each loser', async () => {
-  await using cluster = await initTestCluster({ count: 3, collections: ['docs'] });
+  await using cluster = await startCluster({ count: 3, collections: ['docs'], started: 'nodes' });
   await cluster.query(0, `insert into docs select 'k' || i, '[0,0,0]' from generate_series(1, 4) i`);
-  cluster.replicate();
+  cluster.edges.startAll();
   await settled(cluster);
-  await cluster.stopEdges();
+  await cluster.edges.stop();
   for (const place of [0, 1, 2])
     await cluster.query(place, `update docs set metadata = '{"by":${place + 1}}' where id = 'k1'`); // two updates
   for (const place of [0, 1, 2])
@@ -45,7 +45,7 @@ test('concurrent writes on three nodes have one winner everywhere, and every nod
   await cluster.query(0, 'select pg_sleep(0.01)'); // within the same millisecond, the greater node number would win
   await cluster.query(0, `update docs set metadata = '{"by":1}' where id = 'k3'`); // the update is later
   for (const place of [0, 1]) await cluster.query(place, `delete from docs where id = 'k4'`);
-  cluster.replicate();
+  cluster.edges.startAll();
   await settled(cluster);
   await expectAlike(cluster);
   expect(await cluster.query(2, `select id, metadata ->> 'by' as by from docs order by id`)).toEqual([
@@ -77,7 +77,7 @@ test('concurrent writes on three nodes have one winner everywhere, and every nod
 });
 
 test('equal times are decided by the number of the node, alike on both', async () => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
   for (const place of [0, 1]) {
     await cluster.query(
       place,
@@ -85,15 +85,15 @@ test('equal times are decided by the number of the node, alike on both', async (
         update pgquorum.version_docs set hlc = 117000000000000000; commit`,
     );
   }
-  cluster.replicate();
+  cluster.edges.startAll();
   await settled(cluster);
   await expectAlike(cluster);
   expect(await cluster.query(0, `select metadata ->> 'by' as by from docs`)).toEqual([{ by: '2' }]);
 });
 
 test('with one writer, whatever it does, there is never a conflict record', async () => {
-  await using cluster = await initTestCluster({ count: 3, collections: ['docs'] });
-  cluster.replicate({ lanes: 3, batchSize: 20 });
+  await using cluster = await startCluster({ count: 3, collections: ['docs'], started: 'nodes' });
+  cluster.edges.startAll({ lanes: 3, batchSize: 20 });
   for (let n = 0; n < 300; n += 1) {
     const key = `k${(n * 11) % 17}`;
     if (n % 7 === 3) await cluster.query(0, 'delete from docs where id = $1', [key]);
@@ -114,8 +114,8 @@ test('with one writer, whatever it does, there is never a conflict record', asyn
         [key, JSON.stringify({ n })],
       );
     if (n === 150) {
-      await cluster.stopEdges();
-      cluster.replicate({ lanes: 2 });
+      await cluster.edges.stop();
+      cluster.edges.startAll({ lanes: 2 });
     }
   }
   await settled(cluster);
@@ -124,15 +124,15 @@ test('with one writer, whatever it does, there is never a conflict record', asyn
 });
 
 test('a single writer that moves from node to node leaves none either', async () => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
-  cluster.replicate();
+  await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
+  cluster.edges.startAll();
   for (let n = 0; n < 12; n += 1) {
     await cluster.query(
       n % 2,
       `insert into docs values ('k', '[1,2,3]', $1) on conflict (id) do update set metadata = excluded.metadata`,
       [JSON.stringify({ n })],
     );
-    await cluster.caughtUp();
+    await cluster.edges.caughtUp();
   }
   const lines = await expectAlike(cluster);
   expect(lines).toHaveLength(2);
@@ -140,15 +140,15 @@ test('a single writer that moves from node to node leaves none either', async ()
 });
 
 test('requests are remembered on every replica, and a repeat on another node is no conflict', async () => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
   const request = '0190b2a4-0000-8000-8000-00000000abcd';
   for (const place of [0, 1]) {
-    const client = await cluster.client(place);
+    const client = await cluster.session(place);
     await client.query(
       `set pgquorum.request = '${request}'; insert into docs values ('k', '[1,2,3]', '{"n":1}')`,
     );
   }
-  cluster.replicate();
+  cluster.edges.startAll();
   await settled(cluster);
   await expectAlike(cluster);
   for (const place of [0, 1]) {

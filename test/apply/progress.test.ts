@@ -2,15 +2,15 @@
 import { expect, test } from '@jest/globals';
 import { barriersOf, drain } from '#core/replication/drain/drain.ts';
 import { logsOf, PostgresLog } from '#core/replication/drain/log-replica.pg.ts';
-import { initTestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { sleep } from '#core/platform/runtime.ts';
+import { startCluster } from '../harness/cluster.ts';
 
 test('an edge writes its progress at once when it is asked to', async () => {
-  await using cluster = await initTestCluster({ collections: ['docs'] });
-  cluster.edge(0, 1, { idleProgressMs: 3_600_000 });
-  const from = { node: cluster.nodes[0]!, client: await cluster.client(0) };
-  const to = { node: cluster.nodes[1]!, client: await cluster.client(1) };
+  await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
+  cluster.edges.start(0, 1, { idleProgressMs: 3_600_000 });
+  const from = { node: cluster.numbered[0]!, client: await cluster.session(0) };
+  const to = { node: cluster.numbered[1]!, client: await cluster.session(1) };
   const [origins, targets] = [logsOf([from]), logsOf([to])];
   // An edge writes its first progress at once. So only the second round tests that the edge reacts to the request.
   for (const _ of ['first', 'second'])
@@ -24,9 +24,9 @@ test('an edge writes its progress at once when it is asked to', async () => {
 });
 
 test('idle edges into a node share one session, and one whose origin is being removed writes no progress', async () => {
-  await using cluster = await initTestCluster({ count: 3, collections: ['docs'] });
-  const [removed, other] = [cluster.edge(0, 2), cluster.edge(1, 2)];
-  const [from, to] = [await cluster.client(0), await cluster.client(2)];
+  await using cluster = await startCluster({ count: 3, collections: ['docs'], started: 'nodes' });
+  const [removed, other] = [cluster.edges.start(0, 2), cluster.edges.start(1, 2)];
+  const [from, to] = [await cluster.session(0), await cluster.session(2)];
   const sessions = `select application_name as name from pg_stat_activity
     where datname = current_database() and application_name ~ '^pgquorum (edge|apply)'`;
   const read = 'select from pg_replication_slots where active and database = current_database()';
@@ -36,8 +36,10 @@ test('idle edges into a node share one session, and one whose origin is being re
     expect(await cluster.query(2, sessions)).toEqual([{ name: 'pgquorum edges' }]);
     return true;
   });
-  await to.query('delete from pgquorum.lock where resource = $1', [`edge wal ${cluster.nodes[0]!.number}`]);
-  await new PostgresLog({ node: cluster.nodes[0]!, client: from }).barrier();
+  await to.query('delete from pgquorum.lock where resource = $1', [
+    `edge wal ${cluster.numbered[0]!.number}`,
+  ]);
+  await new PostgresLog({ node: cluster.numbered[0]!, client: from }).barrier();
   await eventually('the edge ends', () => removed.failures.length > 0);
   expect(removed.failures[0]).toMatchObject({ code: 'lock_lost' });
   expect(other.failures).toEqual([]);

@@ -9,16 +9,16 @@ import { join } from 'node:path';
 import { describe, expect, test } from '@jest/globals';
 import { sharedKafka } from '#testing/broker.kafka.ts';
 import { changeLogs, type LogName } from '#testing/change-logs.ts';
-import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { freePorts } from '#embedded/ports.ts';
 import { nodeLockKeySql } from '#core/postgres/node-lock.pg.ts';
 import { eventually } from '#testing/wait.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { AppProcess } from '../harness/processes.ts';
 
 const logs = await changeLogs(['wal']);
 
 interface Pair extends AsyncDisposable {
-  readonly cluster: TestCluster;
+  readonly cluster: Cluster;
   readonly log: LogName;
   /** `first` works and `second` is the standby. */
   readonly first: AppProcess;
@@ -41,7 +41,7 @@ const locksOf = (log: LogName): readonly HeldLock[] => [
 ];
 
 /** The backends that hold a lock or wait for it. */
-const sessions = (cluster: TestCluster, lock: HeldLock, granted: boolean): Promise<{ pid: number }[]> =>
+const sessions = (cluster: Cluster, lock: HeldLock, granted: boolean): Promise<{ pid: number }[]> =>
   cluster.query<{ pid: number }>(
     lock.place,
     `select l.pid from pg_locks l join pg_stat_activity a on a.pid = l.pid where l.locktype = 'advisory'
@@ -66,11 +66,11 @@ const standsBy = async ({ cluster, log }: Pick<Pair, 'cluster' | 'log'>): Promis
 };
 
 async function startPair(log: LogName): Promise<Pair> {
-  const cluster = await initTestCluster({ count: 2, collections: ['docs'], log });
+  const cluster = await startCluster({ count: 2, collections: ['docs'], log, started: 'nodes' });
   const folder = await mkdtemp(join(tmpdir(), 'pgquorum-standby-'));
   const env = {
-    PGQUORUM_NODES: JSON.stringify(cluster.servers.map(({ name, url, zone }) => ({ name, url, zone }))),
-    PGQUORUM_CLUSTER: cluster.cluster,
+    PGQUORUM_NODES: JSON.stringify(cluster.nodes.map(({ name, url, zone }) => ({ name, url, zone }))),
+    PGQUORUM_CLUSTER: cluster.name,
     PGQUORUM_HEARTBEAT_INTERVAL_MS: '100',
     ...(log === 'kafka' ? { PGQUORUM_KAFKA_BROKERS: (await sharedKafka()).brokers.join(',') } : {}),
   };
@@ -100,7 +100,7 @@ async function startPair(log: LogName): Promise<Pair> {
 }
 
 /** Writes a row on n1 and returns how long it took to arrive on n2. */
-async function arrives(cluster: TestCluster, key: string): Promise<number> {
+async function arrives(cluster: Cluster, key: string): Promise<number> {
   const started = performance.now();
   await cluster.query(0, `insert into docs values ($1, '[1,2,3]')`, [key]);
   await eventually(

@@ -1,20 +1,20 @@
 /** Reads which changes of other nodes a node has parked. */
 import { expect } from '@jest/globals';
-import type { TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
+import type { Cluster } from '../harness/cluster.ts';
 
-export const ids = async (cluster: TestCluster, place: number, collection: string): Promise<string[]> =>
+export const ids = async (cluster: Cluster, place: number, collection: string): Promise<string[]> =>
   (await cluster.query<{ id: string }>(place, `select id from ${collection} order by id`)).map(
     (row) => row.id,
   );
-export const pauses = (cluster: TestCluster, place = 1) =>
+export const pauses = (cluster: Cluster, place = 1) =>
   cluster.query<{ collection: string; code: string; sqlstate: string | null; reason: string }>(
     place,
     'select collection, code, sqlstate, reason from pgquorum.pause',
   );
-export const parked = async (cluster: TestCluster, place = 1): Promise<number> =>
+export const parked = async (cluster: Cluster, place = 1): Promise<number> =>
   (await cluster.query(place, 'select from pgquorum.parked')).length;
-export const deadLetters = (cluster: TestCluster, place = 1) =>
+export const deadLetters = (cluster: Cluster, place = 1) =>
   cluster.query<{
     collection: string;
     key: string;
@@ -26,13 +26,13 @@ export const deadLetters = (cluster: TestCluster, place = 1) =>
     place,
     'select collection, key, sqlstate, payload, position::text, message from pgquorum.dead_letter order by id',
   );
-export const unpaused = (cluster: TestCluster) =>
+export const unpaused = (cluster: Cluster) =>
   eventually(
     'nothing waits any more',
     async () => (await pauses(cluster)).length === 0 && (await parked(cluster)) === 0,
   );
 
-export const expectAlike = async (cluster: TestCluster, collection: string) => {
+export const expectAlike = async (cluster: Cluster, collection: string) => {
   const [one, two] = await cluster.states(collection);
   expect(two).toEqual(one);
 };

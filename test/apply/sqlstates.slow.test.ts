@@ -5,9 +5,9 @@
 import { expect, test } from '@jest/globals';
 import { ApplySession } from '#core/replication/apply/target/session.pg.ts';
 import { applyTransaction } from '#core/replication/apply/transaction/transaction.pg.ts';
-import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
-import { SlotReading } from '#testing/slot-reading.pg.ts';
 import { eventually } from '#testing/wait.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
+import { SlotReading } from '../harness/slot-reading.ts';
 
 type Outcome = 'waits' | 'paused' | 'dead letter';
 
@@ -76,7 +76,7 @@ const troubleSql = `create table trouble (collection text primary key, state tex
 const troubled = (collection: string): string =>
   `create trigger trouble before insert or update on ${collection} for each row execute function trouble()`;
 
-async function outcomesOf(cluster: TestCluster): Promise<Record<string, string>> {
+async function outcomesOf(cluster: Cluster): Promise<Record<string, string>> {
   const found = await cluster.query<{ collection: string; outcome: Outcome; state: string | null }>(
     1,
     `select collection, 'paused' as outcome, sqlstate as state from pgquorum.pause
@@ -93,7 +93,7 @@ async function outcomesOf(cluster: TestCluster): Promise<Record<string, string>>
 }
 
 test('each collection waits, pauses or gives up a change by its SQLSTATE; none stops another', async () => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['steady'] });
+  await using cluster = await startCluster({ count: 2, collections: ['steady'], started: 'nodes' });
   for (const state of states) await cluster.create(collectionOf(state));
   await cluster.query(1, troubleSql);
   for (const state of states) {
@@ -103,9 +103,9 @@ test('each collection waits, pauses or gives up a change by its SQLSTATE; none s
   // All transactions commit before the edge starts, so the applier gets them in one batch.
   for (const collection of [...states.map(collectionOf), 'steady'])
     await cluster.query(0, `insert into ${collection} values ('k', '[1,2,3]')`);
-  cluster.edge(0, 1, { syncIntervalMs: 200 });
+  cluster.edges.start(0, 1, { syncIntervalMs: 200 });
   await cluster.query(0, `insert into steady values ('later', '[1,2,3]')`);
-  await cluster.caughtUp({});
+  await cluster.edges.caughtUp({});
   const expected = Object.entries(outcomes).flatMap(([outcome, of]) =>
     of.map((state) => [collectionOf(state), outcome]),
   );
@@ -121,16 +121,16 @@ test('each collection waits, pauses or gives up a change by its SQLSTATE; none s
     const [origin, target] = await cluster.states(collectionOf(state));
     expect(target).toEqual(origin);
   }
-  expect(cluster.edges[0]!.failures).toEqual([]);
+  expect(cluster.edges.running[0]!.failures).toEqual([]);
 });
 
 test('no error leaks into the next transaction of its session', async () => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['docs', 'others'] });
+  await using cluster = await startCluster({ count: 2, collections: ['docs', 'others'], started: 'nodes' });
   await cluster.query(1, troubleSql);
   await cluster.query(1, troubled('docs'));
   await using reading = await SlotReading.start(cluster);
   const session = await ApplySession.open({
-    node: cluster.nodes[1]!.address,
+    node: cluster.numbered[1]!.address,
     application: 'pgquorum apply test',
     originName: null,
   });
@@ -175,10 +175,10 @@ test('no error leaks into the next transaction of its session', async () => {
 });
 
 test('a terminated session, a read-only database and a lock that is held for long only cause a delay', async () => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['docs', 'others'] });
-  cluster.edge(0, 1);
+  await using cluster = await startCluster({ count: 2, collections: ['docs', 'others'], started: 'nodes' });
+  cluster.edges.start(0, 1);
   await cluster.query(0, `insert into docs values ('a', '[1,2,3]')`);
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   const end = () =>
     cluster.query<{ ended: boolean }>(
       1,
@@ -187,7 +187,7 @@ test('a terminated session, a read-only database and a lock that is held for lon
     );
   expect(await end()).toContainEqual({ ended: true });
   await cluster.query(0, `update docs set metadata = '{"n":1}'`);
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   // Sessions read a database setting only at their start, so existing sessions are terminated.
   const [{ name }] = (await cluster.query<{ name: string }>(1, 'select current_database() as name')) as [
     { name: string },
@@ -211,13 +211,13 @@ test('a terminated session, a read-only database and a lock that is held for lon
   await eventually('it was refused', async () => (await rollbacks()) > before);
   expect(await cluster.query(1, 'select metadata from docs')).toEqual([{ metadata: { n: 1 } }]);
   await readOnly('off');
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   // A user locks a row. Its change waits, and other changes are applied.
-  const user = await cluster.client(1);
+  const user = await cluster.session(1);
   await user.query('begin; select from docs for update');
   await cluster.query(0, `update docs set metadata = '{"n":3}'`);
   await cluster.query(0, `insert into others values ('beside', '[1,2,3]')`);
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   expect(await cluster.query(1, 'select id from others')).toEqual([{ id: 'beside' }]);
   expect(await outcomesOf(cluster)).toEqual({ docs: 'waits' });
   await user.query('rollback');

@@ -3,8 +3,8 @@ import { randomUUID } from 'node:crypto';
 import { describe, expect, test } from '@jest/globals';
 import { sharedKafka } from '#testing/broker.kafka.ts';
 import { changeLogs } from '#testing/change-logs.ts';
-import { listeningLogger } from '#testing/cluster.pg.ts';
 import { freshNodes, type FreshNodes } from '#testing/fresh-nodes.pg.ts';
+import { listeningLogger } from '#testing/logger.ts';
 import { eventually } from '#testing/wait.ts';
 import { startReplicator } from '../../apps/replicator/src/app.module.ts';
 import { settingsFor, startGateway, type TestGateway } from '../support/gateway-fixture.ts';
@@ -45,7 +45,7 @@ describe.each(logs)('through %s', (log) => {
       ...(brokers === null ? {} : { PGQUORUM_KAFKA_BROKERS: brokers.join(',') }),
     };
     await using gateway = await startGateway({ nodes: fresh.nodes, cluster, env });
-    await gateway.send('PUT', '/v1/collections/docs', { body: { dimension: 1, index: { type: 'none' } } });
+    await gateway.send('PUT', '/v1/collections/docs', { body: { dimension: 1 } });
     const start = async () => {
       const { logger, lines } = listeningLogger();
       const app = await startReplicator(settingsFor(fresh.nodes, cluster, env), logger);

@@ -1,6 +1,7 @@
 /** How the speed limit of edges is set and stored. For tests that edges keep it, see throttle.slow.test.ts. */
 import { expect, test } from '@jest/globals';
-import { freshGateway, type TestGateway } from '../support/gateway-fixture.ts';
+import { freshGateway } from '../harness/cluster.ts';
+import { type TestGateway } from '../support/gateway-fixture.ts';
 import { GrpcClient } from '../support/grpc-client.ts';
 
 const path = '/v1/replication/throttle';

@@ -4,10 +4,11 @@
  */
 import { expect, test } from '@jest/globals';
 import { Limiters } from '#core/platform/bandwidth/limiter.ts';
-import { initTestCluster, listeningLogger } from '#testing/cluster.pg.ts';
 import { freshNodes } from '#testing/fresh-nodes.pg.ts';
+import { listeningLogger } from '#testing/logger.ts';
 import { eventually } from '#testing/wait.ts';
 import { startReplicator } from '../../apps/replicator/src/app.module.ts';
+import { startCluster } from '../harness/cluster.ts';
 import { settingsFor, startGateway } from '../support/gateway-fixture.ts';
 import { pretendCaughtUp, runVerify } from '../verify/run-verify.ts';
 
@@ -31,7 +32,7 @@ test('a resync and a moving shard take the time of their bytes, and speed up whe
   await using fresh = await freshNodes({ count: 3 });
   await using gateway = await startGateway({ nodes: fresh.nodes, cluster: fresh.cluster });
   await gateway.send('PUT', '/v1/collections/docs', {
-    body: { dimension: 1, shards: 1, replicationFactor: 2, index: { type: 'none' } },
+    body: { dimension: 1, shards: 1, replicationFactor: 2 },
   });
   const { logger, lines } = listeningLogger();
   // Turn anti-entropy off, because it would repair the rows that the test removes.
@@ -97,7 +98,7 @@ test('a resync and a moving shard take the time of their bytes, and speed up whe
 });
 
 test('what a verification copies keeps to the limit too', async () => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
   await cluster.query(1, `insert into docs (id, metadata) ${filled}`);
   await pretendCaughtUp(cluster);
   const limiters = new Limiters({ bytesPerSecond: limit, totalBytesPerSecond: null }, () =>
@@ -108,6 +109,6 @@ test('what a verification copies keeps to the limit too', async () => {
     byOutcome: { repaired: rows },
   });
   expect((performance.now() - begun) / 1000).toBeGreaterThan(leastSeconds);
-  const [first, second] = cluster.nodes.map((node) => node.number) as [number, number];
+  const [first, second] = cluster.numbered.map((node) => node.number) as [number, number];
   expect(limiters.of(second, first).spent).toBeGreaterThan(rows * rowBytes);
 });

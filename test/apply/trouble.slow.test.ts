@@ -3,19 +3,19 @@ import { expect, test } from '@jest/globals';
 import { once } from 'node:events';
 import type { LogBatch } from '#core/model/changes/change.ts';
 import type { ChangeLogReader } from '#core/changelog/port.ts';
-import { initTestCluster } from '#testing/cluster.pg.ts';
-import { SlotReading } from '#testing/slot-reading.pg.ts';
 import type { NodeNumber } from '#core/model/clocks/dot.ts';
 import { eventually } from '#testing/wait.ts';
+import { startCluster } from '../harness/cluster.ts';
+import { SlotReading } from '../harness/slot-reading.ts';
 import { deadLetters, expectAlike, ids, parked, pauses, unpaused } from './set-aside.ts';
 import { dropCollection } from '#core/schema/create/change.pg.ts';
 
 test('the backlog of a paused collection is not read again and again', async () => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
-  cluster.edge(0, 1);
+  await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
+  cluster.edges.start(0, 1);
   await cluster.query(0, 'alter table docs add lang text');
   await cluster.query(0, `insert into docs (id) values ('a')`);
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   const backlog = 10_000;
   const park = (from: number, to: number) =>
     cluster.query(
@@ -72,15 +72,15 @@ test.each([
     'drop rule meddle on docs',
   ],
 ])('without the privilege to silence it, a %s is reported as drift', async (_what, meddle, repair) => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['docs', 'others'] });
-  cluster.edge(0, 1);
+  await using cluster = await startCluster({ count: 2, collections: ['docs', 'others'], started: 'nodes' });
+  cluster.edges.start(0, 1);
   await cluster.query(0, `insert into docs values ('old', '[1,2,3]', '{"n":0}')`);
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   await cluster.query(1, meddle);
   await cluster.query(0, `insert into docs values ('new', '[1,2,3]', '{"n":1}')`);
   await cluster.query(0, `delete from docs where id = 'old'`);
   await cluster.query(0, `insert into others values ('a', '[1,2,3]')`);
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   expect(await pauses(cluster)).toMatchObject([
     {
       collection: 'docs',
@@ -95,35 +95,36 @@ test.each([
 });
 
 test('a trigger beside a column that is an array is found out too', async () => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
   await cluster.everywhere('alter table docs add tags text[]');
   await cluster.query(1, changingTrigger('before insert', `new.tags = array['meddled']; return new;`));
-  cluster.edge(0, 1);
+  cluster.edges.start(0, 1);
   await cluster.query(0, `insert into docs values ('a', '[1,2,3]', '{}', '{x,y}')`);
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   expect(await pauses(cluster)).toMatchObject([{ collection: 'docs', code: 'schema_drift' }]);
 });
 
 test.each([18, 16] as const)(
   'with the privilege on Postgres %i neither triggers nor cascades of users run during apply',
   async (major) => {
-    await using cluster = await initTestCluster({
+    await using cluster = await startCluster({
       count: 2,
       major,
       originPrivileges: true,
       collections: ['parents', 'docs'],
+      started: 'nodes',
     });
     await cluster.everywhere('alter table docs add parent text references parents on delete cascade');
     await cluster.query(
       1,
       changingTrigger('before insert or update or delete', `raise exception 'fired during apply';`),
     );
-    cluster.replicate();
+    cluster.edges.startAll();
     await cluster.query(0, `insert into parents values ('p', '[1,2,3]')`);
     await cluster.query(0, `insert into docs (id, parent) values ('child', 'p'), ('stays', null)`);
     await cluster.query(0, `update docs set metadata = '{"n":1}'`);
     await cluster.query(0, `delete from parents`);
-    await cluster.caughtUp();
+    await cluster.edges.caughtUp();
     expect(await ids(cluster, 1, 'docs')).toEqual(['stays']);
     for (const collection of ['docs', 'parents']) await expectAlike(cluster, collection);
     expect(await pauses(cluster)).toEqual([]);
@@ -136,7 +137,7 @@ test.each([false, true])(
   'no foreign key changes a row without a version, also where the role may not keep them from acting (may: %s)',
   async (originPrivileges) => {
     const collections = ['folders', 'files', 'notes'];
-    await using cluster = await initTestCluster({ count: 2, originPrivileges, collections });
+    await using cluster = await startCluster({ count: 2, originPrivileges, collections, started: 'nodes' });
     await cluster.everywhere(`
       alter table folders add parent text references folders on delete cascade on update cascade;
       alter table files add folder text references folders on delete cascade on update cascade;
@@ -144,13 +145,13 @@ test.each([false, true])(
       create table local (folder text references folders on delete cascade)`);
     const agreed = () =>
       eventually('the nodes agree, and nothing waits', async () => {
-        await cluster.caughtUp();
+        await cluster.edges.caughtUp();
         for (const place of [0, 1]) expect(await deadLetters(cluster, place)).toEqual([]);
         for (const collection of collections) await expectAlike(cluster, collection);
         return (await parked(cluster, 0)) + (await parked(cluster, 1)) === 0;
       });
     // If the applier cannot disable the actions of foreign keys, they run after half of `otherWithinMs`.
-    cluster.replicate({ lanes: 3, otherWithinMs: 10_000 });
+    cluster.edges.startAll({ lanes: 3, otherWithinMs: 10_000 });
     await cluster.query(
       0,
       `insert into folders (id, parent) select 'f' || i, case when i > 5 then 'f' || (i - 5) end
@@ -176,13 +177,13 @@ test.each([false, true])(
     expect(await cluster.query(1, 'select from notes where file is null')).toHaveLength(24);
     expect(await cluster.query(1, 'select from pgquorum.conflict')).toEqual([]);
     // n2 adds rows that refer to a folder, while n1 deletes that folder without having received them.
-    await cluster.stopEdges();
+    await cluster.edges.stop();
     await cluster.query(1, `insert into files (id, folder) values ('late', 'new f2')`);
     await cluster.query(1, `insert into notes (id, file) values ('late', 'late')`);
     await cluster.query(1, `insert into local values ('new f2')`);
     await cluster.query(0, `delete from folders where id = 'new f2'`);
-    cluster.edge(0, 1, { lanes: 3, otherWithinMs: 3000 });
-    cluster.edge(1, 0, { lanes: 3 });
+    cluster.edges.start(0, 1, { lanes: 3, otherWithinMs: 3000 });
+    cluster.edges.start(1, 0, { lanes: 3 });
     await agreed();
     const left = originPrivileges ? ['late'] : [];
     expect((await ids(cluster, 0, 'files')).filter((id) => id === 'late')).toEqual(left);
@@ -193,21 +194,21 @@ test.each([false, true])(
 );
 
 test('after a long lag, a delete cascades before the other node gives up the rows that wait for it', async () => {
-  await using cluster = await initTestCluster({ count: 3, collections: ['folders', 'files'] });
+  await using cluster = await startCluster({ count: 3, collections: ['folders', 'files'], started: 'nodes' });
   await cluster.everywhere('alter table files add folder text references folders on delete cascade');
-  cluster.edge(0, 1);
-  cluster.edge(2, 1);
+  cluster.edges.start(0, 1);
+  cluster.edges.start(2, 1);
   await cluster.query(0, `insert into folders (id) values ('f')`);
-  await cluster.applied();
-  await cluster.stopEdges();
+  await cluster.edges.applied();
+  await cluster.edges.stop();
   const lastCommitOfThird = (time: string) =>
     cluster.query(1, `update pgquorum.progress set commit_time = ${time} where origin = $1`, [
-      cluster.nodes[2]!.number,
+      cluster.numbered[2]!.number,
     ]);
   await lastCommitOfThird(`now() - interval '1 hour'`);
   await cluster.query(1, `insert into files (id, folder) values ('late', 'f')`);
   await cluster.query(0, 'delete from folders');
-  cluster.edge(0, 1, { otherWithinMs: 1000 });
+  cluster.edges.start(0, 1, { otherWithinMs: 1000 });
   // The pause between two attempts doubles from 50 ms. So after 28 s, the next attempt would come only 25 s later.
   await eventually(
     'the delete has waited for long',
@@ -236,17 +237,17 @@ const replay = (batches: readonly LogBatch[], origin: NodeNumber): ChangeLogRead
 });
 
 test('changes of a dropped collection do not pause a successor that has other columns', async () => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
   await using reading = await SlotReading.start(cluster);
   await cluster.query(0, `insert into docs select 'old' || i, '[1,2,3]' from generate_series(1, 5) i`);
   await reading.until('the old rows', ({ writes }) => writes.length === 5);
-  await dropCollection({ nodes: cluster.nodes.map(({ address }) => address), name: 'docs' });
+  await dropCollection({ nodes: cluster.numbered.map(({ address }) => address), name: 'docs' });
   await cluster.create('docs', { vectorType: 'halfvec' });
   await cluster.query(0, `insert into docs values ('new', '[1,2,3]')`);
   await reading.until('the new row', ({ writes }) => writes.length === 6);
   await reading.stop();
-  cluster.edge(0, 1, {
-    openReader: () => Promise.resolve(replay(reading.batches, cluster.nodes[0]!.number)),
+  cluster.edges.start(0, 1, {
+    openReader: () => Promise.resolve(replay(reading.batches, cluster.numbered[0]!.number)),
   });
   await eventually('all of it was taken', async () => {
     const sql = 'select from pgquorum.progress having min(position) >= $1';
@@ -258,8 +259,8 @@ test('changes of a dropped collection do not pause a successor that has other co
 });
 
 test('changes of a collection that was dropped meanwhile stop nothing, and never reach its successor', async () => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['docs', 'others'] });
-  const addresses = cluster.nodes.map((node) => node.address);
+  await using cluster = await startCluster({ count: 2, collections: ['docs', 'others'], started: 'nodes' });
+  const addresses = cluster.numbered.map((node) => node.address);
   await using reading = await SlotReading.start(cluster);
   await cluster.query(0, `insert into docs select 'old' || i, '[1,2,3]' from generate_series(1, 50) i`);
   await cluster.query(0, `delete from docs where id = 'old1'`);
@@ -269,10 +270,10 @@ test('changes of a collection that was dropped meanwhile stop nothing, and never
   );
   await reading.until('all of it', ({ writes }) => writes.length === 53);
   await reading.stop();
-  const late = { openReader: () => Promise.resolve(replay(reading.batches, cluster.nodes[0]!.number)) };
+  const late = { openReader: () => Promise.resolve(replay(reading.batches, cluster.numbered[0]!.number)) };
   await dropCollection({ nodes: addresses, name: 'docs' });
   // These changes were on their way when the collection was dropped.
-  let edge = cluster.edge(0, 1, late);
+  let edge = cluster.edges.start(0, 1, late);
   await eventually(
     'the other collection got its row',
     async () => (await ids(cluster, 1, 'others')).length === 1,
@@ -288,18 +289,18 @@ test('changes of a collection that was dropped meanwhile stop nothing, and never
   );
   expect(await pauses(cluster)).toEqual([]);
   expect(await parked(cluster)).toBe(0);
-  await cluster.stopEdges();
+  await cluster.edges.stop();
   // Deliver the same old changes again, after a new collection with a different number of shards has taken the name.
   await cluster.create('docs', { shards: 2 });
   await cluster.query(1, `insert into docs values ('mine', '[1,2,3]')`);
-  edge = cluster.edge(0, 1, late);
+  edge = cluster.edges.start(0, 1, late);
   await eventually('the batches were applied', () => edge.counts.skipped > 0);
-  await cluster.stopEdges();
+  await cluster.edges.stop();
   expect(await ids(cluster, 1, 'docs')).toEqual(['mine']);
   expect(await cluster.query(1, 'select id from pgquorum.version_docs')).toEqual([{ id: 'mine' }]);
-  cluster.replicate();
+  cluster.edges.startAll();
   await cluster.query(0, `insert into docs values ('new', '[1,2,3]')`);
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   await expectAlike(cluster, 'docs');
   expect(await ids(cluster, 0, 'docs')).toEqual(['mine', 'new']);
   expect(await pauses(cluster)).toEqual([]);

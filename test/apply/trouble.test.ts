@@ -1,21 +1,25 @@
 /** Changes that cannot be applied. Either their collection waits or they are parked, and other changes continue. */
 import { expect, test } from '@jest/globals';
 import { changeCodec } from '#core/changelog/encoding/codec.ts';
-import { initTestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
+import { startCluster } from '../harness/cluster.ts';
 import { deadLetters, expectAlike, ids, parked, pauses, unpaused } from './set-aside.ts';
 import { dropCollection } from '#core/schema/create/change.pg.ts';
 
 test('a column that the target lacks pauses only that collection, which resumes without loss', async () => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['drifting', 'steady'] });
-  cluster.replicate();
+  await using cluster = await startCluster({
+    count: 2,
+    collections: ['drifting', 'steady'],
+    started: 'nodes',
+  });
+  cluster.edges.startAll();
   await cluster.query(0, `alter table drifting add lang text`);
   await cluster.query(
     0,
     `insert into drifting values ('a', '[1,2,3]', '{}', 'en'), ('b', '[1,2,3]', '{}', 'de')`,
   );
   await cluster.query(0, `insert into steady values ('a', '[1,2,3]')`);
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   expect(await pauses(cluster)).toEqual([
     {
       collection: 'drifting',
@@ -28,33 +32,37 @@ test('a column that the target lacks pauses only that collection, which resumes 
   await cluster.query(0, `update drifting set lang = 'fr' where id = 'a'; `);
   await cluster.query(0, `delete from drifting where id = 'b'`);
   await cluster.query(0, `insert into steady values ('b', '[1,2,3]')`);
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   expect(await ids(cluster, 1, 'steady')).toEqual(['a', 'b']);
   expect(await ids(cluster, 1, 'drifting')).toEqual([]);
   expect(await parked(cluster)).toBe(4);
   // The other direction never stopped.
   await cluster.query(1, `insert into steady values ('c', '[1,2,3]')`);
   // The parked changes survive a restart of the replicator.
-  await cluster.stopEdges();
-  cluster.replicate();
+  await cluster.edges.stop();
+  cluster.edges.startAll();
   await cluster.query(0, `insert into drifting values ('c', '[1,2,3]', '{}', 'en')`);
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   expect(await parked(cluster)).toBe(5);
   await cluster.query(1, 'alter table drifting add lang text');
   await unpaused(cluster);
   await cluster.query(0, `insert into drifting values ('d', '[1,2,3]', '{}', 'it')`);
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   await expectAlike(cluster, 'drifting');
   expect(await ids(cluster, 1, 'drifting')).toEqual(['a', 'c', 'd']);
   expect(await pauses(cluster)).toEqual([]);
 });
 
 test('a missing label, a narrower type or a domain check pauses the collection until the node has it', async () => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['labels', 'texts', 'checks'] });
+  await using cluster = await startCluster({
+    count: 2,
+    collections: ['labels', 'texts', 'checks'],
+    started: 'nodes',
+  });
   await cluster.everywhere(`create type mood as enum ('ok');
     create domain small as int constraint small check (value < 10);
     alter table labels add value mood; alter table texts add value varchar(3); alter table checks add value small`);
-  cluster.replicate();
+  cluster.edges.startAll();
   const wider = [
     `alter type mood add value 'bad'`,
     'alter table texts alter value type varchar(30)',
@@ -64,7 +72,7 @@ test('a missing label, a narrower type or a domain check pauses the collection u
   await cluster.query(0, `insert into labels (id, value) values ('a', 'bad'), ('b', 'ok')`);
   await cluster.query(0, `insert into texts (id, value) values ('a', 'longer'), ('b', 'ok')`);
   await cluster.query(0, `insert into checks (id, value) values ('a', 100), ('b', 1)`);
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   expect((await pauses(cluster)).map(({ collection }) => collection).toSorted()).toEqual([
     'checks',
     'labels',
@@ -80,19 +88,19 @@ test('a missing label, a narrower type or a domain check pauses the collection u
 });
 
 test('a collection that takes the name of a paused one is not paused', async () => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
   let aside = 0;
-  const { failures } = cluster.edge(0, 1, { lanes: 1, onSetAside: () => void (aside += 1) });
+  const { failures } = cluster.edges.start(0, 1, { lanes: 1, onSetAside: () => void (aside += 1) });
   await cluster.query(0, 'alter table docs add lang text');
   await cluster.query(0, `insert into docs (id) values ('old')`);
   await eventually('it is paused', async () => (await pauses(cluster)).length === 1);
-  await dropCollection({ nodes: cluster.nodes.map((node) => node.address), name: 'docs' });
+  await dropCollection({ nodes: cluster.numbered.map((node) => node.address), name: 'docs' });
   await cluster.create('docs');
   let written = 0;
   await eventually('its changes are applied when they come', async () => {
     const before = aside;
     await cluster.query(0, `insert into docs (id) values ($1)`, [`new${(written += 1)}`]);
-    await cluster.caughtUp();
+    await cluster.edges.caughtUp();
     return aside === before;
   });
   await unpaused(cluster);
@@ -101,12 +109,12 @@ test('a collection that takes the name of a paused one is not paused', async () 
 });
 
 test('a column of another type on the target pauses its collection until it is the same', async () => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
-  cluster.replicate();
+  await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
+  cluster.edges.startAll();
   await cluster.query(0, 'alter table docs add n bigint');
   await cluster.query(1, 'alter table docs add n integer');
   await cluster.query(0, `insert into docs (id, n) values ('a', 5000000000)`);
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   expect(await pauses(cluster)).toMatchObject([
     {
       code: 'schema_drift',
@@ -119,8 +127,8 @@ test('a column of another type on the target pauses its collection until it is t
 });
 
 test('a row that the target refuses becomes a dead letter with its payload, and the stream goes on', async () => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['docs', 'others'] });
-  cluster.replicate();
+  await using cluster = await startCluster({ count: 2, collections: ['docs', 'others'], started: 'nodes' });
+  cluster.edges.startAll();
   await cluster.query(1, `alter table docs add constraint small check ((metadata ->> 'n')::int < 10)`);
   await cluster.query(
     0,
@@ -129,7 +137,7 @@ test('a row that the target refuses becomes a dead letter with its payload, and 
   );
   await cluster.query(0, `insert into docs values ('later', '[1,2,3]', '{"n":3}')`);
   await cluster.query(0, `insert into others values ('a', '[1,2,3]')`);
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   expect(await ids(cluster, 1, 'docs')).toEqual(['a', 'later', 'z']);
   expect(await ids(cluster, 1, 'others')).toEqual(['a']);
   expect(await pauses(cluster)).toEqual([]);
@@ -146,17 +154,17 @@ test('a row that the target refuses becomes a dead letter with its payload, and 
   expect(change).toMatchObject({ kind: 'write', key: ['poison'], version: { dot: { origin: 1 } } });
   // A later version of the key that fulfills the constraint is applied.
   await cluster.query(0, `update docs set metadata = '{"n":4}' where id = 'poison'`);
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   await expectAlike(cluster, 'docs');
 });
 
 test('permission lost on the target pauses the collection, and it goes on when it is back', async () => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['docs', 'others'] });
-  cluster.replicate();
+  await using cluster = await startCluster({ count: 2, collections: ['docs', 'others'], started: 'nodes' });
+  cluster.edges.startAll();
   await cluster.asSuper(1, `alter table docs owner to postgres; revoke all on docs from pgquorum`);
   await cluster.query(0, `insert into docs values ('a', '[1,2,3]')`);
   await cluster.query(0, `insert into others values ('a', '[1,2,3]')`);
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   expect(await pauses(cluster)).toMatchObject([{ collection: 'docs', sqlstate: '42501' }]);
   expect(await ids(cluster, 1, 'others')).toEqual(['a']);
   await cluster.asSuper(1, `alter table docs owner to pgquorum`);
@@ -165,13 +173,13 @@ test('permission lost on the target pauses the collection, and it goes on when i
 });
 
 test('a trigger that writes another collection during replication pauses its own, with the remedy', async () => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['docs', 'audit'] });
+  await using cluster = await startCluster({ count: 2, collections: ['docs', 'audit'], started: 'nodes' });
   await cluster.everywhere(`create function tell() returns trigger language plpgsql as
     $$ begin insert into audit (id) values (tg_op || new.id || gen_random_uuid()); return null; end $$;
     create trigger tell after insert on docs for each row execute function tell()`);
-  cluster.replicate();
+  cluster.edges.startAll();
   await cluster.query(0, `insert into docs (id) values ('a')`);
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   expect(await pauses(cluster)).toMatchObject([
     {
       collection: 'docs',
@@ -184,7 +192,7 @@ test('a trigger that writes another collection during replication pauses its own
     when (current_setting('pgquorum.apply', true) is distinct from 'on') execute function tell()`);
   await unpaused(cluster);
   await cluster.query(1, `insert into docs (id) values ('b')`);
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   for (const collection of ['docs', 'audit']) {
     await expectAlike(cluster, collection);
     expect(await ids(cluster, 1, collection)).toHaveLength(2);
@@ -192,11 +200,11 @@ test('a trigger that writes another collection during replication pauses its own
 });
 
 test('a collection that was never written is no earlier one: the first write of its successor counts', async () => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
-  await dropCollection({ nodes: cluster.nodes.map((node) => node.address), name: 'docs' });
+  await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
+  await dropCollection({ nodes: cluster.numbered.map((node) => node.address), name: 'docs' });
   await cluster.create('docs');
-  cluster.replicate();
+  cluster.edges.startAll();
   await cluster.query(0, `insert into docs values ('first', '[1,2,3]')`);
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   expect(await ids(cluster, 1, 'docs')).toEqual(['first']);
 });

@@ -1,6 +1,6 @@
 /** Columns of any type arrive byte for byte, even if the oids of the types differ between nodes. */
 import { expect, test } from '@jest/globals';
-import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
 
 const builtin: readonly (readonly [type: string, ...values: string[]])[] = [
   ['smallint', '-32768', '32767'],
@@ -79,7 +79,7 @@ const columnsOf = (list: readonly (readonly [string, ...string[]])[]) =>
   list.map(([type], at) => ({ name: `c${at}`, type }));
 
 async function addColumns(
-  cluster: TestCluster,
+  cluster: Cluster,
   place: number,
   list: readonly (readonly [string, ...string[]])[],
 ): Promise<void> {
@@ -108,7 +108,7 @@ const send = (list: readonly (readonly [string, ...string[]])[]) =>
     .join(', ');
 
 async function expectSame(
-  cluster: TestCluster,
+  cluster: Cluster,
   list: readonly (readonly [string, ...string[]])[],
 ): Promise<void> {
   const text = `select id, ${send(list)} from docs order by id`;
@@ -119,26 +119,23 @@ async function expectSame(
   expect(await cluster.query(1, 'select message from pgquorum.dead_letter')).toEqual([]);
 }
 
-async function roundTrip(
-  cluster: TestCluster,
-  list: readonly (readonly [string, ...string[]])[],
-): Promise<void> {
-  cluster.replicate();
+async function roundTrip(cluster: Cluster, list: readonly (readonly [string, ...string[]])[]): Promise<void> {
+  cluster.edges.startAll();
   for (const [at, values] of rowsOf(list).entries())
     await cluster.query(0, `insert into docs values ('r${at}', '[1,2,3]', '{}', ${values})`);
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   await expectSame(cluster, list);
   // The values must also survive an update that is sent as a delta, without the values that are stored out of line.
   await cluster.query(0, `update docs set metadata = '{"n":1}'`);
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   await expectSame(cluster, list);
   // The values must also survive a conflict, in which one of the two rows loses.
-  await cluster.stopEdges();
+  await cluster.edges.stop();
   await cluster.query(0, `update docs set metadata = '{"by":1}'`);
   await cluster.query(1, `update docs set metadata = '{"by":2}'`);
-  cluster.replicate();
-  await cluster.applied();
-  await cluster.applied();
+  cluster.edges.startAll();
+  await cluster.edges.applied();
+  await cluster.edges.applied();
   await expectSame(cluster, list);
   const [one, two] = await cluster.states('docs');
   expect(two).toEqual(one);
@@ -148,14 +145,14 @@ async function roundTrip(
 test.each([18, 16] as const)(
   'built-in types and pgvector arrive byte for byte on Postgres %i',
   async (major) => {
-    await using cluster = await initTestCluster({ count: 2, major, collections: ['docs'] });
+    await using cluster = await startCluster({ count: 2, major, collections: ['docs'], started: 'nodes' });
     for (const place of [0, 1]) await addColumns(cluster, place, builtin);
     await roundTrip(cluster, builtin);
   },
 );
 
 test("types of the users' own, whose oids are others on each node", async () => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
   const create = [
     `create type public.mood as enum ('sad', 'so so', 'happy')`,
     `create domain public.email as text check (value like '%@%')`,
@@ -184,7 +181,7 @@ test("types of the users' own, whose oids are others on each node", async () => 
 });
 
 test('a composite type without an array beside it', async () => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
   const composite = [own.find(([type]) => type === 'pair')!];
   await cluster.everywhere(`create type public.mood as enum ('sad')`);
   await cluster.everywhere('create type public.pair as (n int, t text, m public.mood)');
@@ -193,31 +190,31 @@ test('a composite type without an array beside it', async () => {
 });
 
 test('between Postgres 16 and 18, both ways', async () => {
-  await using cluster = await initTestCluster({ major: [18, 16], collections: ['docs'] });
+  await using cluster = await startCluster({ major: [18, 16], collections: ['docs'], started: 'nodes' });
   for (const place of [0, 1]) await addColumns(cluster, place, builtin);
-  cluster.replicate();
+  cluster.edges.startAll();
   for (const [at, values] of rowsOf(builtin).entries()) {
     await cluster.query(0, `insert into docs values ('a${at}', '[1,2,3]', '{}', ${values})`);
     await cluster.query(1, `insert into docs values ('b${at}', '[1,2,3]', '{}', ${values})`);
   }
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   await expectSame(cluster, builtin);
 });
 
 test('generated columns are made anew on the target, identity columns keep their values', async () => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
   await cluster.everywhere(
     `alter table docs add size int generated always as (length(metadata::text)) stored,
       add serial bigint generated by default as identity`,
   );
-  cluster.replicate();
+  cluster.edges.startAll();
   await cluster.query(
     0,
     `insert into docs values ('a', '[1,2,3]', '{"n":1}'), ('b', '[1,2,3]', '{"n":1234}')`,
   );
   await cluster.query(1, `insert into docs values ('c', '[1,2,3]', '{"n":1}')`);
   await cluster.query(0, `update docs set metadata = '{"n":12345}' where id = 'a'`);
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   const [one, two] = await cluster.states('docs');
   expect(two).toEqual(one);
   expect(await cluster.query(1, `select id, size, serial::int from docs order by id`)).toEqual([
@@ -228,7 +225,7 @@ test('generated columns are made anew on the target, identity columns keep their
 });
 
 test('a losing row of a wide table fits into its record', async () => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
   const wide = Array.from(
     { length: 120 },
     (_, at) => [at % 10 === 0 ? 'integer[]' : 'integer', at % 10 === 0 ? `'{${at}}'` : String(at)] as const,

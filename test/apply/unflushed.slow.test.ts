@@ -17,22 +17,22 @@ import { createLogger } from '#core/platform/observability/logger.ts';
 import { monotonicMs } from '#core/platform/runtime.ts';
 import { deadlineIn } from '#core/postgres/deadline.ts';
 import { ReplicaStates } from '#core/replica/postgres/replica-states.pg.ts';
-import { initOn, type TestCluster } from '#testing/cluster.pg.ts';
 import { withServers, type TestServer } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
 
 const triesMax = 20;
 
-const has = async (cluster: TestCluster, id: string): Promise<boolean> =>
+const has = async (cluster: Cluster, id: string): Promise<boolean> =>
   (await cluster.query(1, 'select from docs where id = $1', [id])).length > 0;
 
 /**
  * Returns a row that was visible on the target and is gone after its crash. Nobody reads the log at that time, so the
  * row cannot have been delivered again.
  */
-async function loseOne(cluster: TestCluster, target: TestServer): Promise<string> {
+async function loseOne(cluster: Cluster, target: TestServer): Promise<string> {
   for (let tries = 1; tries <= triesMax; tries += 1) {
-    const edge = cluster.edge(0, 1);
+    const edge = cluster.edges.start(0, 1);
     const id = `row ${tries}`;
     await cluster.query(0, `insert into docs (id, embedding) values ('${id}', '[1,2,3]')`);
     await eventually('the row is applied', () => has(cluster, id), { everyMs: 1 });
@@ -49,9 +49,14 @@ const settings = { wal_writer_delay: '10s' };
 
 test('the log is told that a change is held when the disk of the target has it', async () => {
   await withServers({ count: 2, settings }, async (servers) => {
-    await using cluster = await initOn(servers.nodes, { cluster: 'unflushed', collections: ['docs'] });
+    await using cluster = await startCluster({
+      nodes: servers.nodes,
+      name: 'unflushed',
+      collections: ['docs'],
+      started: 'nodes',
+    });
     for (const id of ['first', 'second', 'third']) {
-      const edge = cluster.edge(0, 1);
+      const edge = cluster.edges.start(0, 1);
       await cluster.query(0, `insert into docs (id, embedding) values ('${id}', '[1,2,3]')`);
       const [at] = await cluster.query<{ lsn: string }>(0, 'select pg_current_wal_insert_lsn()::text as lsn');
       await eventually(
@@ -76,9 +81,14 @@ test('the log is told that a change is held when the disk of the target has it',
 
 test('a change that a crash of the target takes back is applied again', async () => {
   await withServers({ count: 2, settings }, async (servers) => {
-    await using cluster = await initOn(servers.nodes, { cluster: 'unflushed', collections: ['docs'] });
+    await using cluster = await startCluster({
+      nodes: servers.nodes,
+      name: 'unflushed',
+      collections: ['docs'],
+      started: 'nodes',
+    });
     const lost = await loseOne(cluster, servers.nodes[1]!);
-    cluster.edge(0, 1);
+    cluster.edges.start(0, 1);
     await eventually('the row is applied again', () => has(cluster, lost));
     expect(await cluster.state(1, 'docs')).toEqual(await cluster.state(0, 'docs'));
   });
@@ -89,9 +99,14 @@ test.each([
   { way: 'the gateway waits for the log', waits: true },
 ])('a node counts for the level of a write once its disk has it: $way', async ({ waits }) => {
   await withServers({ count: 2, settings }, async (servers) => {
-    await using cluster = await initOn(servers.nodes, { cluster: 'unflushed', collections: ['docs'] });
-    cluster.edge(0, 1);
-    const nodes = new Nodes(cluster.nodes, { poolMax: 2 });
+    await using cluster = await startCluster({
+      nodes: servers.nodes,
+      name: 'unflushed',
+      collections: ['docs'],
+      started: 'nodes',
+    });
+    cluster.edges.start(0, 1);
+    const nodes = new Nodes(cluster.numbered, { poolMax: 2 });
     const directory = new CollectionDirectory(nodes);
     const logger = createLogger({ app: 'test', level: 'silent' });
     const states = new ReplicaStates({ nodes, sessionsMax: 1, logger });

@@ -3,11 +3,10 @@
  * version from another moment.
  */
 import { expect, test } from '@jest/globals';
-import type pg from 'pg';
-import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
 
-const waiting = async (cluster: TestCluster, place: number, application: string): Promise<boolean> =>
+const waiting = async (cluster: Cluster, place: number, application: string): Promise<boolean> =>
   (
     await cluster.query(
       place,
@@ -17,24 +16,24 @@ const waiting = async (cluster: TestCluster, place: number, application: string)
     )
   ).length > 0;
 
-const applyWaits = (cluster: TestCluster, place: number) =>
+const applyWaits = (cluster: Cluster, place: number) =>
   eventually('apply waits for a lock', () => waiting(cluster, place, 'pgquorum apply%'), { everyMs: 2 });
 
-const expectAlike = async (cluster: TestCluster, collection = 'docs') => {
+const expectAlike = async (cluster: Cluster, collection = 'docs') => {
   const [first, ...others] = await cluster.states(collection);
   for (const other of others) expect(other).toEqual(first);
   return first!;
 };
 
 test('a user deletes and inserts keys again in one transaction while apply waits for their rows', async () => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
-  cluster.replicate({ lanes: 1 });
+  await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
+  cluster.edges.startAll({ lanes: 1 });
   await cluster.query(
     0,
     `insert into docs values ('updated', '[1,2,3]', '{"by":"first"}'), ('deleted', '[1,2,3]', '{"by":"first"}')`,
   );
-  await cluster.caughtUp();
-  const user = await cluster.client(1);
+  await cluster.edges.caughtUp();
+  const user = await cluster.session(1);
   await user.query(
     `begin; delete from docs; insert into docs
       values ('updated', '[3,2,1]', '{"by":"user"}'), ('deleted', '[3,2,1]', '{"by":"user"}')`,
@@ -48,7 +47,7 @@ test('a user deletes and inserts keys again in one transaction while apply waits
   );
   await applyWaits(cluster, 1);
   await user.query('commit');
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   const lines = await expectAlike(cluster);
   expect(lines.filter((line) => line.startsWith('row')).map((line) => line.slice(0, 13))).toEqual([
     'row (updated,',
@@ -57,12 +56,12 @@ test('a user deletes and inserts keys again in one transaction while apply waits
 });
 
 test('a user who inserted a row and goes on to its tombstone never deadlocks with apply', async () => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
   await cluster.query(0, `insert into docs values ('k', '[1,2,3]')`);
-  cluster.replicate();
-  await cluster.caughtUp();
+  cluster.edges.startAll();
+  await cluster.edges.caughtUp();
   await cluster.query(0, `delete from docs`);
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   // For one user only, this trigger sleeps after the row is written and before its version is. That user also has a
   // much shorter deadlock_timeout than the applier.
   await cluster.query(
@@ -75,10 +74,7 @@ test('a user who inserted a row and goes on to its tombstone never deadlocks wit
     `create trigger dawdle after insert on docs for each row
       when (current_setting('application_name') = 'a slow user') execute function public.dawdle()`,
   );
-  const user = await cluster.client(1, {
-    url: cluster.servers[1]!.superUrl,
-    config: { application_name: 'a slow user' },
-  });
+  const user = await cluster.session(cluster.nodes[1]!.superUrl, { application_name: 'a slow user' });
   await user.query(`set deadlock_timeout = '5ms'`);
   const inserting = user.query(`insert into docs values ('k', '[9,9,9]', '{"by":"user"}')`);
   await eventually(
@@ -95,7 +91,7 @@ test('a user who inserted a row and goes on to its tombstone never deadlocks wit
   await cluster.query(0, `insert into docs values ('k', '[1,1,1]', '{"by":"remote"}')`);
   await applyWaits(cluster, 1);
   await inserting;
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   await eventually(
     'nothing is parked',
     async () => (await cluster.query(1, 'select from pgquorum.parked')).length === 0,
@@ -109,15 +105,15 @@ test.each([
 ])(
   'apply writes a row of a table %s while users insert rows that refer to it, and deletes it once nobody does',
   async (_table, column) => {
-    await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
+    await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
     // With this index, an upsert that sets the unique column takes a stronger row lock. That lock would conflict with
     // the lock of a foreign key check on the row.
     if (column !== null) await cluster.query(1, `create unique index on public.docs (${column})`);
     await cluster.query(0, `insert into docs values ('parent', '[1,2,3]')`);
-    cluster.replicate();
-    await cluster.caughtUp();
+    cluster.edges.startAll();
+    await cluster.edges.caughtUp();
     await cluster.query(1, 'create table public.notes (doc text references public.docs on delete cascade)');
-    const user = await cluster.client(1);
+    const user = await cluster.session(1);
     await user.query(`begin; insert into notes values ('parent')`);
     await cluster.query(0, `update docs set metadata = '{"by":"remote"}'`);
     await eventually(
@@ -128,7 +124,7 @@ test.each([
     await cluster.query(0, 'delete from docs');
     await applyWaits(cluster, 1);
     await user.query('commit');
-    await cluster.caughtUp();
+    await cluster.edges.caughtUp();
     await eventually(
       'the row is gone',
       async () => (await cluster.query(1, 'select from docs')).length === 0,
@@ -138,15 +134,15 @@ test.each([
 );
 
 test('a user inserts a key whose tombstone apply replaces: the user never meets a deadlock', async () => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
   await cluster.query(0, `insert into docs values ('k', '[1,2,3]'), ('a', '[1,2,3]'), ('z', '[1,2,3]')`);
-  cluster.replicate();
-  await cluster.caughtUp();
-  const users = await Promise.all([0, 1].map(() => cluster.client(1)));
+  cluster.edges.startAll();
+  await cluster.edges.caughtUp();
+  const users = await Promise.all([0, 1].map(() => cluster.session(1)));
   for (let round = 0; round < 6; round += 1) {
     await cluster.query(0, 'delete from docs');
-    await cluster.caughtUp();
-    const [one] = users as [pg.Client, pg.Client];
+    await cluster.edges.caughtUp();
+    const one = users[0]!;
     // The user has locked the row of k, but not yet the versions of a and z. The applier needs all three keys.
     await one.query(`begin; insert into docs values ('k', '[9,9,9]', '{"round":${round}}')`);
     await cluster.query(0, `insert into docs values ('a', '[1,1,1]'), ('k', '[1,1,1]'), ('z', '[1,1,1]')`);
@@ -155,19 +151,19 @@ test('a user inserts a key whose tombstone apply replaces: the user never meets 
       `insert into docs values ('a', '[9,9,9]'), ('z', '[9,9,9]') on conflict (id) do update
         set embedding = excluded.embedding; commit`,
     );
-    await cluster.caughtUp();
+    await cluster.edges.caughtUp();
     await expectAlike(cluster);
   }
 });
 
 test('users who write in any order while apply writes the same keys only ever wait', async () => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
-  cluster.replicate({ lanes: 3, batchSize: 50 });
+  await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
+  cluster.edges.startAll({ lanes: 3, batchSize: 50 });
   const keys = Array.from({ length: 12 }, (_, at) => `k${at}`);
   const ends = Date.now() + 4000;
   let round = 0;
   const user = async (place: number, seed: number) => {
-    const client = await cluster.client(place);
+    const client = await cluster.session(place);
     for (let n = seed; Date.now() < ends; n += 7) {
       round += 1;
       const key = keys[n % keys.length]!;
@@ -185,7 +181,7 @@ test('users who write in any order while apply writes the same keys only ever wa
     }
   };
   await Promise.all([0, 1].flatMap((place) => [user(place, place), user(place, place + 3)]));
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   expect(round).toBeGreaterThan(100);
   await eventually('nothing is parked', async () =>
     (await Promise.all([0, 1].map((place) => cluster.query(place, 'select from pgquorum.parked')))).every(
@@ -193,15 +189,15 @@ test('users who write in any order while apply writes the same keys only ever wa
     ),
   );
   await expectAlike(cluster);
-  for (const edge of cluster.edges) expect(edge.failures).toEqual([]);
+  for (const edge of cluster.edges.running) expect(edge.failures).toEqual([]);
 });
 
 test('a row that a user locks for long delays only its own transaction, which arrives later', async () => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
-  cluster.replicate({ lanes: 1 });
+  await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
+  cluster.edges.startAll({ lanes: 1 });
   await cluster.query(0, `insert into docs select 'k' || i, '[1,2,3]' from generate_series(0, 20) i`);
-  await cluster.caughtUp();
-  const user = await cluster.client(1);
+  await cluster.edges.caughtUp();
+  const user = await cluster.session(1);
   await user.query(`begin; select from docs where id = 'k7' for update`);
   for (const which of ['=', '<>'])
     await cluster.query(0, `update docs set metadata = '{"n":1}' where id ${which} 'k7'`);
@@ -209,10 +205,10 @@ test('a row that a user locks for long delays only its own transaction, which ar
     'the others have arrived',
     async () => (await cluster.query(1, `select from docs where metadata ->> 'n' = '1'`)).length === 20,
   );
-  await cluster.caughtUp(); // the lane has continued; the change of the locked key is parked
+  await cluster.edges.caughtUp(); // the lane has continued; the change of the locked key is parked
   expect(await cluster.query(1, 'select key from pgquorum.parked')).toEqual([{ key: 'k7' }]);
   await cluster.query(0, `insert into docs values ('later', '[1,2,3]')`);
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   await user.query('commit');
   await eventually(
     'it arrives',
@@ -228,21 +224,23 @@ test('a row that a user locks for long delays only its own transaction, which ar
 });
 
 test('a row without a version is stamped before it is compared, reported, and told to the others', async () => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
   const behind = async (text: string) => {
-    const client = await cluster.client(1);
+    const client = await cluster.session(1);
     await client.query(`set pgquorum.apply = 'on'; ${text}`); // the setting stands for any way to bypass the triggers
     await client.end();
   };
   await behind(`insert into docs values ('same', '[7,7,7]', '{"behind":1}')`);
-  cluster.replicate();
+  cluster.edges.startAll();
   await cluster.query(0, `insert into docs values ('same', '[1,2,3]', '{"by":"remote"}')`);
-  await cluster.caughtUp();
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
+  await cluster.edges.caughtUp();
   const rows = await expectAlikeRows(cluster, `id = 'same'`);
   expect(rows).toEqual([{ id: 'same', metadata: { by: 'remote' } }]); // any real write wins over a row of unknown age
   expect(
-    cluster.edges.some((edge) => edge.lines.some((line) => line.msg.includes('gave versions to rows'))),
+    cluster.edges.running.some((edge) =>
+      edge.lines.some((line) => line.msg.includes('gave versions to rows')),
+    ),
   ).toBe(true);
   for (const place of [0, 1]) {
     const records = await cluster.query(
@@ -257,16 +255,16 @@ test('a row without a version is stamped before it is compared, reported, and to
 });
 
 test('a row put over a tombstone, or taken away, behind the triggers does not stop its key', async () => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
-  cluster.replicate();
+  await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
+  cluster.edges.startAll();
   await cluster.query(
     0,
     `insert into docs values ('back', '[1,2,3]'), ('both', '[1,2,3]'), ('gone', '[1,2,3]'), ('lost', '[1,2,3]')`,
   );
   await cluster.query(0, `delete from docs where id = 'back'`);
-  await cluster.caughtUp();
-  await cluster.stopEdges();
-  const client = await cluster.client(1);
+  await cluster.edges.caughtUp();
+  await cluster.edges.stop();
+  const client = await cluster.session(1);
   await client.query(
     `set pgquorum.apply = 'on'; insert into docs values ('back', '[7,7,7]', '{"behind":1}');
       delete from docs where id in ('both', 'gone', 'lost')`,
@@ -286,9 +284,9 @@ test('a row put over a tombstone, or taken away, behind the triggers does not st
   await cluster.query(0, `insert into docs values ('back', '[1,1,1]', '{"n":1}')`);
   await cluster.query(0, `update docs set metadata = '{"n":1}' where id in ('gone', 'both')`);
   await cluster.query(0, `delete from docs where id = 'lost'`);
-  cluster.replicate();
+  cluster.edges.startAll();
   await eventually('the nodes agree', async () => {
-    await cluster.caughtUp();
+    await cluster.edges.caughtUp();
     const [one, two] = await cluster.states('docs');
     return JSON.stringify(one) === JSON.stringify(two);
   });
@@ -305,7 +303,7 @@ test('a row put over a tombstone, or taken away, behind the triggers does not st
   expect(
     await cluster.query(0, `select from pgquorum.conflict where state = 'open' and key = 'both'`),
   ).toHaveLength(1);
-  const reported = cluster.edges
+  const reported = cluster.edges.running
     .flatMap((edge) => edge.lines.map((line) => line.msg))
     .filter((line) => line.includes('triggers'));
   expect(reported.map((line) => line.split(':')[0])).toEqual(
@@ -320,7 +318,7 @@ test('a row put over a tombstone, or taken away, behind the triggers does not st
   );
 });
 
-async function expectAlikeRows(cluster: TestCluster, where: string): Promise<Record<string, unknown>[]> {
+async function expectAlikeRows(cluster: Cluster, where: string): Promise<Record<string, unknown>[]> {
   const [one, two] = await Promise.all(
     [0, 1].map((place) => cluster.query(place, `select id, metadata from docs where ${where} order by id`)),
   );

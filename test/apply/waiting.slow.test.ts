@@ -3,22 +3,22 @@
  * that never happens.
  */
 import { expect, test } from '@jest/globals';
-import { initTestCluster } from '#testing/cluster.pg.ts';
 import { retireNumbers } from '#core/cluster/control/retire.pg.ts';
 import { eventually } from '#testing/wait.ts';
+import { startCluster } from '../harness/cluster.ts';
 import { deadLetters, expectAlike, ids, parked, pauses, unpaused } from './set-aside.ts';
 import { nodeNamed } from '#core/cluster/topology/topology.ts';
 import { newestTopology } from '#core/cluster/control/store.pg.ts';
 
 test('a change that waits for a locked row is applied once the row is free, even if its origin is away', async () => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
-  const edge = cluster.edge(0, 1);
+  await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
+  const edge = cluster.edges.start(0, 1);
   await cluster.query(0, `insert into docs values ('k', '[1,2,3]')`);
-  await cluster.caughtUp();
-  const user = await cluster.client(1);
+  await cluster.edges.caughtUp();
+  const user = await cluster.session(1);
   await user.query(`begin; select from docs where id = 'k' for update`);
   await cluster.query(0, `update docs set embedding = '[4,5,6]'`);
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   expect(await parked(cluster)).toBe(1);
   await edge.stop();
   await user.query('commit');
@@ -27,12 +27,12 @@ test('a change that waits for a locked row is applied once the row is free, even
 });
 
 test('an edge that stops finishes what it has read, even behind a locked row', async () => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
   let queued = 0;
-  const edge = cluster.edge(0, 1, { lanes: 1, onQueued: (changes) => void (queued = changes) });
+  const edge = cluster.edges.start(0, 1, { lanes: 1, onQueued: (changes) => void (queued = changes) });
   await cluster.query(0, `insert into docs values ('held', '[1,2,3]')`);
-  await cluster.caughtUp();
-  const user = await cluster.client(1);
+  await cluster.edges.caughtUp();
+  const user = await cluster.session(1);
   await user.query(`begin; select from docs where id = 'held' for update`);
   await cluster.query(0, `update docs set embedding = '[4,5,6]'`);
   await eventually('the edge waits for the row', async () => {
@@ -63,15 +63,15 @@ test('an edge that stops finishes what it has read, even behind a locked row', a
 });
 
 test('what a removed node has left is a dead letter where a table differs: nothing else would come of it', async () => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
-  const edge = cluster.edge(0, 1);
+  await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
+  const edge = cluster.edges.start(0, 1);
   await cluster.query(0, 'alter table docs add lang text');
   await cluster.query(0, `insert into docs (id) values ('a'), ('b')`);
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   expect(await pauses(cluster)).toHaveLength(1);
   await edge.stop();
-  await retireNumbers(await cluster.client(1), {
-    ...nodeNamed(await newestTopology(cluster.nodes), 'n1')!,
+  await retireNumbers(await cluster.session(1), {
+    ...nodeNamed(await newestTopology(cluster.numbered), 'n1')!,
     change: 'lost',
   });
   await unpaused(cluster);
@@ -79,30 +79,30 @@ test('what a removed node has left is a dead letter where a table differs: nothi
 });
 
 test('a row that a unique index refuses waits for the other row to move, or becomes a dead letter', async () => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
   await cluster.everywhere('alter table docs add slug text unique');
-  cluster.replicate();
+  cluster.edges.startAll();
   await cluster.query(1, `insert into docs (id, slug) values ('theirs', 'x')`);
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   await cluster.query(0, `delete from docs where id = 'theirs'`);
   await cluster.query(0, `insert into docs (id, slug) values ('ours', 'x')`);
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   await unpaused(cluster);
   await expectAlike(cluster, 'docs');
   // Two nodes give the same slug to different rows, so neither change can be applied.
-  await cluster.stopEdges();
+  await cluster.edges.stop();
   await cluster.query(0, `insert into docs (id, slug) values ('one', 'same')`);
   await cluster.query(1, `insert into docs (id, slug) values ('two', 'same')`);
-  cluster.replicate();
+  cluster.edges.startAll();
   await cluster.query(0, `insert into docs (id) values ('after')`);
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   expect(await ids(cluster, 1, 'docs')).toEqual(['after', 'ours', 'two']);
   expect(await parked(cluster)).toBe(1);
   expect(await deadLetters(cluster)).toEqual([]);
   // The first edge makes the change a dead letter immediately, instead of waiting a minute for the other row.
-  await cluster.stopEdges();
-  cluster.edge(0, 1, { otherWithinMs: 0 });
-  cluster.edge(1, 0);
+  await cluster.edges.stop();
+  cluster.edges.start(0, 1, { otherWithinMs: 0 });
+  cluster.edges.start(1, 0);
   const [letter] = await eventually('the dead letter', async () => {
     const found = await deadLetters(cluster);
     return found.length > 0 && found;
@@ -116,7 +116,7 @@ test('a row that a unique index refuses waits for the other row to move, or beco
   });
   // n1 gives its own row another slug. Then n1 can apply the row of n2, which is still waiting there.
   await cluster.query(0, `update docs set slug = 'other' where id = 'one'`);
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   await eventually('it arrived', async () => (await ids(cluster, 0, 'docs')).includes('two'));
   await eventually(
     'the nodes agree',
@@ -126,15 +126,15 @@ test('a row that a unique index refuses waits for the other row to move, or beco
 });
 
 test('a row whose foreign key waits for the parent arrives with it', async () => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['parents', 'docs'] });
+  await using cluster = await startCluster({ count: 2, collections: ['parents', 'docs'], started: 'nodes' });
   await cluster.everywhere('alter table docs add parent text references parents');
-  cluster.edge(0, 1, { lanes: 1, batchSize: 1 });
-  const held = await cluster.client(1);
+  cluster.edges.start(0, 1, { lanes: 1, batchSize: 1 });
+  const held = await cluster.session(1);
   await held.query(`begin; insert into parents
     values ('p', '[9,9,9]')`); // the applier cannot insert the parent until this transaction ends
   await cluster.query(0, `insert into parents values ('p', '[1,2,3]')`);
   await cluster.query(0, `insert into docs (id, parent) values ('child', 'p')`);
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   expect(await ids(cluster, 1, 'docs')).toEqual([]);
   await held.query('rollback');
   await unpaused(cluster);
@@ -143,13 +143,13 @@ test('a row whose foreign key waits for the parent arrives with it', async () =>
 });
 
 test('a row whose parent is kept from coming waits for as long as that takes', async () => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['parents', 'docs'] });
+  await using cluster = await startCluster({ count: 2, collections: ['parents', 'docs'], started: 'nodes' });
   await cluster.everywhere('alter table docs add parent text references parents');
-  cluster.edge(0, 1, { otherWithinMs: 0 });
+  cluster.edges.start(0, 1, { otherWithinMs: 0 });
   await cluster.query(0, 'alter table parents add lang text');
   await cluster.query(0, `insert into parents (id) values ('p')`);
   await cluster.query(0, `insert into docs (id, parent) values ('child', 'p')`);
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   const tries = async () =>
     (
       await cluster.query<{ tries: string }>(
@@ -169,14 +169,14 @@ test('a row whose parent is kept from coming waits for as long as that takes', a
 });
 
 test('the time that a row waited before its collection went on does not count', async () => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['parents', 'docs'] });
+  await using cluster = await startCluster({ count: 2, collections: ['parents', 'docs'], started: 'nodes' });
   await cluster.everywhere('alter table docs add parent text references parents');
-  cluster.edge(0, 1, { lanes: 1 });
+  cluster.edges.start(0, 1, { lanes: 1 });
   for (const table of ['parents', 'docs']) await cluster.query(0, `alter table ${table} add lang text`);
   await cluster.query(0, `insert into docs (id) values ('first')`);
   await cluster.query(0, `insert into parents (id) values ('p')`);
   await cluster.query(0, `insert into docs (id, parent) values ('child', 'p')`);
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   await cluster.query(1, `update pgquorum.parked set at = at - interval '10 minutes'`);
   await cluster.query(1, 'begin; alter table parents add lang text; alter table docs add lang text; commit');
   await unpaused(cluster);
@@ -187,7 +187,7 @@ test('the time that a row waited before its collection went on does not count', 
 test.each([false, true])(
   'rows that exchange unique values arrive, whichever lanes apply them (others refer to them: %s)',
   async (referred) => {
-    await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
+    await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
     await cluster.everywhere(
       `alter table docs add place int not null default 0, add turn int unique deferrable initially deferred;
         create unique index places on docs (place)`,
@@ -197,15 +197,15 @@ test.each([false, true])(
       await cluster.everywhere(
         'create table marks (doc text references docs on delete cascade on update cascade)',
       );
-    cluster.replicate({ lanes: 3 });
+    cluster.edges.startAll({ lanes: 3 });
     await cluster.query(
       0,
       `insert into docs (id, place, turn) select 'k' || i, i, i from generate_series(1, 300) i`,
     );
-    await cluster.caughtUp();
+    await cluster.edges.caughtUp();
     if (referred) await cluster.query(1, 'insert into marks select id from docs');
     const agreed = async (): Promise<void> => {
-      await cluster.caughtUp();
+      await cluster.edges.caughtUp();
       await unpaused(cluster);
       await expectAlike(cluster, 'docs');
       expect(await deadLetters(cluster)).toEqual([]);

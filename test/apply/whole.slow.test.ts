@@ -3,14 +3,14 @@
  * and transactions that must be split. A "run" is a group of transactions that one lane applies together.
  */
 import { expect, test } from '@jest/globals';
-import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { attachAll } from '../attach/attaching.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { deadLetters, expectAlike, ids, parked, unpaused } from './set-aside.ts';
 import { commitEach, countedRowByRow, holding, insert, marked, sizes } from './whole.ts';
 
 /** Makes the second node run this code before it writes a row of docs. */
-const onWrite = (cluster: TestCluster, code: string): Promise<unknown> =>
+const onWrite = (cluster: Cluster, code: string): Promise<unknown> =>
   cluster.query(
     1,
     `create function public.on_write() returns trigger language plpgsql as $$ begin ${code}; return new; end $$;
@@ -18,7 +18,7 @@ const onWrite = (cluster: TestCluster, code: string): Promise<unknown> =>
   );
 
 /** Makes the lane that writes the key a1 wait, without a lock timeout, until the returned function is called. */
-async function stallFirstRun(cluster: TestCluster, further = 'null'): Promise<() => Promise<unknown>> {
+async function stallFirstRun(cluster: Cluster, further = 'null'): Promise<() => Promise<unknown>> {
   await cluster.query(1, 'create table public.gate (); create sequence public.attempts');
   await onWrite(
     cluster,
@@ -28,7 +28,7 @@ async function stallFirstRun(cluster: TestCluster, further = 'null'): Promise<()
   return () => cluster.query(1, 'insert into gate default values');
 }
 
-const waitsForItsTurn = (cluster: TestCluster): Promise<unknown> =>
+const waitsForItsTurn = (cluster: Cluster): Promise<unknown> =>
   eventually('a later run has written its rows and waits', async () => {
     const sql = `select from pg_stat_activity where datname = current_database() and backend_xid is not null
       and application_name like 'pgquorum apply%' and query like '%pg_blocking_pids%'`;
@@ -36,10 +36,10 @@ const waitsForItsTurn = (cluster: TestCluster): Promise<unknown> =>
   });
 
 test('lanes write consecutive runs at the same time, and commit in turn', async () => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
   const release = await stallFirstRun(cluster);
   await commitEach(cluster, insert('a', 100), insert('b', 100), `delete from docs where id like 'b%'`);
-  cluster.edge(0, 1, { lanes: 3 });
+  cluster.edges.start(0, 1, { lanes: 3 });
   await waitsForItsTurn(cluster);
   await eventually('the first run has stalled', async () => {
     return (await cluster.query(1, 'select from attempts where is_called')).length > 0;
@@ -50,12 +50,12 @@ test('lanes write consecutive runs at the same time, and commit in turn', async 
     and application_name like 'pgquorum apply%'`;
   expect(await cluster.query(1, writing)).toHaveLength(2);
   await release();
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   await expectAlike(cluster, 'docs');
 });
 
 test('a later run that holds a lock which an earlier one needs rolls back', async () => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
   // The advisory lock simulates a unique value that both runs need. There is no lock timeout, so the wait ends only if
   // the later run rolls back.
   const release = await stallFirstRun(
@@ -64,26 +64,31 @@ test('a later run that holds a lock which an earlier one needs rolls back', asyn
      if new.id in ('a1', 'b1') then perform pg_advisory_xact_lock(7); end if`,
   );
   await commitEach(cluster, insert('a', 100), insert('b', 100));
-  cluster.edge(0, 1);
+  cluster.edges.start(0, 1);
   await waitsForItsTurn(cluster);
   await release();
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   expect(await sizes(cluster)).toEqual([100, 100]);
   expect(await cluster.query(1, 'select last_value::int from attempts')).toEqual([{ last_value: 1 }]);
 });
 
 test('a transaction waits behind a parked one of its attached table, or of one that a foreign key links', async () => {
-  await using cluster = await initTestCluster({ count: 2, originPrivileges: true, collections: ['docs'] });
+  await using cluster = await startCluster({
+    count: 2,
+    originPrivileges: true,
+    collections: ['docs'],
+    started: 'nodes',
+  });
   await cluster.everywhere(`create table orders (id text primary key, paid boolean);
     create table lines (id text primary key, of text references orders); create table notes (id text primary key)`);
-  cluster.replicate();
+  cluster.edges.startAll();
   for (const name of ['orders', 'lines', 'notes'])
     await attachAll(cluster, name, { table: `public.${name}` });
   await cluster.query(0, insert('o', 1, 'orders'));
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   const user = await holding(cluster, 'select from orders for update');
   await cluster.query(0, 'update orders set paid = true');
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   // The transaction on `lines` is large enough that a lane could start it before earlier transactions have committed.
   await commitEach(
     cluster,
@@ -92,7 +97,7 @@ test('a transaction waits behind a parked one of its attached table, or of one t
     insert('p', 1, 'orders'),
     insert('d', 1),
   );
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   const counts = () =>
     Promise.all(
       ['orders', 'lines', 'notes', 'docs'].map(async (name) => (await ids(cluster, 1, name)).length),
@@ -104,45 +109,45 @@ test('a transaction waits behind a parked one of its attached table, or of one t
 });
 
 test('nothing waits behind a transaction of another origin', async () => {
-  await using cluster = await initTestCluster({ count: 3, collections: ['docs'] });
+  await using cluster = await startCluster({ count: 3, collections: ['docs'], started: 'nodes' });
   for (const [origin, target] of [
     [0, 1],
     [0, 2],
     [2, 1],
   ] as const)
-    cluster.edge(origin, target);
+    cluster.edges.start(origin, target);
   await cluster.query(0, insert('k', 2));
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   await holding(cluster, `select from docs where id = 'k1' for update`);
   await cluster.query(0, `update docs set metadata = '{"first": true}'`);
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   await cluster.query(2, `update docs set metadata = '{"marked": true}' where id = 'k2'`);
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   expect(await marked(cluster)).toEqual(['k2']);
   expect(await parked(cluster)).toBe(2);
 });
 
 test('after some seconds only the rows that a constraint refuses stay parked, and nothing waits for them', async () => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
   const counted = countedRowByRow();
   await cluster.everywhere('alter table docs add slug text unique');
   await cluster.query(1, `insert into docs (id, slug) values ('theirs', 'x')`);
-  cluster.edge(0, 1, { otherWithinMs: 30_000 });
+  cluster.edges.start(0, 1, { otherWithinMs: 30_000 });
   await cluster.query(0, `insert into docs (id, slug) values ('ours', 'x'), ('with it', null)`);
   await cluster.query(0, `update docs set metadata = '{"marked": true}' where id = 'with it'`);
   await eventually('the other row has passed', async () => (await marked(cluster)).length === 1);
   expect(await cluster.query(1, 'select key from pgquorum.parked')).toEqual([{ key: 'ours' }]);
   expect(counted()).toEqual({ constraint: 2 });
   await cluster.query(0, `update docs set slug = 'y' where id = 'ours'`);
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   expect(await ids(cluster, 1, 'docs')).toEqual(['ours', 'theirs', 'with it']);
 });
 
 test('a key that is written all the time returns to the lanes after it was parked', async () => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
-  const edge = cluster.edge(0, 1);
+  await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
+  const edge = cluster.edges.start(0, 1);
   await cluster.query(0, insert('k', 1));
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   // This trigger slows down the applying of parked transactions, so that new writes always arrive meanwhile.
   await cluster.query(
     1,
@@ -166,18 +171,18 @@ test('a key that is written all the time returns to the lanes after it was parke
     isWriting = false;
     await writing;
   }
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   await unpaused(cluster);
   await expectAlike(cluster, 'docs');
 });
 
 test('a transaction that takes longer than a statement may is applied in parts', async () => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
   const counted = countedRowByRow();
   await onWrite(cluster, 'perform pg_sleep(0.03)');
   await cluster.query(0, insert('a', 40));
-  cluster.edge(0, 1, { statementMsMax: 1000 });
-  await cluster.caughtUp();
+  cluster.edges.start(0, 1, { statementMsMax: 1000 });
+  await cluster.edges.caughtUp();
   await unpaused(cluster);
   await expectAlike(cluster, 'docs');
   expect(counted()).toEqual({ size: 40 });
@@ -185,23 +190,23 @@ test('a transaction that takes longer than a statement may is applied in parts',
 });
 
 /** n1 updates a row that n3 wrote and that n2 has not received. The update is a delta: it leaves the vector out. */
-async function updateWithUnseenBase(cluster: TestCluster): Promise<void> {
+async function updateWithUnseenBase(cluster: Cluster): Promise<void> {
   await cluster.create('docs', { dimension: 768 });
-  cluster.edge(2, 0);
+  cluster.edges.start(2, 0);
   await cluster.query(
     2,
     `insert into docs select 'k', array_agg(sin(n))::vector from generate_series(1, 768) n`,
   );
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   await cluster.query(0, `update docs set metadata = '{"marked": true}'; ${insert('with it ', 1)}`);
 }
 
 test('a transaction waits for its base after everything earlier is committed, and holds no lock', async () => {
-  await using cluster = await initTestCluster({ count: 3, collections: ['earlier'] });
+  await using cluster = await startCluster({ count: 3, collections: ['earlier'], started: 'nodes' });
   await cluster.query(0, insert('e', 1, 'earlier'));
   await updateWithUnseenBase(cluster);
   let aside = 0;
-  cluster.edge(0, 1, {
+  cluster.edges.start(0, 1, {
     deltas: true,
     baseWaitMs: 600_000,
     syncIntervalMs: 500,
@@ -213,29 +218,29 @@ test('a transaction waits for its base after everything earlier is committed, an
     return (await cluster.query<{ n: number }>(1, sql))[0]!.n;
   };
   await eventually('it was tried several times', async () => aside > 0 || (await rollbacks()) > 8);
-  cluster.edge(2, 1);
-  await cluster.caughtUp();
+  cluster.edges.start(2, 1);
+  await cluster.edges.caughtUp();
   expect([aside, await marked(cluster)]).toEqual([0, ['k']]);
 });
 
 test('a transaction whose base does not arrive is parked, and applied with the fetched row', async () => {
-  await using cluster = await initTestCluster({ count: 3 });
+  await using cluster = await startCluster({ count: 3, started: 'nodes' });
   const counted = countedRowByRow();
   await updateWithUnseenBase(cluster);
   let aside = 0;
-  cluster.edge(0, 1, { deltas: true, onSetAside: () => void (aside += 1) });
-  await cluster.caughtUp();
+  cluster.edges.start(0, 1, { deltas: true, onSetAside: () => void (aside += 1) });
+  await cluster.edges.caughtUp();
   await unpaused(cluster);
   expect([aside, await sizes(cluster), counted()]).toEqual([2, [2], { fetched: 1 }]);
   expect(await cluster.state(1, 'docs')).toEqual(await cluster.state(0, 'docs'));
 });
 
 test('a change whose row no node has becomes a dead letter, and the rest of its transaction is applied', async () => {
-  await using cluster = await initTestCluster({ count: 3 });
+  await using cluster = await startCluster({ count: 3, started: 'nodes' });
   await updateWithUnseenBase(cluster);
   await cluster.query(0, `delete from pgquorum.version_docs where id = 'k'`);
-  cluster.edge(0, 1, { deltas: true, otherWithinMs: 200 });
-  await cluster.caughtUp();
+  cluster.edges.start(0, 1, { deltas: true, otherWithinMs: 200 });
+  await cluster.edges.caughtUp();
   await unpaused(cluster);
   expect(await ids(cluster, 1, 'docs')).toEqual(['with it 1']);
   expect(await deadLetters(cluster)).toMatchObject([

@@ -3,19 +3,19 @@
  */
 import { expect, test } from '@jest/globals';
 import { detachCollection } from '#core/schema/attach/detach.pg.ts';
-import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { attach, attachAll, rowsOf } from './attaching.ts';
 import { runVerify } from '../verify/run-verify.ts';
 import { dropCollection } from '#core/schema/create/change.pg.ts';
 
 test('a table that replaced an attached one is not mistaken for it; after a new attach it is replicated', async () => {
-  await using cluster = await initTestCluster({ count: 2 });
+  await using cluster = await startCluster({ count: 2, started: 'nodes' });
   await cluster.everywhere('create table papers (id bigint primary key, title text)');
-  cluster.replicate();
+  cluster.edges.startAll();
   await attachAll(cluster, 'papers', { table: 'public.papers' });
   await cluster.query(0, `insert into papers values (1, 'one')`);
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   await cluster.everywhere(
     `begin; create table renewed (like papers including all); insert into renewed select * from papers;
      alter table papers rename to earlier; alter table renewed rename to papers; commit`,
@@ -35,7 +35,7 @@ test('a table that replaced an attached one is not mistaken for it; after a new 
       ),
     ).toEqual([]);
   await cluster.query(0, `insert into papers values (3, 'three')`);
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   expect(await rowsOf(cluster, 1, 'papers')).toEqual(['(1,one)', '(2,two)', '(3,three)']);
 
   // One transaction updates a row and drops the table. The regtype column holds oids, which other nodes do not know, so
@@ -43,7 +43,7 @@ test('a table that replaced an attached one is not mistaken for it; after a new 
   const kinds = 'create table kinds (id integer primary key, kind regtype)';
   await cluster.query(0, `${kinds}; insert into kinds values (1, 'text')`);
   await attachAll(cluster, 'kinds', { table: 'public.kinds' });
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   await cluster.query(
     0,
     `begin; update kinds set kind = 'integer'; drop table kinds cascade; ${kinds}; commit`,
@@ -53,7 +53,7 @@ test('a table that replaced an attached one is not mistaken for it; after a new 
     return paused.length > 0;
   });
   await attachAll(cluster, 'kinds', { table: 'public.kinds', merge: 'only:n2' });
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   for (const place of [0, 1]) {
     expect(await cluster.query(place, 'select from pgquorum.dead_letter')).toEqual([]);
     expect(await rowsOf(cluster, place, 'kinds')).toEqual(['(1,text)']);
@@ -61,20 +61,20 @@ test('a table that replaced an attached one is not mistaken for it; after a new 
 
   // A collection without its table can be detached.
   await cluster.everywhere('drop table papers');
-  await detachCollection({ nodes: cluster.nodes.map((node) => node.address), name: 'papers' });
+  await detachCollection({ nodes: cluster.numbered.map((node) => node.address), name: 'papers' });
 });
 
 test('a collection whose table was dropped by hand can be dropped, and made again', async () => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
   await cluster.everywhere('drop table docs');
-  await dropCollection({ nodes: cluster.nodes.map((node) => node.address), name: 'docs' });
+  await dropCollection({ nodes: cluster.numbered.map((node) => node.address), name: 'docs' });
   await cluster.create('docs');
   expect(await rowsOf(cluster, 0, 'docs')).toEqual([]);
 });
 
 test('a table that is dropped on a node before the rows have versions gets them with the next attach', async () => {
-  await using cluster = await initTestCluster({ count: 2 });
-  cluster.replicate();
+  await using cluster = await startCluster({ count: 2, started: 'nodes' });
+  cluster.edges.startAll();
   await cluster.query(0, 'create table early (id integer primary key); insert into early values (1), (2)');
   await attach(cluster, 'early', { table: 'public.early' });
   await cluster.query(1, 'drop table early');
@@ -83,7 +83,7 @@ test('a table that is dropped on a node before the rows have versions gets them 
 });
 
 /** Drops the table on n1 and creates it again with these rows. The other nodes keep theirs. */
-async function replaceOnFirst(cluster: TestCluster, rows: string): Promise<void> {
+async function replaceOnFirst(cluster: Cluster, rows: string): Promise<void> {
   // The new table has one of pgquorum's triggers, as after `pg_restore --clean`. That does not make it the old table.
   await cluster.query(
     0,
@@ -94,18 +94,18 @@ async function replaceOnFirst(cluster: TestCluster, rows: string): Promise<void>
   );
 }
 
-const redoRows = (cluster: TestCluster): Promise<string[][]> =>
+const redoRows = (cluster: Cluster): Promise<string[][]> =>
   Promise.all([0, 1, 2].map((place) => rowsOf(cluster, place, 'redo')));
 
 test('one call attaches a table that was dropped and created again, and says whose rows to keep', async () => {
-  await using cluster = await initTestCluster({ count: 3 });
-  cluster.replicate();
+  await using cluster = await startCluster({ count: 3, started: 'nodes' });
+  cluster.edges.startAll();
   const table = 'public.redo';
   await cluster.query(0, 'create table redo (id integer primary key, word text, v vector(3))');
   await cluster.query(0, `insert into redo select i, 'old', '[1,2,3]' from generate_series(1, 6) i`);
   await attachAll(cluster, 'redo', { table });
   await cluster.query(1, 'delete from redo where id = 6');
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   const old = [1, 2, 3, 4, 5].map((id) => `(${id},old,"[1,2,3]")`);
   expect(await redoRows(cluster)).toEqual([old, old, old]);
 
@@ -133,7 +133,7 @@ test('one call attaches a table that was dropped and created again, and says who
   });
   await attachAll(cluster, 'redo', { table, merge: 'only:n2' });
   expect(await cluster.query(0, 'select from pgquorum.changed_table')).toEqual([]);
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   const later = old.map((row) => row.replace('(2,old', '(2,later'));
   expect(await redoRows(cluster)).toEqual([later, later, later]);
 
@@ -155,7 +155,7 @@ test('one call attaches a table that was dropped and created again, and says who
       greatest!.hlc,
     ]),
   ).toEqual([{ greater: true }]);
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   const all = [...later, '(6,new,)', '(100,new,)'].toSorted();
   expect(await redoRows(cluster)).toEqual([all, all, all]);
   expect(
@@ -179,10 +179,10 @@ test('one call attaches a table that was dropped and created again, and says who
   await runVerify(cluster, { collection: 'redo', repair: 'merge' });
   expect(await redoRows(cluster)).toEqual([['(1,fresh,)'], ['(1,fresh,)'], ['(1,fresh,)']]);
   await cluster.query(0, 'truncate redo');
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   for (const place of [0, 1, 2])
     await cluster.query(place, `insert into redo values (${place}, 'again', null)`);
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   const again = [0, 1, 2].map((id) => `(${id},again,)`);
   expect(await redoRows(cluster)).toEqual([again, again, again]);
 

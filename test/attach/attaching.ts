@@ -7,19 +7,19 @@ import { runJob } from '#core/jobs/run-job.pg.ts';
 import type { Job } from '#core/jobs/job.ts';
 import { readJob, startJob } from '#core/jobs/job-store.pg.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
-import type { TestCluster } from '#testing/cluster.pg.ts';
 import { parseWith } from '#core/platform/requests/fields.ts';
+import type { Cluster } from '../harness/cluster.ts';
 
-export const attach = (cluster: TestCluster, name: string, body: object): Promise<AttachOutcome> =>
+export const attach = (cluster: Cluster, name: string, body: object): Promise<AttachOutcome> =>
   attachCollection({
-    nodes: cluster.nodes.map((node) => node.address),
+    nodes: cluster.numbered.map((node) => node.address),
     name,
     request: parseAttach(parseWith(attachRequest, body), { shards: 8, strategy: 'lww' }),
   });
 
 /** Starts the job on the first node. */
-export async function startAttachJob(cluster: TestCluster, name: string): Promise<string> {
-  const client = await cluster.client(0);
+export async function startAttachJob(cluster: Cluster, name: string): Promise<string> {
+  const client = await cluster.session(0);
   const job = await startJob(client, { kind: attachJob.kind, arguments: { collection: name } });
   await client.end();
   return job.id;
@@ -27,18 +27,18 @@ export async function startAttachJob(cluster: TestCluster, name: string): Promis
 
 /** Runs the job once, until it ends or `stop` aborts. */
 export async function runAttachJob(
-  cluster: TestCluster,
+  cluster: Cluster,
   id: string,
   options: Partial<AttachJobOptions> & { readonly stop?: AbortSignal } = {},
 ): Promise<Job> {
   const logger = createLogger({ app: 'test', level: 'silent' });
-  const { cluster: name } = cluster;
+  const { name } = cluster;
   const works = attachJob.runBy(attachWork({ cluster: name, logger, stallMs: 60_000, ...options }));
   await runJob(
-    { id, home: cluster.nodes[0]!, nodes: cluster.nodes, works, logger },
+    { id, home: cluster.numbered[0]!, nodes: cluster.numbered, works, logger },
     options.stop ?? new AbortController().signal,
   );
-  const client = await cluster.client(0);
+  const client = await cluster.session(0);
   const job = await readJob(client, id);
   await client.end();
   return job!;
@@ -46,7 +46,7 @@ export async function runAttachJob(
 
 /** Runs the attach, the backfill and the verification. Fails unless the job is done. */
 export async function attachAll(
-  cluster: TestCluster,
+  cluster: Cluster,
   name: string,
   body: object,
 ): Promise<{ outcome: AttachOutcome; result: unknown }> {
@@ -57,7 +57,7 @@ export async function attachAll(
 }
 
 /** All rows of a table as text, sorted. */
-export async function rowsOf(cluster: TestCluster, place: number, table: string): Promise<string[]> {
+export async function rowsOf(cluster: Cluster, place: number, table: string): Promise<string[]> {
   const rows = await cluster.query<{ line: string }>(
     place,
     `select t::text as line from ${table} t order by t::text collate "C"`,

@@ -9,8 +9,8 @@ import { expect, test } from '@jest/globals';
 import { Clashes } from '#core/data/clashes/clashes.pg.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
 import { checkReferences } from '#core/replication/verify/orphans.pg.ts';
-import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { AppProcess } from '../harness/processes.ts';
 import { runVerify } from '../verify/run-verify.ts';
 import { attachAll, rowsOf } from './attaching.ts';
@@ -18,22 +18,22 @@ import { attachAll, rowsOf } from './attaching.ts';
 const logger = createLogger({ app: 'test', level: 'silent' });
 const tables = ['users', 'orders'];
 
-async function start(): Promise<TestCluster> {
-  const cluster = await initTestCluster({ count: 2 });
+async function start(): Promise<Cluster> {
+  const cluster = await startCluster({ count: 2, started: 'nodes' });
   await cluster.everywhere(
     `create table users (id int primary key, email text, folded text generated always as (lower(email)) stored unique,
        bio text);
      alter table users alter bio set storage external;
      create table orders (id int primary key, owner int references users)`,
   );
-  cluster.replicate();
+  cluster.edges.startAll();
   for (const name of tables)
     await attachAll(cluster, name, { table: `public.${name}`, allow: { uniqueConstraints: true } });
   return cluster;
 }
 
 /** Leases and the loop `clashes` need a replicator. */
-function startReplicator({ cluster, servers }: TestCluster): AsyncDisposable {
+function startReplicator({ name: cluster, nodes: servers }: Cluster): AsyncDisposable {
   const folder = mkdtempSync(join(tmpdir(), 'pgquorum-clashes-'));
   const nodes = JSON.stringify(servers.map(({ name, url, zone }) => ({ name, url, zone })));
   const env = { PGQUORUM_NODES: nodes, PGQUORUM_CLUSTER: cluster };
@@ -47,7 +47,7 @@ function startReplicator({ cluster, servers }: TestCluster): AsyncDisposable {
   };
 }
 
-const untilLetters = (cluster: TestCluster, count: number) =>
+const untilLetters = (cluster: Cluster, count: number) =>
   eventually(`each node has ${count} dead letters`, async () => {
     for (const place of [0, 1])
       expect(await cluster.query(place, 'select from pgquorum.dead_letter')).toHaveLength(count);
@@ -58,18 +58,18 @@ test('of two opposite decisions one is made, and the dead letters of both nodes 
   await using cluster = await start();
   // This row gets the value by an update that leaves a long value out.
   await cluster.query(0, `insert into users (id, email, bio) values (1, 'old', repeat('x', 9000))`);
-  await cluster.caughtUp();
-  await cluster.stopEdges();
+  await cluster.edges.caughtUp();
+  await cluster.edges.stop();
   await cluster.query(0, `update users set email = 'Ann'; insert into orders values (10, 1)`);
   await cluster.query(0, `insert into users values (3, 'Bob'); insert into orders values (30, 3)`);
   await cluster.query(
     1,
     `insert into users values (2, 'ann'), (4, 'bob'); insert into orders values (40, 4)`,
   );
-  cluster.replicate({ otherWithinMs: 0 });
+  cluster.edges.startAll({ otherWithinMs: 0 });
   await untilLetters(cluster, 3);
-  const clashes = new Clashes(cluster.cluster, () => cluster.nodes);
-  await cluster.stopEdges();
+  const clashes = new Clashes(cluster.name, () => cluster.numbered);
+  await cluster.edges.stop();
   await using _ = startReplicator(cluster);
   const { items } = await clashes.list(null);
   const [ann, bob] = ['1,2', '3,4'].map((keys) => items.find((one) => one.keys.join() === keys)!.id);
@@ -107,8 +107,8 @@ test('of two opposite decisions one is made, and the dead letters of both nodes 
 
 test('a foreign key is checked for orphans only after writes, and a child that waits a moment is none', async () => {
   await using cluster = await start();
-  await cluster.stopEdges();
-  const client = await cluster.client(0);
+  await cluster.edges.stop();
+  const client = await cluster.session(0);
   const write = (sql: string) =>
     cluster.asSuper(0, `set session_replication_role = replica; ${sql}; select pg_stat_force_next_flush()`);
   /** Returns the number of orphans (rows without their parent), once the reference check has seen all writes. */

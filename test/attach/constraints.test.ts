@@ -3,12 +3,12 @@
  * keys and their actions, and users' triggers.
  */
 import { expect, test } from '@jest/globals';
-import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { countedRowByRow } from '../apply/whole.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { attach, attachAll, rowsOf } from './attaching.ts';
 
-async function expectSame(cluster: TestCluster, table: string): Promise<void> {
+async function expectSame(cluster: Cluster, table: string): Promise<void> {
   await eventually(`${table} is the same on both nodes`, async () => {
     const [one, two] = await Promise.all([0, 1].map((place) => rowsOf(cluster, place, table)));
     return JSON.stringify(one) === JSON.stringify(two);
@@ -16,16 +16,16 @@ async function expectSame(cluster: TestCluster, table: string): Promise<void> {
 }
 
 test('each node keeps an allowed unique constraint: a row that violates it becomes a dead letter', async () => {
-  await using cluster = await initTestCluster({ count: 2 });
+  await using cluster = await startCluster({ count: 2, started: 'nodes' });
   await cluster.query(
     0,
     `create table users (tenant integer, id uuid, email text, gone boolean not null default false,
       primary key (tenant, id))`,
   );
   await cluster.query(0, 'create unique index one_email on users (tenant, lower(email)) where not gone');
-  cluster.replicate();
+  cluster.edges.startAll();
   await attachAll(cluster, 'users', { table: 'public.users', allow: { uniqueConstraints: true } });
-  await cluster.stopEdges();
+  await cluster.edges.stop();
   const [ours, theirs] = ['00000000-0000-0000-0000-00000000000a', '00000000-0000-0000-0000-00000000000b'];
   await cluster.query(
     0,
@@ -37,8 +37,8 @@ test('each node keeps an allowed unique constraint: a row that violates it becom
     `insert into users values (1, '${theirs}', 'a@B.c', false), (2, '${theirs}', 'X', true)`,
   );
   // Normally a row waits a while for the row with the same unique value to change. Here it is a dead letter at once.
-  cluster.replicate({ otherWithinMs: 0 });
-  await cluster.caughtUp();
+  cluster.edges.startAll({ otherWithinMs: 0 });
+  await cluster.edges.caughtUp();
   for (const [place, here, came] of [
     [0, ours, theirs],
     [1, theirs, ours],
@@ -65,14 +65,14 @@ test('each node keeps an allowed unique constraint: a row that violates it becom
 });
 
 test('rows with a foreign key wait for their parents and are never dropped', async () => {
-  await using cluster = await initTestCluster({ count: 2 });
+  await using cluster = await startCluster({ count: 2, started: 'nodes' });
   await cluster.everywhere(
     `create table parents (id bigint primary key);
       create table children (id bigint primary key, parent bigint not null references parents)`,
   );
   await cluster.query(0, 'insert into parents select i from generate_series(1, 50) i');
   await cluster.query(0, 'insert into children select i, i from generate_series(1, 50) i');
-  cluster.replicate();
+  cluster.edges.startAll();
   // The child table is attached first, so its rows have no parents on the other node yet.
   const { warnings } = await attach(cluster, 'children', { table: 'public.children' });
   expect(warnings).toEqual([
@@ -81,7 +81,7 @@ test('rows with a foreign key wait for their parents and are never dropped', asy
     ),
   ]);
   await cluster.query(0, 'update children set id = id + 100');
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   expect(await rowsOf(cluster, 1, 'children')).toEqual([]);
   // The deletes of the old keys are parked too, for some seconds. So count only the new keys.
   expect(await cluster.query(1, 'select from pgquorum.parked where key::int > 100')).toHaveLength(50);
@@ -102,18 +102,18 @@ test('rows with a foreign key wait for their parents and are never dropped', asy
 });
 
 test('a transaction whose rows refer to each other arrives whole, although foreign keys act', async () => {
-  await using cluster = await initTestCluster({ count: 2 });
+  await using cluster = await startCluster({ count: 2, started: 'nodes' });
   await cluster.everywhere(`
     create table orders (id integer primary key, head integer, "$1" integer unique);
     create table lines (id integer primary key, of integer not null references orders on delete cascade, tags text[]);
     alter table orders add constraint head foreign key (head) references lines`);
-  cluster.replicate();
+  cluster.edges.startAll();
   for (const name of ['orders', 'lines'])
     await attachAll(cluster, name, { table: `public.${name}`, allow: { uniqueConstraints: true } });
   const rowByRow = countedRowByRow();
   const arrives = async (transaction: string): Promise<void> => {
     await cluster.query(0, transaction);
-    await cluster.caughtUp();
+    await cluster.edges.caughtUp();
     expect(await cluster.query(1, 'select collection, key from pgquorum.parked')).toEqual([]);
     for (const table of ['orders', 'lines'])
       expect(await rowsOf(cluster, 1, table)).toEqual(await rowsOf(cluster, 0, table));
@@ -137,7 +137,7 @@ test('a transaction whose rows refer to each other arrives whole, although forei
 });
 
 test('if the role may disable them, triggers and actions of users do not run again for replicated rows', async () => {
-  await using cluster = await initTestCluster({ count: 2, originPrivileges: true });
+  await using cluster = await startCluster({ count: 2, originPrivileges: true, started: 'nodes' });
   await cluster.everywhere(`
     create table folders (id bigint primary key);
     create table files (id bigint primary key, folder bigint references folders on delete cascade, n integer default 0);
@@ -145,10 +145,10 @@ test('if the role may disable them, triggers and actions of users do not run aga
     create trigger counting before insert or update on files for each row execute function counting()`);
   await cluster.query(0, 'insert into folders select i from generate_series(1, 5) i');
   await cluster.query(0, 'insert into files select i, i from generate_series(1, 5) i');
-  cluster.replicate();
+  cluster.edges.startAll();
   for (const name of ['folders', 'files']) await attachAll(cluster, name, { table: `public.${name}` });
   await cluster.query(0, 'update files set folder = 2 where id < 4');
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   await cluster.query(1, 'delete from folders where id = 2');
   await expectSame(cluster, 'folders');
   await expectSame(cluster, 'files');

@@ -3,10 +3,10 @@ import { expect, test } from '@jest/globals';
 import { detachCollection } from '#core/schema/attach/detach.pg.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
 import { sharedKafka } from '#testing/broker.kafka.ts';
-import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { freshNodes } from '#testing/fresh-nodes.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { startReplicator } from '../../apps/replicator/src/app.module.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { attach, rowsOf } from './attaching.ts';
 import { settingsFor, startGateway } from '../support/gateway-fixture.ts';
 
@@ -14,8 +14,8 @@ import { settingsFor, startGateway } from '../support/gateway-fixture.ts';
  * Runs transactions that read and then write, as an ORM does. The returned function stops them, and rejects if one of
  * them has failed.
  */
-async function keepWriting(cluster: TestCluster, place: number): Promise<() => Promise<void>> {
-  const user = await cluster.client(place);
+async function keepWriting(cluster: Cluster, place: number): Promise<() => Promise<void>> {
+  const user = await cluster.session(place);
   let written = 0;
   let isOver = false;
   const writing = (async () => {
@@ -35,11 +35,11 @@ async function keepWriting(cluster: TestCluster, place: number): Promise<() => P
 }
 
 test('writers on several nodes refuse a detach, a writer on one node does not, and none gets an error', async () => {
-  await using cluster = await initTestCluster({ count: 2 });
-  cluster.replicate();
+  await using cluster = await startCluster({ count: 2, started: 'nodes' });
+  cluster.edges.startAll();
   await cluster.everywhere('create table orders (id text primary key, is_attached boolean)');
   await attach(cluster, 'orders', { table: 'public.orders' });
-  const nodes = cluster.nodes.map(({ address }) => address);
+  const nodes = cluster.numbered.map(({ address }) => address);
   const detach = () => detachCollection({ nodes, name: 'orders', waitMs: 120_000 });
   const [stopFirst, stopSecond] = [await keepWriting(cluster, 0), await keepWriting(cluster, 1)];
   await expect(detach()).rejects.toMatchObject({ code: 'detach_refused', extra: { reason: 'writes' } });

@@ -1,23 +1,28 @@
 /** A detach leaves the same rows on every node, or it is refused and changes nothing. */
 import { afterAll, beforeAll, beforeEach, expect, test } from '@jest/globals';
 import { detachCollection, type DetachOptions } from '#core/schema/attach/detach.pg.ts';
-import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { attach, attachAll, rowsOf } from './attaching.ts';
 
-let cluster: TestCluster;
+let cluster: Cluster;
 const places = [0, 1, 2];
 
 beforeAll(async () => {
-  cluster = await initTestCluster({ count: 3 });
+  cluster = await startCluster({ count: 3, started: 'nodes' });
 });
 beforeEach(() => {
-  if (cluster.edges.length === 0) cluster.replicate();
+  if (cluster.edges.running.length === 0) cluster.edges.startAll();
 });
 afterAll(() => cluster[Symbol.asyncDispose]());
 
 const detach = (name: string, options: Partial<DetachOptions> = {}): Promise<void> =>
-  detachCollection({ nodes: cluster.nodes.map(({ address }) => address), name, waitMs: 120_000, ...options });
+  detachCollection({
+    nodes: cluster.numbered.map(({ address }) => address),
+    name,
+    waitMs: 120_000,
+    ...options,
+  });
 
 async function attached(name: string): Promise<void> {
   await cluster.everywhere(`create table ${name} (id integer primary key, word text)`);
@@ -36,7 +41,7 @@ const refusal = (reason: string, message: RegExp) => ({
 
 test('rows that are on their way reach every node before the table is detached', async () => {
   await attached('flying');
-  await cluster.stopEdges();
+  await cluster.edges.stop();
   await cluster.query(0, `insert into flying select i, 'n1' from generate_series(1, 5000) i`);
   await cluster.query(2, `insert into flying values (0, 'n3')`);
   await expect(detach('flying', { waitMs: 100 })).rejects.toMatchObject(
@@ -45,7 +50,7 @@ test('rows that are on their way reach every node before the table is detached',
   expect(await holders('flying')).toEqual([1, 1, 1]);
 
   const detaching = detach('flying');
-  cluster.replicate();
+  cluster.edges.startAll();
   await detaching;
   expect(await counts('flying')).toEqual([5001, 5001, 5001]);
   expect(await holders('flying')).toEqual([0, 0, 0]);
@@ -55,7 +60,7 @@ test('a writer on one node gets no error, and all that it wrote while attached i
   await attached('busy');
   // Each row says whether the table was attached when the row was written.
   const insert = `insert into busy select $1, (select count(*) from pgquorum.collection where name = 'busy')`;
-  const writer = await cluster.client(1);
+  const writer = await cluster.session(1);
   let written = 0;
   let isOver = false;
   const writing = (async () => {
@@ -76,7 +81,7 @@ test('a writer on one node gets no error, and all that it wrote while attached i
  * table, so the change is not yet replicated at that moment.
  */
 async function writeLast(place: number, name: string, id: number): Promise<() => Promise<void>> {
-  const user = await cluster.client(place);
+  const user = await cluster.session(place);
   await user.query(`begin; insert into ${name} values (${id}, 'last')`);
   return async () => {
     const waiting = `select from pg_locks where relation = '${name}'::regclass and not granted
@@ -95,7 +100,7 @@ test('writes that commit on several nodes while the table is being closed are no
 
 test('a detach that is interrupted while the table is closed leaves it attached and open', async () => {
   await attached('cut');
-  const user = await cluster.client(2);
+  const user = await cluster.session(2);
   await user.query(`begin; insert into cut values (1, 'open')`);
   const detaching = detach('cut').catch((cause: unknown) => cause);
   const sessions = `from pg_stat_activity where application_name like '%change cut'
@@ -115,7 +120,7 @@ test('a detach that is interrupted while the table is closed leaves it attached 
 
 test('a node that is down refuses a detach, also with force', async () => {
   await attached('away');
-  const nodes = cluster.nodes.map(({ address }, place) =>
+  const nodes = cluster.numbered.map(({ address }, place) =>
     place === 2 ? { ...address, url: 'postgres://nobody@127.0.0.1:1/none' } : address,
   );
   for (const force of [false, true])
@@ -127,7 +132,7 @@ test('parked changes refuse a detach until they are applied', async () => {
   await attached('waiting');
   for (const place of [0, 2]) await cluster.query(place, 'alter table waiting add n integer');
   await cluster.query(0, `insert into waiting values (1, 'one', 1)`);
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   // On a busy machine, the command may give up earlier, because a node is behind.
   await eventually('the parked change is the reason', async () => {
     await expect(detach('waiting', { waitMs: 2000 })).rejects.toMatchObject(
@@ -161,7 +166,7 @@ test('dead letters refuse a detach; force detaches, and a later attach brings th
 test('rows that differ although nothing is on its way refuse a detach', async () => {
   await attached('unlike');
   await cluster.query(0, `insert into unlike values (7, 'same')`);
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   await cluster.query(1, `begin; set local pgquorum.apply = 'on'; update unlike set word = 'other'; commit`);
   await expect(detach('unlike')).rejects.toMatchObject({
     ...refusal('rows', /1 row differs.*pgquorum verify/),
@@ -176,7 +181,7 @@ test('rows that an attach has not sent yet refuse a detach; force needs no repli
   await cluster.query(0, `create table unsent (id integer primary key); insert into unsent values (1)`);
   await attach(cluster, 'unsent', { table: 'public.unsent' });
   await expect(detach('unsent')).rejects.toMatchObject(refusal('rows', /attach job/));
-  await cluster.stopEdges();
+  await cluster.edges.stop();
   await detach('unsent', { force: true, waitMs: 0 });
   expect(await holders('unsent')).toEqual([0, 0, 0]);
   expect(await counts('unsent')).toEqual([1, 0, 0]);
@@ -197,7 +202,7 @@ test('a table or key that was renamed on every node can be detached, as the advi
 
 test('a node that stops committing while the table is closed does not keep it closed', async () => {
   await attached('stuck');
-  const [user, blocker] = [await cluster.client(2), await cluster.client(1)];
+  const [user, blocker] = [await cluster.session(2), await cluster.session(1)];
   await user.query(`begin; insert into stuck values (1, 'open')`);
   const detaching = detach('stuck').catch((cause: unknown) => cause);
   const waiting = `select from pg_stat_activity where application_name like '%change stuck'

@@ -6,18 +6,18 @@ import { expect, test } from '@jest/globals';
 import { anchorSlot } from '#core/model/names.ts';
 import { detachCollection } from '#core/schema/attach/detach.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { attach, attachAll, rowsOf, runAttachJob, startAttachJob } from './attaching.ts';
 
 /** Three nodes with edges between all of them. */
-async function replicatedCluster(): Promise<TestCluster> {
-  const cluster = await initTestCluster({ count: 3 });
-  cluster.replicate();
+async function replicatedCluster(): Promise<Cluster> {
+  const cluster = await startCluster({ count: 3, started: 'nodes' });
+  cluster.edges.startAll();
   return cluster;
 }
 
-async function expectSame(cluster: TestCluster, table: string): Promise<void> {
-  await cluster.caughtUp();
+async function expectSame(cluster: Cluster, table: string): Promise<void> {
+  await cluster.edges.caughtUp();
   const [one, ...others] = await Promise.all([0, 1, 2].map((place) => rowsOf(cluster, place, table)));
   for (const other of others) expect(other).toEqual(one);
 }
@@ -64,9 +64,9 @@ test('dates that no calendar of ours ends with are keys like others', async () =
     '2000-02-29',
   ];
   await cluster.query(0, `insert into prices select 1, d, 'new' from unnest($1::date[]) d`, [dates]);
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   await cluster.query(1, `update prices set body = 'changed'`);
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   const [one, ...others] = await cluster.states('prices');
   expect(one).toHaveLength(2 * dates.length);
   for (const other of others) expect(other).toEqual(one);
@@ -115,7 +115,7 @@ test('rows with keys of every kind reach nodes without the table, and later writ
  * The collations of the primary key. The version table must have the same ones as its table, because an index can only
  * be used for its own collation.
  */
-async function collationsOf(cluster: TestCluster, table: string): Promise<unknown[]> {
+async function collationsOf(cluster: Cluster, table: string): Promise<unknown[]> {
   return cluster.query(
     0,
     `select a.attname, a.attcollation from pg_class c join pg_index i on i.indrelid = c.oid and i.indisprimary
@@ -246,9 +246,9 @@ test('overlapping tables become one: equal rows are not sent, the later of two d
     ]);
   }
   // Equal rows were not written on any node.
-  expect(cluster.edges.every((edge) => edge.counts.written <= 23)).toBe(true);
+  expect(cluster.edges.running.every((edge) => edge.counts.written <= 23)).toBe(true);
   // Losing rows exist only in the conflict records, so they must not be dropped with the collection.
-  const nodes = cluster.nodes.map((node) => node.address);
+  const nodes = cluster.numbered.map((node) => node.address);
   await expect(detachCollection({ nodes, name: 'papers' })).rejects.toMatchObject({
     code: 'conflicts_open',
     extra: { open: 40 },
@@ -365,13 +365,13 @@ test('a large table goes directly to nodes without rows, also if the job is stop
 });
 
 test('all rows go through the change log while a stream of changes reads it', async () => {
-  await using cluster = await initTestCluster({ count: 2 });
-  cluster.replicate();
+  await using cluster = await startCluster({ count: 2, started: 'nodes' });
+  cluster.edges.startAll();
   await cluster.query(
     0,
     'create table notes as select i as id from generate_series(1, 5000) i; alter table notes add primary key (id)',
   );
-  const slot = anchorSlot(cluster.cluster, cluster.nodes[0]!.number);
+  const slot = anchorSlot(cluster.name, cluster.numbered[0]!.number);
   await cluster.query(0, `select pg_create_logical_replication_slot($1, 'pgoutput')`, [slot]);
   await attachAll(cluster, 'notes', { table: 'public.notes' });
   await cluster.dropSlot(0, slot);
@@ -385,7 +385,7 @@ class User {
   #stopped = false;
 
   constructor(
-    private readonly cluster: TestCluster,
+    private readonly cluster: Cluster,
     private readonly place: number,
   ) {}
 
@@ -423,7 +423,7 @@ class User {
 }
 
 test('each batch reads its own rows, however many are before it', async () => {
-  await using cluster = await initTestCluster({ count: 2 });
+  await using cluster = await startCluster({ count: 2, started: 'nodes' });
   const rows = 20_000;
   await cluster.everywhere('create table papers (id text primary key, title text)');
   await cluster.everywhere(

@@ -8,8 +8,8 @@ import { join } from 'node:path';
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import { projectRoot } from '#core/platform/config/project-root.ts';
 import { isPgquorumError } from '#core/platform/errors/error.ts';
-import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { attach, attachAll, rowsOf, runAttachJob, startAttachJob } from './attaching.ts';
 import { runVerify } from '../verify/run-verify.ts';
 import { pythonClientsProblem, runClients, type Step } from './foreign-clients/python-clients.ts';
@@ -17,13 +17,13 @@ import { pythonClientsProblem, runClients, type Step } from './foreign-clients/p
 const problem = await pythonClientsProblem();
 if (problem !== undefined) process.stderr.write(`skipped: clients in Python (${problem})\n`);
 
-let cluster: TestCluster;
-const url = (place: number): string => cluster.servers[place]!.url;
+let cluster: Cluster;
+const url = (place: number): string => cluster.nodes[place]!.url;
 
 (problem === undefined ? describe : describe.skip)('applications in Python', () => {
   beforeAll(async () => {
-    cluster = await initTestCluster({ count: 3 });
-    cluster.replicate();
+    cluster = await startCluster({ count: 3, started: 'nodes' });
+    cluster.edges.startAll();
   });
   afterAll(() => cluster[Symbol.asyncDispose]());
 
@@ -116,7 +116,7 @@ const url = (place: number): string => cluster.servers[place]!.url;
       ...['from n1', 'from n2', 'from n3'].map((name) => ({ name, products: 0 })),
     ]);
     // Creates and drops another database on the server of the node.
-    await runClients(['django_shop', 'check', cluster.servers[0]!.superUrl, false]);
+    await runClients(['django_shop', 'check', cluster.nodes[0]!.superUrl, false]);
     await same(...tables);
     for (const place of [0, 1, 2]) {
       expect(await cluster.query(place, 'select from pgquorum.dead_letter')).toEqual([]);
@@ -206,7 +206,7 @@ async function setApart(table: string, body: object = { table: `public.${table}`
   const refusals = refused.extra['refusals'] as { node: string; wayOut: string }[];
   expect(refusals.length).toBeGreaterThan(0);
   for (const { node, wayOut } of refusals) {
-    const place = cluster.servers.findIndex(({ name }) => name === node);
+    const place = cluster.nodes.findIndex(({ name }) => name === node);
     await cluster.query(place, /^alter sequence [^(]*/.exec(wayOut)![0]);
   }
 }

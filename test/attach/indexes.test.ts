@@ -7,8 +7,8 @@ import { readCollection } from '#core/collections/catalog.pg.ts';
 import { detachCollection } from '#core/schema/attach/detach.pg.ts';
 import { detachStatements } from '#core/collections/install.ts';
 import { buildDeferredIndexes } from '#core/schema/indexes/deferred.pg.ts';
-import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { attach, attachAll, runAttachJob, startAttachJob } from './attaching.ts';
 
 const rows = 300;
@@ -18,7 +18,7 @@ const request = { table: 'public.papers', allow: { uniqueConstraints: true } };
  * Creates the table on the second node only. So attach cannot copy the definition from the first node, as it normally
  * does.
  */
-async function existing(cluster: TestCluster, name: string): Promise<void> {
+async function existing(cluster: Cluster, name: string): Promise<void> {
   await cluster.query(
     1,
     `create table ${name} (id integer primary key, title text, v vector(3), half halfvec(3))`,
@@ -37,7 +37,7 @@ async function existing(cluster: TestCluster, name: string): Promise<void> {
   );
 }
 
-const indexesOf = async (cluster: TestCluster, place: number, name: string): Promise<string[]> =>
+const indexesOf = async (cluster: Cluster, place: number, name: string): Promise<string[]> =>
   (
     await cluster.query<{ line: string }>(
       place,
@@ -48,7 +48,7 @@ const indexesOf = async (cluster: TestCluster, place: number, name: string): Pro
   ).map(({ line }) => line);
 
 test('attach warns of a node that has a vector index and no rows yet, and leaves the index', async () => {
-  await using cluster = await initTestCluster({ count: 2 });
+  await using cluster = await startCluster({ count: 2, started: 'nodes' });
   for (const place of [0, 1])
     await cluster.query(
       place,
@@ -64,8 +64,8 @@ test('attach warns of a node that has a vector index and no rows yet, and leaves
 });
 
 test('a table that attach creates has its vector indexes when the job is done, even if the job is killed', async () => {
-  await using cluster = await initTestCluster({ count: 2 });
-  cluster.replicate();
+  await using cluster = await startCluster({ count: 2, started: 'nodes' });
+  cluster.edges.startAll();
   await existing(cluster, 'papers');
   const { definition, created } = await attach(cluster, 'papers', request);
   expect(created).toEqual(['n1']);
@@ -76,7 +76,7 @@ test('a table that attach creates has its vector indexes when the job is done, e
   expect(await indexesOf(cluster, 0, 'papers')).toEqual(bare);
 
   // `create index concurrently` waits for this transaction.
-  const user = await cluster.client(0);
+  const user = await cluster.session(0);
   await user.query(`begin; insert into papers (id) values (-1)`);
   const id = await startAttachJob(cluster, 'papers');
   const stop = new AbortController();
@@ -111,8 +111,8 @@ test('a table that attach creates has its vector indexes when the job is done, e
 });
 
 test('a table that was detached has its indexes again after attach, and keeps those of its owner', async () => {
-  await using cluster = await initTestCluster({ count: 3 });
-  cluster.replicate();
+  await using cluster = await startCluster({ count: 3, started: 'nodes' });
+  cluster.edges.startAll();
   await existing(cluster, 'papers');
   await cluster.query(
     2,
@@ -120,8 +120,8 @@ test('a table that was detached has its indexes again after attach, and keeps th
   );
   await attach(cluster, 'papers', request);
   await cluster.query(1, `insert into papers (id) values (0)`);
-  await cluster.caughtUp();
-  const nodes = cluster.nodes.map((node) => node.address);
+  await cluster.edges.caughtUp();
+  const nodes = cluster.numbered.map((node) => node.address);
   // `force` is needed, because no attach job has sent the rows to the other nodes.
   await detachCollection({ nodes, name: 'papers', force: true });
   expect(await indexesOf(cluster, 0, 'papers')).toHaveLength(2);
@@ -131,11 +131,11 @@ test('a table that was detached has its indexes again after attach, and keeps th
 });
 
 test('an attach that was cut off between two nodes is finished with all indexes', async () => {
-  await using cluster = await initTestCluster({ count: 3 });
+  await using cluster = await startCluster({ count: 3, started: 'nodes' });
   await existing(cluster, 'papers');
   await attach(cluster, 'papers', request);
   // Simulates that the attach did not commit on the third node.
-  const third = await cluster.client(2);
+  const third = await cluster.session(2);
   const { table } = (await readCollection(third, 'papers'))!;
   for (const statement of [...detachStatements(table), 'drop table papers']) await third.query(statement);
   expect(await attach(cluster, 'papers', request)).toMatchObject({ attached: true, created: ['n3'] });
@@ -146,7 +146,7 @@ test('an attach that was cut off between two nodes is finished with all indexes'
 });
 
 test('an index whose column somebody has dropped meanwhile keeps the others from nothing', async () => {
-  await using cluster = await initTestCluster({ count: 1 });
+  await using cluster = await startCluster({ count: 1, started: 'nodes' });
   await cluster.query(0, 'create table sheets (id integer primary key, v vector(3))');
   for (const [name, column] of [
     ['first', 'gone'],
@@ -159,7 +159,7 @@ test('an index whose column somebody has dropped meanwhile keeps the others from
         format('CREATE INDEX %I ON public.sheets USING hnsw (%I public.vector_l2_ops)', $1::text, $2::text))`,
       [name, column],
     );
-  await buildDeferredIndexes(await cluster.client(0), { schema: 'public', name: 'sheets' });
+  await buildDeferredIndexes(await cluster.session(0), { schema: 'public', name: 'sheets' });
   expect(await indexesOf(cluster, 0, 'sheets')).toEqual([
     expect.stringContaining('second'),
     expect.stringContaining('sheets_pkey'),

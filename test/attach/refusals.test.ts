@@ -6,15 +6,15 @@ import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { detachCollection } from '#core/schema/attach/detach.pg.ts';
 import { correctSequences } from '#core/schema/tables/correct-sequences.pg.ts';
 import { isPgquorumError } from '#core/platform/errors/error.ts';
-import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { attach, attachAll, rowsOf, runAttachJob, startAttachJob } from './attaching.ts';
 import { dumpSchemas } from './schema-dump.ts';
 
-let cluster: TestCluster;
+let cluster: Cluster;
 
 beforeAll(async () => {
-  cluster = await initTestCluster({ count: 2 });
-  cluster.replicate();
+  cluster = await startCluster({ count: 2, started: 'nodes' });
+  cluster.edges.startAll();
 });
 afterAll(() => cluster[Symbol.asyncDispose]());
 
@@ -198,15 +198,12 @@ test.each(cases)(
 test('a table that a native subscription writes is refused, and can be attached once that is gone', async () => {
   await cluster.everywhere('create table fed (id integer primary key, v vector(2))');
   await cluster.query(1, 'create publication feeding for table fed');
-  await cluster.query(
-    1,
-    `select pg_create_logical_replication_slot('feeding_${cluster.cluster}', 'pgoutput')`,
-  );
+  await cluster.query(1, `select pg_create_logical_replication_slot('feeding_${cluster.name}', 'pgoutput')`);
   try {
     await cluster.asSuper(
       0,
-      `create subscription feeding connection '${cluster.servers[1]!.superUrl}' publication feeding
-        with (create_slot = false, slot_name = 'feeding_${cluster.cluster}', enabled = false, copy_data = false)`,
+      `create subscription feeding connection '${cluster.nodes[1]!.superUrl}' publication feeding
+        with (create_slot = false, slot_name = 'feeding_${cluster.name}', enabled = false, copy_data = false)`,
     );
     expect(await refusalsOf({ table: 'public.fed' })).toEqual([
       {
@@ -219,13 +216,13 @@ test('a table that a native subscription writes is refused, and can be attached 
   } finally {
     await cluster.asSuper(0, 'alter subscription feeding set (slot_name = none)');
     await cluster.asSuper(0, 'drop subscription feeding');
-    await cluster.query(1, `select pg_drop_replication_slot('feeding_${cluster.cluster}')`);
+    await cluster.query(1, `select pg_drop_replication_slot('feeding_${cluster.name}')`);
     await cluster.query(1, 'drop publication feeding');
   }
   await cluster.query(0, `insert into fed values (1, '[1,2]')`);
   await attachAll(cluster, 'fed', { table: 'public.fed' });
   expect(await cluster.query(1, 'select id from fed')).toEqual([{ id: 1 }]);
-  await detachCollection({ nodes: cluster.nodes.map(({ address }) => address), name: 'fed' });
+  await detachCollection({ nodes: cluster.numbered.map(({ address }) => address), name: 'fed' });
 });
 
 test('sequences that would generate equal keys are refused, with working statements to separate them', async () => {
@@ -248,7 +245,7 @@ test('sequences that would generate equal keys are refused, with working stateme
   const again: number[] = [];
   for (const place of [0, 1]) {
     await cluster.query(place, 'truncate drawn restart identity');
-    await cluster.caughtUp();
+    await cluster.edges.caughtUp();
   }
   for (const place of [0, 1]) {
     const rows = await cluster.query<{ id: number }>(
@@ -258,18 +255,18 @@ test('sequences that would generate equal keys are refused, with working stateme
     again.push(...rows.map(({ id }) => id));
   }
   expect(new Set(again).size).toBe(200);
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   // Simulates an import: both sequences are set to the greatest id, which belongs to the series of only one node.
   // Without a correction, both nodes would generate the same ids from there.
   const repaired: string[] = [];
   for (const place of [0, 1]) {
     await cluster.query(place, `select setval('drawn_id_seq', max(id)) from drawn`);
-    repaired.push(...(await correctSequences(await cluster.client(place))).map(({ sequence }) => sequence));
+    repaired.push(...(await correctSequences(await cluster.session(place))).map(({ sequence }) => sequence));
   }
   expect(repaired).toEqual(['public.drawn_id_seq']);
   const after: number[] = [];
   for (const place of [0, 1]) {
-    expect(await correctSequences(await cluster.client(place))).toEqual([]);
+    expect(await correctSequences(await cluster.session(place))).toEqual([]);
     const rows = await cluster.query<{ id: number }>(
       place,
       `insert into drawn (word) select 'd' from generate_series(1, 600) returning id`,
@@ -277,7 +274,7 @@ test('sequences that would generate equal keys are refused, with working stateme
     after.push(...rows.map(({ id }) => id));
   }
   expect(new Set(after).size).toBe(1200);
-  await detachCollection({ nodes: cluster.nodes.map(({ address }) => address), name: 'drawn' });
+  await detachCollection({ nodes: cluster.numbered.map(({ address }) => address), name: 'drawn' });
   await cluster.everywhere('drop table drawn');
 });
 
@@ -292,8 +289,8 @@ test('a sequence that is no key is set apart too, also for a node that lacks the
     (await cluster.query<{ number: number }>(place, 'insert into bills default values returning number'))[0]!
       .number % 20;
   expect([await draw(0), await draw(1), await draw(0), await draw(1)]).toEqual([1, 2, 1, 2]);
-  await cluster.caughtUp();
-  await detachCollection({ nodes: cluster.nodes.map(({ address }) => address), name: 'bills' });
+  await cluster.edges.caughtUp();
+  await detachCollection({ nodes: cluster.numbered.map(({ address }) => address), name: 'bills' });
   await cluster.everywhere('drop table bills');
 });
 
@@ -304,7 +301,7 @@ test('a large table gets the usual number of shards, and keeps it when it shrink
     const { outcome } = await attachAll(cluster, 'large', { table: 'public.large' });
     expect(outcome).toMatchObject({ definition: { shards: 8 } });
   }
-  await detachCollection({ nodes: cluster.nodes.map(({ address }) => address), name: 'large' });
+  await detachCollection({ nodes: cluster.numbered.map(({ address }) => address), name: 'large' });
   await cluster.everywhere('drop table large');
 });
 
@@ -343,7 +340,7 @@ test('detach leaves the schema and the rows as they were, and the table can be a
   expect(warnings).toEqual([
     expect.stringMatching(/foreign key "kept_parent_fkey" refers to "public"\."kept"/),
   ]);
-  const nodes = cluster.nodes.map(({ address }) => address);
+  const nodes = cluster.numbered.map(({ address }) => address);
   // `force` is needed, because no attach job has sent the rows to the other node.
   await detachCollection({ nodes, name: 'kept', force: true });
   const after = await dumpSchemas(cluster);
@@ -366,7 +363,7 @@ test('detach leaves the schema and the rows as they were, and the table can be a
   await attach(cluster, 'kept', body);
   expect(await runAttachJob(cluster, id)).toMatchObject({ state: 'done', result: { stamped: 20 } });
   await cluster.query(1, `update kept set "Name" = 'again' where id = 7`);
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   for (const place of [0, 1])
     expect(await cluster.query(place, `select count(*)::int as n, sum(twice)::int as sum from kept`)).toEqual(
       [{ n: 20, sum: 2 * (9 * 2 + 11 * 3 - 2 + 5) }],

@@ -4,9 +4,9 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { serverEnvironment } from '#embedded/installation.ts';
 import { run } from '#embedded/process.ts';
-import type { TestCluster } from '#testing/cluster.pg.ts';
 import { query } from '#testing/query.pg.ts';
 import { templateFor } from '#testing/template.pg.ts';
+import type { Cluster } from '../harness/cluster.ts';
 
 async function dump(superUrl: string): Promise<string> {
   const { installation, account } = await templateFor(18, 0);
@@ -18,8 +18,8 @@ async function dump(superUrl: string): Promise<string> {
 }
 
 /** Returns one dump for each node. */
-export const dumpSchemas = (cluster: Pick<TestCluster, 'servers'>): Promise<string[]> =>
-  Promise.all(cluster.servers.map(({ superUrl }) => dump(superUrl)));
+export const dumpSchemas = (cluster: Pick<Cluster, 'nodes'>): Promise<string[]> =>
+  Promise.all(cluster.nodes.map(({ superUrl }) => dump(superUrl)));
 
 /** The dump without the parts that differ between nodes: the options of sequences, and privileges on schema public. */
 export async function objectsOf(superUrl: string): Promise<string> {

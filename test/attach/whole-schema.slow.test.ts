@@ -13,7 +13,6 @@ import { attachSchemaWork } from '#core/schema/whole/job.pg.ts';
 import { previewSchemas } from '#core/schema/whole/plan.pg.ts';
 import { attachSchemaJob, type SchemaPlan, type SchemaRequest } from '#core/schema/whole/request.ts';
 import { withClient } from '#embedded/database.pg.ts';
-import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import type { TestNode } from '#testing/servers.pg.ts';
 import { testInstallation } from '#testing/template.pg.ts';
 import { eventually } from '#testing/wait.ts';
@@ -29,7 +28,7 @@ import { objectsOf } from './schema-dump.ts';
 const pgBin = (await testInstallation(18)).folder!;
 const defaults = { shards: 2, strategy: 'lww' } as const;
 
-const plan = ({ nodes }: TestCluster, request: SchemaRequest): Promise<SchemaPlan> =>
+const plan = ({ numbered: nodes }: Cluster, request: SchemaRequest): Promise<SchemaPlan> =>
   previewSchemas({ nodes: nodes.map(({ address }) => address), request, defaults, pgBin });
 
 const start = ({ url }: TestNode, request: JobRequest): Promise<Job> =>
@@ -37,7 +36,10 @@ const start = ({ url }: TestNode, request: JobRequest): Promise<Job> =>
 const read = async ({ url }: TestNode, { id }: Job): Promise<Job> =>
   (await withClient(url, (client) => readJob(client, id)))!;
 
-async function attach({ cluster, nodes, servers }: TestCluster, request: SchemaRequest): Promise<Job> {
+async function attach(
+  { name: cluster, numbered: nodes, nodes: servers }: Cluster,
+  request: SchemaRequest,
+): Promise<Job> {
   const job = await start(servers[0]!, attachSchemaJob.request({ ...request, defaults }));
   const logger = createLogger({ app: 'test', level: 'silent' });
   const works = attachSchemaJob.runBy(attachSchemaWork({ cluster, logger, pgBin }));
@@ -85,17 +87,22 @@ const application = (app: string): string => `
   insert into log values ('one'), ('one'); insert into drafts values (1);`;
 
 test('the plan lists every table, and the job gives empty databases all objects and rows', async () => {
-  await using cluster = await initTestCluster({ count: 3, originPrivileges: true, collections: ['docs'] });
-  const app = `${cluster.cluster}_app`;
+  await using cluster = await startCluster({
+    count: 3,
+    originPrivileges: true,
+    collections: ['docs'],
+    started: 'nodes',
+  });
+  const app = `${cluster.name}_app`;
   await cluster.asSuper(0, application(app));
   await cluster.query(1, 'create table stray (id int primary key)');
-  cluster.replicate();
+  cluster.edges.startAll();
   const request = { schemas: ['public', 'Sales'], exclude: ['public.drafts'] };
   expect(await attach(cluster, request)).toMatchObject({
     state: 'failed',
     error: { code: 'attach_refused' },
   });
-  await psql(cluster.servers[0]!, (await plan(cluster, request)).nodes[0]!.script!);
+  await psql(cluster.nodes[0]!, (await plan(cluster, request)).nodes[0]!.script!);
   const first = await plan(cluster, request);
   expect(actionsOf(first)).toEqual({
     '"Sales"."Order Lines"': ['attach', expect.stringMatching(/^sales_order_lines_[0-9a-f]{8}$/)],
@@ -117,10 +124,10 @@ test('the plan lists every table, and the job gives empty databases all objects 
   expect(first.notes.map((note) => note.split(' ')[0])).toEqual(['Unique', 'Foreign', 'Triggers', 'Schema']);
   // Only a superuser can create the function of a superuser.
   expect(first.nodes[1]!.script).toContain('CREATE FUNCTION public.blessed');
-  for (const at of [1, 2]) await psql(cluster.servers[at]!, first.nodes[at]!.script!);
-  const before = await objectsOf(cluster.servers[2]!.superUrl);
+  for (const at of [1, 2]) await psql(cluster.nodes[at]!, first.nodes[at]!.script!);
+  const before = await objectsOf(cluster.nodes[2]!.superUrl);
   expect(await plan(cluster, { ...request, fix: true })).toMatchObject({ refusals: [] });
-  expect(await objectsOf(cluster.servers[2]!.superUrl)).toBe(before);
+  expect(await objectsOf(cluster.nodes[2]!.superUrl)).toBe(before);
 
   const job = await attach(cluster, { ...request, fix: true });
   expect(job).toMatchObject({ error: null, result: { collections: 7 }, progress: { done: 4, total: 4 } });
@@ -136,7 +143,7 @@ test('the plan lists every table, and the job gives empty databases all objects 
   ).toEqual([{ table: null }, { table: null }]);
   await cluster.query(0, 'drop table shared.unrelated');
   await cluster.query(1, 'drop table stray');
-  const [source, ...others] = await Promise.all(cluster.servers.map(({ superUrl }) => objectsOf(superUrl)));
+  const [source, ...others] = await Promise.all(cluster.nodes.map(({ superUrl }) => objectsOf(superUrl)));
   expect(others).toEqual([source, source]);
   const decisions = `select from pgquorum.topology_history where what like 'attach collection%'`;
   expect(await cluster.query(0, decisions)).toHaveLength(1);
@@ -147,7 +154,7 @@ test('the plan lists every table, and the job gives empty databases all objects 
 });
 
 test('all reasons are told at once, and one node can replace the rows of the others', async () => {
-  await using cluster = await initTestCluster({ count: 2 });
+  await using cluster = await startCluster({ count: 2, started: 'nodes' });
   await cluster.everywhere(`create table parents (id int primary key, name text);
     create table children (id int primary key, parent int references parents)`);
   for (const at of [0, 1])
@@ -163,7 +170,7 @@ test('all reasons are told at once, and one node can replace the rows of the oth
   await cluster.asSuper(0, 'create table supers (id int primary key)');
   await cluster.asSuper(1, 'drop extension vector');
   await cluster.query(0, 'alter table numbered add embedding vector(3)');
-  cluster.replicate();
+  cluster.edges.startAll();
   const { refusals, nodes } = await plan(cluster, { schemas: ['public'] });
   expect(refusals.map(({ reason }) => reason)).toEqual([
     expect.stringContaining('generated always as identity'),
@@ -177,7 +184,7 @@ test('all reasons are told at once, and one node can replace the rows of the oth
     null,
     expect.stringContaining('EXTENSION IF NOT EXISTS vector'),
   ]);
-  await psql(cluster.servers[1]!, nodes[1]!.script!);
+  await psql(cluster.nodes[1]!, nodes[1]!.script!);
   await expect(plan(cluster, { schemas: ['public', 'none'], exclude: ['public.typo'] })).rejects.toThrow(
     /no table in schema "none"; exclude: .*"typo"/,
   );
@@ -198,14 +205,14 @@ test('all reasons are told at once, and one node can replace the rows of the oth
 });
 
 test('a repeated request finishes the fixes and the batches that a busy table has interrupted', async () => {
-  await using cluster = await initTestCluster({ count: 2 });
+  await using cluster = await startCluster({ count: 2, started: 'nodes' });
   await cluster.everywhere(`create table log (line text);
     create table aside (id int primary key); create table busy (id int primary key)`);
   await cluster.query(0, `insert into log values ('one')`);
-  cluster.replicate();
+  cluster.edges.startAll();
   const request = { schemas: ['public'], fix: true };
   const tableBusy = { state: 'waiting', error: { code: 'table_busy' } };
-  await withClient(cluster.servers[1]!.url, async (user) => {
+  await withClient(cluster.nodes[1]!.url, async (user) => {
     await user.query('begin; select from log');
     expect(await attach(cluster, request)).toMatchObject(tableBusy);
     await user.query('rollback; begin; lock table busy in row exclusive mode');
@@ -217,8 +224,8 @@ test('a repeated request finishes the fixes and the batches that a busy table ha
 });
 
 test('code of the application that runs while its objects are created has only its own rights', async () => {
-  await using cluster = await initTestCluster({ count: 2 });
-  const app = `${cluster.cluster}_app`;
+  await using cluster = await startCluster({ count: 2, started: 'nodes' });
+  const app = `${cluster.name}_app`;
   const attacks = [
     'update pgquorum.node set zone = zone',
     'reset role; update pgquorum.node set zone = zone',
@@ -248,8 +255,8 @@ test('code of the application that runs while its objects are created has only i
 });
 
 test("the plan does not grant pgquorum a role that is a member of pgquorum's own", async () => {
-  await using cluster = await initTestCluster({ count: 2 });
-  const admin = `${cluster.cluster}_admin`;
+  await using cluster = await startCluster({ count: 2, started: 'nodes' });
+  const admin = `${cluster.name}_admin`;
   await cluster.asSuper(
     0,
     `create role ${admin} in role pgquorum; create table theirs (id int primary key);
@@ -264,8 +271,8 @@ test("the plan does not grant pgquorum a role that is a member of pgquorum's own
 });
 
 test("no role gets pgquorum's rights by what it has put into the schema, nor pgquorum a superuser's", async () => {
-  await using cluster = await initTestCluster({ count: 2 });
-  const [stranger, deputy] = [`${cluster.cluster}_stranger`, `${cluster.cluster}_deputy`];
+  await using cluster = await startCluster({ count: 2, started: 'nodes' });
+  const [stranger, deputy] = [`${cluster.name}_stranger`, `${cluster.name}_deputy`];
   // The planner evaluates the constant part of an index definition for any query on the table, with the privileges of
   // the role that runs the query.
   await cluster.asSuper(
@@ -290,7 +297,7 @@ test("no role gets pgquorum's rights by what it has put into the schema, nor pgq
     alter function whoami owner to pg_database_owner`,
   );
   await cluster.query(0, 'create table plain (id int primary key)');
-  cluster.replicate();
+  cluster.edges.startAll();
   expect(await attach(cluster, { schemas: ['public'] })).toMatchObject({ error: null });
   expect(await cluster.query(1, 'select whoami()')).toEqual([{ whoami: 'pg_database_owner' }]);
 });

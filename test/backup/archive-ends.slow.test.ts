@@ -127,7 +127,7 @@ test('a collection that is created or dropped needs a new backup, and the archiv
   const backup = await running(archiving);
   await cluster.create('third');
   expect(await archiving.untilBackupNeeded()).toBe('collection third was created');
-  await dropCollection({ nodes: cluster.nodes.map(({ address }) => address), name: 'other' });
+  await dropCollection({ nodes: cluster.numbered.map(({ address }) => address), name: 'other' });
   await archiving.query(`insert into third values ('t', '[1,2,3]'); ${insert('later')}`);
   const after = await archiving.moment();
   await archiving.untilReached(backup, after);

@@ -15,8 +15,7 @@ import { archivedKeys, archiveEnv, scheduleOn } from './scheduling.ts';
 import { temporaryFolder } from './target-contract.ts';
 
 const insertSql = `insert into docs (id, embedding) values ($1, '[1,2,3]')`;
-const createDocs = (cluster: Cluster) =>
-  cluster.call('PUT', '/v1/collections/docs', { dimension: 3, index: { type: 'none' } });
+const createDocs = (cluster: Cluster) => cluster.call('PUT', '/v1/collections/docs', { dimension: 3 });
 
 test('a replicator killed at each step loses and repeats nothing; health shows a target that fails', async () => {
   using folder = temporaryFolder();

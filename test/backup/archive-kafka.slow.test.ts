@@ -8,7 +8,7 @@ test('with Kafka, the archive has the writes of all nodes', async () => {
   using folder = temporaryFolder();
   const env = archiveEnv(folder.path);
   await using cluster = await startCluster({ log: 'kafka', count: 2, env });
-  await cluster.call('PUT', '/v1/collections/docs', { dimension: 3, index: { type: 'none' } });
+  await cluster.call('PUT', '/v1/collections/docs', { dimension: 3 });
   const backup = await scheduleOn(cluster);
   for (const node of [0, 1]) await cluster.query(node, `insert into docs values ('from ${node}', '[1,2,3]')`);
   await cluster.converged('docs', [0, 1]);

@@ -37,11 +37,11 @@ test('a replay gives the tables that the node had at each moment, with the write
     archiving.query(`update docs set id = 'twice' where id = 'moved'; delete from docs where id = 'c'`),
   );
   await cluster.query(1, `${insert('a')} ${insert('remote')}`);
-  cluster.replicate();
-  await step(cluster.applied().then(() => cluster.caughtUp()));
+  cluster.edges.startAll();
+  await step(cluster.edges.applied().then(() => cluster.edges.caughtUp()));
   await step(archiving.query(`update docs set tags = null where id in ('a', 'remote')`));
   await cluster.query(1, `delete from docs where id = 'twice'`);
-  await step(cluster.applied());
+  await step(cluster.edges.applied());
   await step(archiving.query('truncate docs'));
   expect(moments[4]!.state.filter((line) => /^conflict .*,open,|^row \(remote/.test(line))).toHaveLength(2);
 
@@ -105,7 +105,7 @@ test('only pgquorum makes a commit a part of a transaction: no reader gets a log
   const { cluster } = archiving;
   const backup = await archiving.backUp();
   archiving.start();
-  cluster.replicate();
+  cluster.edges.startAll();
   const [forged, real] = [randomUUID(), randomUUID()];
   for (const isTransactional of [true, false])
     await archiving.query(`select pg_logical_emit_message(${isTransactional}, 'pgquorum transaction',
@@ -118,7 +118,7 @@ test('only pgquorum makes a commit a part of a transaction: no reader gets a log
     parts.push(...entries.flatMap((entry) => (entry.kind === 'row' ? (partOf(entry) ?? []) : [])));
   expect(parts.map(({ id }) => id)).toEqual([real]);
   expect(parts[0]!.nodes).toEqual(['n1', 'n2']);
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   expect(await cluster.query(1, 'select from docs')).toHaveLength(2);
   const table = 'pgquorum.transaction_writers';
   expect(

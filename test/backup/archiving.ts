@@ -20,8 +20,9 @@ import { backupScheduleSetting } from '#core/cluster/topology/backup-schedule.ts
 import { archiveSlotPattern } from '#core/model/names.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { Sessions } from '#core/postgres/sessions.pg.ts';
-import { initTestCluster, listeningLogger, type TestCluster } from '#testing/cluster.pg.ts';
+import { listeningLogger } from '#testing/logger.ts';
 import { eventually } from '#testing/wait.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
 
 export interface TestBackup extends ArchiveSource {
   readonly schema: string;
@@ -45,7 +46,7 @@ export const largeText = (seed: string): string =>
 
 export class Archiving implements AsyncDisposable {
   readonly folder = realpathSync(mkdtempSync(join(tmpdir(), 'pgquorum-archive-')));
-  readonly cluster: TestCluster;
+  readonly cluster: Cluster;
   readonly settings = {
     backupTarget: this.folder,
     archiveIntervalMs: 100,
@@ -58,14 +59,14 @@ export class Archiving implements AsyncDisposable {
   #running: { readonly abort: AbortController; readonly done: Promise<unknown> } | null = null;
 
   static async open(count = 1): Promise<Archiving> {
-    const archiving = new Archiving(await initTestCluster({ count, collections: ['docs'] }));
+    const archiving = new Archiving(await startCluster({ count, collections: ['docs'], started: 'nodes' }));
     await archiving.schedule(true);
     return archiving;
   }
 
-  private constructor(cluster: TestCluster) {
+  private constructor(cluster: Cluster) {
     this.cluster = cluster;
-    const { nodes } = cluster;
+    const { numbered: nodes } = cluster;
     this.#sessions = new Sessions(nodes, { application: 'test' });
     this.#watch = new ArchiveWatch({
       nodes,
@@ -76,11 +77,11 @@ export class Archiving implements AsyncDisposable {
   }
 
   get #node(): ClusterNode {
-    return this.cluster.nodes[0]!;
+    return this.cluster.numbered[0]!;
   }
 
   async schedule(isOn: boolean): Promise<void> {
-    await using store = new TopologyStore(this.cluster.nodes);
+    await using store = new TopologyStore(this.cluster.numbered);
     const since = new Date().toISOString();
     const schedule = { everyMs: 3_600_000, keep: { count: 1 }, target: this.folder, verify: 'off', since };
     await store.set(backupScheduleSetting, () => (isOn ? schedule : null), 'test');
@@ -110,7 +111,7 @@ export class Archiving implements AsyncDisposable {
 
   async begin(): Promise<BegunArchive & { readonly backup: string }> {
     const backup = backupId(new Date(), randomBytes(3).toString('hex'));
-    const request = { cluster: this.cluster.cluster, node: this.#node, backup, place: this.folder };
+    const request = { cluster: this.cluster.name, node: this.#node, backup, place: this.folder };
     return { ...(await beginArchive(request)), backup };
   }
 
@@ -130,7 +131,7 @@ export class Archiving implements AsyncDisposable {
     const manifest: Manifest = {
       format: 1,
       id: backup,
-      cluster: this.cluster.cluster,
+      cluster: this.cluster.name,
       startedAt: at,
       finishedAt: at,
       nodes: [node],
@@ -162,7 +163,7 @@ export class Archiving implements AsyncDisposable {
   }
 
   async replayed(backup: TestBackup, timeMs: number): Promise<string[]> {
-    const client = await this.cluster.client(0);
+    const client = await this.cluster.session(0);
     try {
       for (const table of ['rows', 'versions', 'conflicts'])
         await client.query(`create temp table ${table} as table ${backup.schema}.${table};

@@ -14,7 +14,7 @@ import { healthOf, untilProblem } from '../health/health-fixture.ts';
 import { archiveEnv, scheduleOn } from './scheduling.ts';
 import { temporaryFolder } from './target-contract.ts';
 
-const definition = { dimension: 3, shards: 6, index: { type: 'none' } };
+const definition = { dimension: 3, shards: 6 };
 
 describe.each(['wal', 'kafka'] as const)('with the log %s', (log) => {
   const held = new AsyncDisposableStack();

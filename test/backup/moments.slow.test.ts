@@ -11,7 +11,8 @@ import { readManifest } from '#core/backup/format/backups.ts';
 import { restore } from '#core/backup/restore/restore.pg.ts';
 import { openTarget } from '#core/backup/targets/open.ts';
 import { closeClient, connect } from '#core/postgres/connect.pg.ts';
-import { initTestCluster, listeningLogger, type TestCluster } from '#testing/cluster.pg.ts';
+import { listeningLogger } from '#testing/logger.ts';
+import { isLong, seedOr } from '#testing/variables.ts';
 import { eventually } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { Prng } from '../simulation/prng.ts';
@@ -19,8 +20,7 @@ import { nowMsSql } from './archiving.ts';
 import { archiveEnv, scheduleOn } from './scheduling.ts';
 import { temporaryFolder } from './target-contract.ts';
 
-const seed = Number(process.env.PGQUORUM_TEST_SEED ?? Date.now() % 1_000_000);
-const isLong = process.env.PGQUORUM_TEST_LONG === '1';
+const seed = seedOr();
 const places = [0, 1, 2];
 const counters = ['c0', 'c1', 'c2', 'c3'];
 
@@ -137,7 +137,7 @@ const restoredSql = `select 'ledger ' || id as line from ledger
   union all select concat_ws(' ', 'loser', key, loser_origin || '.' || loser_counter,
     coalesce((loser_row ->> 'metadata')::jsonb ->> 'by', '-')) from pgquorum.conflict where state = 'open'`;
 
-const restoredState = async (cluster: TestCluster): Promise<string[]> =>
+const restoredState = async (cluster: Cluster): Promise<string[]> =>
   (await cluster.query<{ line: string }>(0, restoredSql)).map(({ line }) => line).toSorted();
 
 /** Moves a shard of `docs` from one of its replicas to the node that does not hold it. */
@@ -166,17 +166,15 @@ test.each([
     const env = { ...archiveEnv(folder.path), PGQUORUM_REBALANCE: 'off' };
     await using cluster = await startCluster({ env });
     const crdt = { strategy: 'crdt', crdt: { count: 'g-counter' } };
-    await cluster.call('PUT', '/v1/collections/ledger', { dimension: 3, shards: 2, index: { type: 'none' } });
+    await cluster.call('PUT', '/v1/collections/ledger', { dimension: 3, shards: 2 });
     await cluster.call('PUT', '/v1/collections/docs', {
       dimension: 3,
       shards: 2,
-      index: { type: 'none' },
       ...held,
     });
     await cluster.call('PUT', '/v1/collections/likes', {
       dimension: 3,
       shards: 2,
-      index: { type: 'none' },
       conflicts: crdt,
     });
     const vectors = counters.map((id) => ({ id, embedding: [1, 2, 3] }));
@@ -256,10 +254,10 @@ test.each([
         ),
       );
       const ids = new Set(before.flatMap((commit) => commit.ids));
-      await using fresh = await initTestCluster({ count: 1 });
+      await using fresh = await startCluster({ count: 1, started: 'nodes' });
       const place = {
         target,
-        nodes: fresh.nodes,
+        nodes: fresh.numbered,
         logger: listeningLogger().logger,
         signal: new AbortController().signal,
       };

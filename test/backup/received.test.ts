@@ -16,10 +16,10 @@ test('missed changes and a resync keep the complete moment where it was, while t
   const { cluster } = archiving;
   const backup = await archiving.backUp();
   archiving.start();
-  cluster.edge(1, 0);
-  const [node, origin] = [cluster.nodes[0]!, cluster.nodes[1]!.number];
+  cluster.edges.start(1, 0);
+  const [node, origin] = [cluster.numbered[0]!, cluster.numbered[1]!.number];
   const heard = async () => {
-    await cluster.caughtUp();
+    await cluster.edges.caughtUp();
     // Wait twice, because the heartbeat that ends the first wait may have begun before the node had caught up.
     for (let turn = 0; turn < 2; turn += 1) await archiving.untilReached(backup, await archiving.moment());
     return (await receivedBefore(backup, await pointBefore(backup, Infinity)))!.origins[0]!;
@@ -45,7 +45,7 @@ test('a restore asks if a write arrived seconds after its moment, or if an origi
   await using archiving = await Archiving.open(2);
   const { cluster } = archiving;
   using taking = new Taking(cluster, { settings: { backupAllowedTargets: [archiving.folder] } });
-  cluster.replicate();
+  cluster.edges.startAll();
   archiving.start();
   await taking.finish(await taking.start({ target: archiving.folder, archive: true }));
   const target = await openTarget(archiving.settings);
@@ -58,7 +58,7 @@ test('a restore asks if a write arrived seconds after its moment, or if an origi
     return { to: new Date(timeMs).toISOString() };
   };
   const catchUp = async (): Promise<void> => {
-    await cluster.caughtUp();
+    await cluster.edges.caughtUp();
     for (let turn = 0; turn < 2; turn += 1) await archived();
   };
 
@@ -69,14 +69,14 @@ test('a restore asks if a write arrived seconds after its moment, or if an origi
   await catchUp();
   expect(await restoreInto(cluster, from, quiet)).toMatchObject({ complete: true, warnings: [] });
 
-  await cluster.stopEdges();
+  await cluster.edges.stop();
   await cluster.query(1, `insert into docs values ('late', '[1,2,3]')`);
   const lagging = await archived(1100);
-  cluster.replicate();
+  cluster.edges.startAll();
   await catchUp();
   await expect(restoreInto(cluster, from, lagging)).rejects.toMatchObject({ code: 'restore_incomplete' });
 
-  await cluster.stopEdges();
+  await cluster.edges.stop();
   await archiving.query(`update pgquorum.progress set commit_time = commit_time - interval '1 hour'`);
   await archived();
   const silent = await archived();

@@ -13,14 +13,16 @@ import { PgquorumError } from '#core/platform/errors/error.ts';
 import { createCollection, dropCollection } from '#core/schema/create/change.pg.ts';
 import { withConnection } from '#core/postgres/connect.pg.ts';
 import { reconcileNode } from '#core/schema/reconcile-node.pg.ts';
-import { initTestCluster, listeningLogger, testDefinition, type TestCluster } from '#testing/cluster.pg.ts';
+import { testDefinition } from '#testing/definition.ts';
+import { listeningLogger } from '#testing/logger.ts';
 import { eventually } from '#testing/wait.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { Archiving } from './archiving.ts';
 import { attach, crdtRules, lines, restoreInto, withFields } from './restoring.ts';
 import { Taking } from './taking.ts';
 
 const { logger } = listeningLogger();
-const addresses = ({ nodes }: TestCluster) => nodes.map(({ address }) => address);
+const addresses = ({ numbered: nodes }: Cluster) => nodes.map(({ address }) => address);
 
 const shopSql = `create schema shop; create type shop.mood as enum ('glad', 'sad');
   create function shop.stamp() returns trigger language plpgsql
@@ -32,7 +34,7 @@ const shopSql = `create schema shop; create type shop.mood as enum ('glad', 'sad
   create index orders_near on shop.orders using hnsw (embedding vector_l2_ops);
   create trigger stamp before insert or update on shop.orders for each row execute function shop.stamp();
   comment on table shop.orders is 'Orders'; grant select on shop.orders to public`;
-const shopRows = async (cluster: TestCluster, place = 0): Promise<string[]> => [
+const shopRows = async (cluster: Cluster, place = 0): Promise<string[]> => [
   ...(await lines(cluster, place, 'table shop."Customer"')),
   ...(await lines(cluster, place, 'table shop.orders')),
 ];
@@ -42,7 +44,7 @@ const shopShape = `select pg_get_constraintdef(oid) from pg_constraint where con
   union all select obj_description('shop.orders'::regclass) || has_table_privilege('public', 'shop.orders', 'select')`;
 
 test('attached tables come back with types, sequences and foreign keys, in a new cluster and their own', async () => {
-  await using cluster = await initTestCluster({ count: 1 });
+  await using cluster = await startCluster({ count: 1, started: 'nodes' });
   using taking = new Taking(cluster);
   await cluster.query(0, shopSql);
   await attach(cluster, 'a_orders', 'shop.orders', ['stamp']);
@@ -55,9 +57,9 @@ test('attached tables come back with types, sequences and foreign keys, in a new
   await taking.backUp();
   const [rows, shape] = [await shopRows(cluster), await lines(cluster, 0, shopShape)];
 
-  await using two = await initTestCluster({ count: 2 });
+  await using two = await startCluster({ count: 2, started: 'nodes' });
   expect((await restoreInto(two, taking)).warnings).toEqual([]);
-  two.replicate();
+  two.edges.startAll();
   for (const place of [0, 1]) {
     expect(await shopRows(two, place)).toEqual(rows);
     expect(await lines(two, place, shopShape)).toEqual(shape);
@@ -67,7 +69,7 @@ test('attached tables come back with types, sequences and foreign keys, in a new
       place,
       `insert into shop."Customer" (email) select '${place}-' || i from generate_series(1, 3) i`,
     );
-  await two.applied();
+  await two.edges.applied();
   expect(await lines(two, 0, 'select count(*), count(distinct number) from shop."Customer"')).toEqual([
     '(11,11)',
   ]);
@@ -105,7 +107,7 @@ test('attached tables come back with types, sequences and foreign keys, in a new
 });
 
 test('a restore neither changes other tables nor converts values without saying so', async () => {
-  await using cluster = await initTestCluster({ count: 1 });
+  await using cluster = await startCluster({ count: 1, started: 'nodes' });
   using taking = new Taking(cluster);
   await cluster.query(
     0,
@@ -142,7 +144,7 @@ test('a restore neither changes other tables nor converts values without saying 
 });
 
 test('parts are joined, with writes that were on their way, and spread over the new nodes', async () => {
-  await using cluster = await initTestCluster({ count: 3 });
+  await using cluster = await startCluster({ count: 3, started: 'nodes' });
   using taking = new Taking(cluster, { catchUpWithinMs: 0 });
   const definition = { ...testDefinition, shards: 3, replicationFactor: 2, nonHostWrites: 'accept' } as const;
   const replicas = [
@@ -151,33 +153,33 @@ test('parts are joined, with writes that were on their way, and spread over the 
     ['n3', 'n1'],
   ];
   await createCollection({ nodes: addresses(cluster), name: 'parts', definition, place: () => replicas });
-  cluster.replicate();
+  cluster.edges.startAll();
   await cluster.query(0, `insert into parts select 'k' || i, '[1,1,1]' from generate_series(1, 60) i`);
-  await cluster.applied();
-  await cluster.stopEdges();
+  await cluster.edges.applied();
+  await cluster.edges.stop();
   await cluster.query(1, `update parts set embedding = '[2,2,2]'`);
   await cluster.query(
     2,
     `update parts set embedding = '[3,3,3]' where id < 'k3'; delete from parts where id > 'k7'`,
   );
   await taking.backUp();
-  cluster.replicate();
-  await cluster.applied();
-  const whole = async (of: TestCluster): Promise<string[]> => {
+  cluster.edges.startAll();
+  await cluster.edges.applied();
+  const whole = async (of: Cluster): Promise<string[]> => {
     const held = `(select shard from pgquorum.shard_role where collection = 'parts' and role = 'replica')`;
     const select = `select v.id, v.hlc, v.origin, v.counter, v.deleted, coalesce(v.seen, v.clock), p.embedding,
         array(select (c.id, c.kind, c.loser_row) from pgquorum.conflict c where c.key = v.id and c.state = 'open'
           and c.collection = 'parts' order by c.id)
       from pgquorum.version_parts v left join parts p using (id) where v.shard in ${held}`;
     return [
-      ...new Set((await Promise.all(of.nodes.map((_, place) => lines(of, place, select)))).flat()),
+      ...new Set((await Promise.all(of.numbered.map((_, place) => lines(of, place, select)))).flat()),
     ].toSorted();
   };
   const converged = await whole(cluster);
   expect(converged).toHaveLength(60);
   expect(converged.join()).toContain('update-update');
 
-  await using one = await initTestCluster({ count: 1 });
+  await using one = await startCluster({ count: 1, started: 'nodes' });
   expect((await restoreInto(one, taking)).warnings).toContain(
     'parts keeps its replication factor, but each shard is on 1 of the nodes until more join',
   );
@@ -204,15 +206,15 @@ test('parts are joined, with writes that were on their way, and spread over the 
   );
   expect(counts.flat()).toHaveLength(120);
   await cluster.query(0, `update parts set embedding = '[9,9,9]'`);
-  await cluster.applied();
+  await cluster.edges.applied();
   expect(await whole(cluster)).toHaveLength(60);
 });
 
 test('a node that is down converges, and its own write of a restored row is kept as a conflict', async () => {
-  await using cluster = await initTestCluster({ count: 3 });
+  await using cluster = await startCluster({ count: 3, started: 'nodes' });
   using taking = new Taking(cluster);
   await cluster.create('docs', { conflicts: crdtRules });
-  cluster.replicate();
+  cluster.edges.startAll();
   await cluster.query(
     0,
     `insert into docs values ('a', '[1,1,1]'), ('b', '[1,1,1]'); select pgquorum.counter_add('docs', 'b', 'views', 3)`,
@@ -223,34 +225,34 @@ test('a node that is down converges, and its own write of a restored row is kept
     0,
     `update docs set embedding = '[2,2,2]' where id = 'a'; select pgquorum.counter_add('docs', 'b', 'views', 4)`,
   );
-  await cluster.applied();
-  await cluster.stopEdges();
+  await cluster.edges.applied();
+  await cluster.edges.stop();
   await cluster.query(
     2,
     `update docs set embedding = '[3,3,3]' where id = 'a'; select pgquorum.counter_add('docs', 'b', 'views', 100)`,
   );
-  cluster.edge(0, 1);
-  cluster.edge(1, 0);
-  const away = cluster.nodes[2]!;
-  const nodes = cluster.nodes.with(2, {
+  cluster.edges.start(0, 1);
+  cluster.edges.start(1, 0);
+  const away = cluster.numbered[2]!;
+  const nodes = cluster.numbered.with(2, {
     ...away,
     address: { ...away.address, url: 'postgres://nobody@127.0.0.1:1/none' },
   });
 
-  const { warnings } = await restoreInto({ nodes }, taking);
+  const { warnings } = await restoreInto({ numbered: nodes }, taking);
   expect(warnings).toEqual([expect.stringContaining('node n3 cannot be reached')]);
-  await restoreInto({ nodes }, taking, { as: 'before' });
+  await restoreInto({ numbered: nodes }, taking, { as: 'before' });
 
-  await cluster.stopEdges();
+  await cluster.edges.stop();
   await withConnection(addresses(cluster)[2]!, { application: 'a replicator' }, async (client) =>
     reconcileNode(client, await newestTopology(addresses(cluster)), {
       peers: addresses(cluster).slice(0, 2),
       logger,
     }),
   );
-  cluster.replicate();
-  for (const origin of [0, 1]) cluster.copier(origin, 2);
-  await cluster.applied();
+  cluster.edges.startAll();
+  for (const origin of [0, 1]) cluster.edges.startCopier(origin, 2);
+  await cluster.edges.applied();
   const [first, ...others] = await cluster.states('docs');
   expect(others).toEqual([first, first]);
   expect(await lines(cluster, 2, withFields('docs'))).toEqual(rows);
@@ -265,7 +267,7 @@ test('a node that is down converges, and its own write of a restored row is kept
 });
 
 test('columns that have changed and later models are reported, and the rest is restored', async () => {
-  await using cluster = await initTestCluster({ count: 1 });
+  await using cluster = await startCluster({ count: 1, started: 'nodes' });
   using taking = new Taking(cluster);
   await cluster.create('docs', { conflicts: { strategy: 'lww', models: ['old', 'new'] } });
   await cluster.query(
@@ -292,7 +294,11 @@ test('columns that have changed and later models are reported, and the rest is r
 });
 
 test('a bad backup changes nothing, and its SQL has only the rights of pgquorum', async () => {
-  await using cluster = await initTestCluster({ count: 1, collections: ['a_live', 'b_dropped'] });
+  await using cluster = await startCluster({
+    count: 1,
+    collections: ['a_live', 'b_dropped'],
+    started: 'nodes',
+  });
   using taking = new Taking(cluster);
   await cluster.query(0, `insert into a_live values ('k'); insert into b_dropped values ('k')`);
   const manifest = await taking.backUp();
@@ -338,7 +344,7 @@ test('a bad backup changes nothing, and its SQL has only the rights of pgquorum'
 });
 
 test('a restore that is cancelled while it loads leaves nothing', async () => {
-  await using cluster = await initTestCluster({ count: 1, collections: ['docs'] });
+  await using cluster = await startCluster({ count: 1, collections: ['docs'], started: 'nodes' });
   using taking = new Taking(cluster);
   await cluster.query(0, `insert into docs select 'k' || i from generate_series(1, 20000) i`);
   await taking.backUp();
@@ -349,7 +355,7 @@ test('a restore that is cancelled while it loads leaves nothing', async () => {
   const job = { id: 'a-job', checkpoint: null, report, reportLast: () => Promise.resolve() };
   const place = {
     target: await taking.target(),
-    nodes: cluster.nodes,
+    nodes: cluster.numbered,
     logger,
     signal: new AbortController().signal,
     job,

@@ -3,23 +3,23 @@ import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { decideOn } from '#core/cluster/control/store.pg.ts';
 import { conflictId } from '#core/model/changes/conflict-record.ts';
 import type { Dot } from '#core/model/clocks/dot.ts';
-import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { crdtRules, lines, restoreInto, withFields } from './restoring.ts';
 import { Taking } from './taking.ts';
 
 const request = '0000000a-0000-8000-8000-000000000000';
-let cluster: TestCluster;
+let cluster: Cluster;
 let taking: Taking;
 let saved: { state: string[]; rows: string[] };
 
 const changeAlias = (collection: string | null, from: string) =>
-  decideOn(cluster.nodes, {
+  decideOn(cluster.numbered, {
     kind: 'change-aliases',
     changes: [{ alias: 'current', collection, from, mayHide: false }],
   });
 
 beforeAll(async () => {
-  cluster = await initTestCluster({ count: 2 });
+  cluster = await startCluster({ count: 2, started: 'nodes' });
   taking = new Taking(cluster);
   await cluster.create('docs', {
     conflicts: crdtRules,
@@ -30,21 +30,21 @@ beforeAll(async () => {
   });
   for (const place of [0, 1])
     await cluster.query(place, `insert into docs values ('both', '[${place},1,1]')`);
-  cluster.replicate();
+  cluster.edges.startAll();
   await cluster.query(
     1,
     `insert into docs select 'k' || i, array[i, 0.1, 1e-30], jsonb_build_object('text', E'a\\tb\\n\\\\.' || i)
        from generate_series(1, 100) i;
      delete from docs where id = 'k100'`,
   );
-  await cluster.applied();
+  await cluster.edges.applied();
   await cluster.query(
     0,
     `select pgquorum.crdt_change('docs', id, '{"views": {"increment": 5}, "stock": {"decrement": 2},
        "tags": {"add": "a"}, "title": {"set": "old"}}') from unnest(array['k1', 'k2', 'k3']) id;
      select set_config('pgquorum.request', '${request}', true); insert into docs values ('asked', '[1,1,1]')`,
   );
-  await cluster.applied();
+  await cluster.edges.applied();
   await changeAlias('docs', 'current');
   await taking.backUp();
   saved = { state: await cluster.state(0, 'docs'), rows: await lines(cluster, 0, withFields('docs')) };
@@ -55,7 +55,7 @@ afterAll(async () => {
 });
 
 test('an empty cluster gets rows, versions, conflicts, CRDT fields, requests, indexes and aliases', async () => {
-  await using empty = await initTestCluster({ count: 1 });
+  await using empty = await startCluster({ count: 1, started: 'nodes' });
   const expected = [{ name: 'docs', how: 'created', rows: 101, inserted: 101, updated: 0, deleted: 0 }];
   expect(await restoreInto(empty, taking, { dryRun: true })).toMatchObject({
     dryRun: true,
@@ -87,7 +87,7 @@ test('in the live cluster only the rows that differ are written, and counters go
      select pgquorum.crdt_change('docs', 'k2',
        '{"views": {"increment": 9}, "tags": {"add": "b"}, "title": {"set": 1}}')`,
   );
-  await cluster.applied();
+  await cluster.edges.applied();
   const before = await cluster.state(0, 'docs');
   const counts = { name: 'docs', how: 'overwritten', rows: 101, inserted: 7, updated: 2, deleted: 1 };
   expect((await restoreInto(cluster, taking, { dryRun: true })).collections).toEqual([counts]);
@@ -146,7 +146,7 @@ test('a collection under another name stands beside the original, and is replica
   expect(conflict!.id).toBe(conflictId('before', 'both', conflict!));
 
   await cluster.query(1, `update before set embedding = '[7,7,7]' where id = 'k1'`);
-  await cluster.applied();
+  await cluster.edges.applied();
   expect(await lines(cluster, 0, `select embedding from before where id = 'k1'`)).toEqual(['("[7,7,7]")']);
   await expect(restoreInto(cluster, taking, { as: 'before' })).rejects.toMatchObject({
     code: 'collection_exists',
@@ -166,7 +166,7 @@ test('a restore into the live cluster switches no alias, and says so', async () 
 test('a collection with tenants keeps its field and its constraint', async () => {
   await cluster.create('shared', { tenant: { field: 'org' } });
   await cluster.query(0, `insert into shared values ('acme/1', '[1,1,1]', '{"org": "acme"}')`);
-  await cluster.applied();
+  await cluster.edges.applied();
   using later = new Taking(cluster);
   await later.backUp();
   await restoreInto(cluster, later, { collections: ['shared'], as: 'again' });

@@ -3,10 +3,9 @@ import { restore, type RestorePlace } from '#core/backup/restore/restore.pg.ts';
 import type { RestoreRequest, RestoreResult } from '#core/backup/restore/restore-job.ts';
 import type { BackupTarget } from '#core/backup/targets/target.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
-import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { attachCollection } from '#core/schema/attach/attach.pg.ts';
 import { parseAttach } from '#core/schema/attach/attach-request.ts';
-import type { TestCluster } from '#testing/cluster.pg.ts';
+import type { Cluster } from '../harness/cluster.ts';
 
 export const crdtRules = {
   strategy: 'crdt',
@@ -14,7 +13,7 @@ export const crdtRules = {
 } as const;
 
 export async function restoreInto(
-  { nodes }: { readonly nodes: readonly ClusterNode[] },
+  { numbered: nodes }: Pick<Cluster, 'numbered'>,
   from: { target(): Promise<BackupTarget> },
   request: RestoreRequest = {},
   job?: RestorePlace['job'],
@@ -30,13 +29,13 @@ export async function restoreInto(
 }
 
 /** Attaches a table without running the attach job. So the table must be empty. */
-export async function attach(cluster: TestCluster, name: string, table: string, triggers: string[] = []) {
+export async function attach(cluster: Cluster, name: string, table: string, triggers: string[] = []) {
   const allow = { uniqueConstraints: true, sequences: true, triggers };
   const request = parseAttach({ table, allow }, { shards: 4, strategy: 'lww' });
-  await attachCollection({ nodes: cluster.nodes.map(({ address }) => address), name, request });
+  await attachCollection({ nodes: cluster.numbered.map(({ address }) => address), name, request });
 }
 
-export async function lines(cluster: TestCluster, place: number, select: string): Promise<string[]> {
+export async function lines(cluster: Cluster, place: number, select: string): Promise<string[]> {
   const rows = await cluster.query<{ line: string }>(
     place,
     `select t::text as line from (${select}) t order by 1`,

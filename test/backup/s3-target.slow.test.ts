@@ -14,6 +14,7 @@ import { openTarget } from '#core/backup/targets/open.ts';
 import { projectRoot } from '#core/platform/config/project-root.ts';
 import { FaultProxy } from '#embedded/fault-proxy.ts';
 import { s3Available, S3Server } from '#testing/server.s3.ts';
+import { isLong } from '#testing/variables.ts';
 import { eventually } from '#testing/wait.ts';
 import { startCluster, type Cluster, type JobBody } from '../harness/cluster.ts';
 import { nowMsSql } from './archiving.ts';
@@ -110,7 +111,7 @@ function cutsEvery(bytes: number, times: number) {
     await target.check('file', await target.write('file', 'rows'));
   });
 
-  if (process.env['PGQUORUM_TEST_LONG'] === '1')
+  if (isLong)
     test('a folder with more files than one answer lists is listed and removed whole', async () => {
       const target = await open();
       const names = Array.from({ length: 1010 }, (_, at) => `a/${String(at).padStart(4, '0')}`);

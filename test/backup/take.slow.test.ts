@@ -9,13 +9,14 @@ import type { BackupResult } from '#core/backup/take/backup-job.ts';
 import { openTarget } from '#core/backup/targets/open.ts';
 import { createCollection } from '#core/schema/create/change.pg.ts';
 import type { ShardNumber } from '#core/model/versioning/version.ts';
-import { initTestCluster } from '#testing/cluster.pg.ts';
 import { testInstallation } from '#testing/template.pg.ts';
+import { isLong } from '#testing/variables.ts';
 import { eventually } from '#testing/wait.ts';
 import { PgquorumClient } from '../../libs/client/index.ts';
 import { attachAll } from '../attach/attaching.ts';
 import { definition, stoppedCluster } from '../guarantees/failpoints/killing.ts';
 import { failpointsOf } from '../guarantees/failpoints/places.ts';
+import { startCluster } from '../harness/cluster.ts';
 import { shardedCluster, createSharded } from '../shards/sharded.ts';
 import { moveOnce } from '../shards/moving.ts';
 import { Archiving } from './archiving.ts';
@@ -45,7 +46,7 @@ const application = `
 test.each([16, 18] as const)(
   'pg_restore restores attached tables of Postgres %d with their schema, types and sequences',
   async (major) => {
-    await using cluster = await initTestCluster({ count: 1, major });
+    await using cluster = await startCluster({ count: 1, major, started: 'nodes' });
     await cluster.query(0, application);
     await cluster.asSuper(0, 'create table public.secret (id serial)');
     await attachAll(cluster, 'authors', { table: '"Shop".authors' });
@@ -77,14 +78,14 @@ test.each([16, 18] as const)(
 );
 
 test('a node that is behind or away gives a warning, and a table that is gone everywhere an error', async () => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
   await cluster.query(1, `insert into docs values ('k', '[1,2,3]')`);
   using taking = new Taking(cluster, { catchUpWithinMs: 0 });
   expect((await taking.backUp()).warnings).toEqual(['n1 had not applied the latest writes of n2']);
 
-  const [first, second] = cluster.nodes;
+  const [first, second] = cluster.numbered;
   const away = { ...second!, address: { ...second!.address, url: 'postgres://nobody@127.0.0.1:1/none' } };
-  using alone = new Taking({ cluster: cluster.cluster, nodes: [first!, away] });
+  using alone = new Taking({ name: cluster.name, numbered: [first!, away] });
   expect((await alone.backUp()).warnings).toEqual([expect.stringMatching(/^n2 was down/)]);
 
   await cluster.query(0, 'alter table docs rename to aside');
@@ -96,15 +97,15 @@ test('a node that is behind or away gives a warning, and a table that is gone ev
 });
 
 test('a trial restore finds a backup whose rows, versions or conflicts are not what the manifest says', async () => {
-  await using cluster = await initTestCluster({ count: 2 });
+  await using cluster = await startCluster({ count: 2, started: 'nodes' });
   await cluster.create('docs', { partitioning: { type: 'range', splitPoints: ['k'] }, shards: 2 });
   await cluster.everywhere(`insert into docs values ('both', '[1,2,3]')`);
   await cluster.query(
     0,
     `insert into docs values ('z', null), ('gone', null); delete from docs where id = 'gone'`,
   );
-  cluster.replicate();
-  await cluster.applied();
+  cluster.edges.startAll();
+  await cluster.edges.applied();
   using taking = new Taking(cluster);
   const manifest = await taking.backUp();
   expect(manifest.collections[0]!.dumps).toMatchObject([{ openConflicts: 1, versions: { rows: 3 } }]);
@@ -124,7 +125,7 @@ test('a trial restore finds a backup whose rows, versions or conflicts are not w
 });
 
 test('a collection held in parts is backed up whole while its shards move and everybody writes', async () => {
-  using place = new Taking({ cluster: '', nodes: [] });
+  using place = new Taking({ name: '', numbered: [] });
   const env = { PGQUORUM_BACKUP_TARGET: place.folder, PGQUORUM_PG_BIN: pgBin };
   await using cluster = await shardedCluster({ count: 3, env });
   const client = new PgquorumClient({ url: `http://127.0.0.1:${cluster.gateway.gateway.httpPort}` });
@@ -146,7 +147,7 @@ test('a collection held in parts is backed up whole while its shards move and ev
   })().finally(() => (isBusy = false));
   const manifests: Manifest[] = [];
   try {
-    while (isBusy && (moves < (process.env['PGQUORUM_TEST_LONG'] === '1' ? 20 : 1) || manifests.length < 2)) {
+    while (isBusy && (moves < (isLong ? 20 : 1) || manifests.length < 2)) {
       const { result } = await client.jobs.wait(await client.backups.create());
       manifests.push(await place.manifestOf({ state: 'done', error: null, result }));
     }
@@ -172,13 +173,13 @@ test('a collection held in parts is backed up whole while its shards move and ev
 });
 
 test('the nodes of a small collection are dumped at the same time, and listed in their order', async () => {
-  await using cluster = await initTestCluster({ count: 2 });
+  await using cluster = await startCluster({ count: 2, started: 'nodes' });
   const parts = { ...definition, shards: 2, replicationFactor: 1 };
-  const nodes = cluster.nodes.map(({ address }) => address);
+  const nodes = cluster.numbered.map(({ address }) => address);
   await createCollection({ nodes, name: 'parts', definition: parts, place: () => [['n1'], ['n2']] });
   // Nothing replicates here, so the backup need not wait for that.
   using taking = new Taking(cluster, { catchUpWithinMs: 1 });
-  const session = await cluster.client(0);
+  const session = await cluster.session(0);
   await session.query('begin; lock pgquorum.unfolded');
   const running = taking.backUp({ collections: ['parts'] });
   await eventually('n2 is dumped while the dump of n1 waits', () =>
@@ -191,11 +192,11 @@ test('the nodes of a small collection are dumped at the same time, and listed in
 });
 
 test('no backup is made while all replicas of a shard are away', async () => {
-  await using cluster = await initTestCluster({ count: 2 });
+  await using cluster = await startCluster({ count: 2, started: 'nodes' });
   const parts = { ...definition, shards: 2, replicationFactor: 1 };
-  const nodes = cluster.nodes.map(({ address }) => address);
+  const nodes = cluster.numbered.map(({ address }) => address);
   await createCollection({ nodes, name: 'parts', definition: parts, place: () => [['n1'], ['n2']] });
-  using taking = new Taking({ cluster: cluster.cluster, nodes: cluster.nodes.slice(0, 1) });
+  using taking = new Taking({ name: cluster.name, numbered: cluster.numbered.slice(0, 1) });
   const id = await taking.start();
   // A failed attempt must not count as progress. Otherwise `failures` would not grow, and the job would never give up.
   const failed = await eventually('it has failed twice', async () => {
@@ -210,14 +211,14 @@ test('no backup is made while all replicas of a shard are away', async () => {
 });
 
 test('a backup whose replicator is killed leaves nothing that looks like one, and begins again', async () => {
-  using place = new Taking({ cluster: '', nodes: [] });
+  using place = new Taking({ name: '', numbered: [] });
   await using cluster = await stoppedCluster(1, {
     env: { PGQUORUM_BACKUP_TARGET: place.folder, PGQUORUM_PG_BIN: pgBin },
   });
   await cluster.initialize();
   await cluster.create('docs', definition);
   await cluster.query(0, `insert into docs (id) select 'k' || i from generate_series(1, 200) i`);
-  using taking = new Taking({ cluster: cluster.name, nodes: cluster.numbered });
+  using taking = new Taking(cluster);
   const id = await taking.start({ target: place.folder });
   const replicator = cluster.replicators[0]!;
   for (const point of failpointsOf('backup')) {

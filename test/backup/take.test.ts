@@ -6,16 +6,16 @@ import { listBackups } from '#core/backup/format/backups.ts';
 import { cancelJob } from '#core/jobs/job-store.pg.ts';
 import { libpqVariables } from '#core/postgres/connect.pg.ts';
 import { withClient } from '#embedded/database.pg.ts';
-import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { pgBin, plainDatabase, Taking } from './taking.ts';
 
-let cluster: TestCluster;
+let cluster: Cluster;
 
 beforeAll(async () => {
-  cluster = await initTestCluster({ count: 2, collections: ['left_half'] });
+  cluster = await startCluster({ count: 2, collections: ['left_half'], started: 'nodes' });
   await cluster.create('right_half', { index: { type: 'hnsw', m: 8, efConstruction: 16 } });
-  cluster.replicate();
+  cluster.edges.startAll();
   await cluster.query(
     0,
     `insert into left_half select 'k' || i, '[1,2,3]', jsonb_build_object('text', E'a\\tb\\n\\\\.' || i)
@@ -38,7 +38,7 @@ const waitsFor = (table: string) =>
 
 /** Runs a statement in a transaction that stays open. Disposing commits it. */
 async function holding(statement: string): Promise<AsyncDisposable> {
-  const client = await cluster.client(0);
+  const client = await cluster.session(0);
   await client.query(`begin; ${statement}`);
   return { [Symbol.asyncDispose]: async () => void (await client.query('commit')) };
 }
@@ -77,7 +77,7 @@ test('while both nodes write, a backup is one moment, and pg_restore alone resto
   const indexes = `select indexdef from pg_indexes where schemaname = 'public' order by 1`;
   expect(await plain.query(indexes)).toEqual(await cluster.query(0, indexes));
   expect(await plain.query('select from pg_trigger')).toEqual([]);
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
 });
 
 test('a statement that would empty a table waits for the backup, and writers do not', async () => {
@@ -114,7 +114,7 @@ test('a table that is rewritten between snapshot and lock makes the backup begin
   using taking = new Taking(cluster);
   await cluster.create('rewritten');
   await cluster.query(0, `insert into rewritten values ('kept', '[1,2,3]')`);
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   const id = await taking.start({ collections: ['rewritten'] });
   let running;
   {
@@ -135,7 +135,7 @@ test('a backup that is cancelled leaves no file and no session', async () => {
     const running = taking.finish(id);
     await waitsFor(lateTable);
     expect(readdirSync(taking.folder)).toHaveLength(1);
-    await withClient(cluster.servers[0]!.url, (client) => cancelJob(client, id));
+    await withClient(cluster.nodes[0]!.url, (client) => cancelJob(client, id));
     expect((await running).state).toBe('cancelled');
   }
   expect(readdirSync(taking.folder)).toEqual([]);
@@ -201,7 +201,7 @@ test('the password is neither on the command line of pg_dump nor in the manifest
     const manifest = await taking.backUp({ collections: ['right_half'] });
     const args = readFileSync(join(bin, 'pg_dump.args'), 'utf8');
     expect(args).toContain('--snapshot=');
-    expect(args + JSON.stringify(manifest)).not.toContain(new URL(cluster.servers[0]!.url).password);
+    expect(args + JSON.stringify(manifest)).not.toContain(new URL(cluster.nodes[0]!.url).password);
   }));
 
 const certificate = import.meta.filename;

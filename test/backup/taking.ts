@@ -21,6 +21,7 @@ import { throwAwayNodes } from '#embedded/throw-away.pg.ts';
 import { freshNodes } from '#testing/fresh-nodes.pg.ts';
 import { testInstallation } from '#testing/template.pg.ts';
 import { eventually } from '#testing/wait.ts';
+import type { Cluster } from '../harness/cluster.ts';
 
 export const pgBin = (await testInstallation(18)).folder!;
 
@@ -37,16 +38,16 @@ const logger = createLogger({ app: 'test', level: 'silent' });
  */
 export class Taking implements Disposable {
   readonly folder = realpathSync(mkdtempSync(join(tmpdir(), 'pgquorum-backups-')));
-  readonly #cluster: { readonly cluster: string; readonly nodes: readonly ClusterNode[] };
+  readonly #cluster: Pick<Cluster, 'name' | 'numbered'>;
   readonly #options: TakingOptions;
 
-  constructor(cluster: { cluster: string; nodes: readonly ClusterNode[] }, options: TakingOptions = {}) {
+  constructor(cluster: Pick<Cluster, 'name' | 'numbered'>, options: TakingOptions = {}) {
     this.#cluster = cluster;
     this.#options = options;
   }
 
   get #home(): ClusterNode {
-    return this.#cluster.nodes[0]!;
+    return this.#cluster.numbered[0]!;
   }
 
   target() {
@@ -67,7 +68,7 @@ export class Taking implements Disposable {
 
   /** Runs the job once, if it is due. */
   async run(id: string): Promise<Job> {
-    const { cluster, nodes } = this.#cluster;
+    const { name: cluster, numbered: nodes } = this.#cluster;
     const settings = { cluster, pgBin, backupTarget: this.folder, ...this.#options.settings };
     const startNode = throwAwayNodes({ pgBin, pgMajor: 18, pgImage: '' });
     const works = {

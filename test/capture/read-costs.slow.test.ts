@@ -6,12 +6,12 @@
  */
 import { expect, test } from '@jest/globals';
 import { query } from '#testing/query.pg.ts';
+import { isLong } from '#testing/variables.ts';
 import { eventually } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { importLines } from '../imports/line-client.ts';
 
-const long = process.env['PGQUORUM_TEST_LONG'] === '1';
-const rows = long ? 200_000 : 4000;
+const rows = isLong ? 200_000 : 4000;
 
 /** Large enough to be stored out of line. An update that does not change it is a delta. */
 const wide = Array.from({ length: 600 }, (_, at) => at / 7);
@@ -111,7 +111,7 @@ test('what an operation reads does not grow with what was written before', async
         );
         return JSON.stringify(found[0]) === JSON.stringify(found[1]);
       },
-      { withinMs: long ? 600_000 : 60_000 },
+      { withinMs: isLong ? 600_000 : 60_000 },
     );
   };
 

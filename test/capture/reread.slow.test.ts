@@ -3,12 +3,13 @@ import { describe, expect, test } from '@jest/globals';
 import { randomBytes } from 'node:crypto';
 import { setTimeout as delay } from 'node:timers/promises';
 import type { WriteChange } from '#core/model/changes/change.ts';
-import { initOn, initTestCluster, openWal } from '#testing/cluster.pg.ts';
 import { startServers } from '#testing/servers.pg.ts';
-import { columnOf, SlotReading, startOf } from '#testing/slot-reading.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { laterColumns } from '#core/model/changes/delta.ts';
 import { dotText } from '#core/model/clocks/dot.ts';
+import { startCluster } from '../harness/cluster.ts';
+import { openWal } from '../harness/edges.ts';
+import { columnOf, SlotReading, startOf } from '../harness/slot-reading.ts';
 
 const dimension = 1024; // 4 kB: stored out of line, so the WAL of an update omits it unless it has changed
 
@@ -27,7 +28,7 @@ describe.each([18, 16] as const)('on Postgres %i', (major) => {
       major,
       settings: { wal_writer_delay: '10s', autovacuum: 'off' },
     });
-    await using cluster = await initOn(servers.nodes, { cluster: 'async', collections: [] });
+    await using cluster = await startCluster({ nodes: servers.nodes, name: 'async', started: 'nodes' });
     const server = servers.nodes[0]!;
     await cluster.create('docs', { dimension });
     await cluster.query(0, `insert into docs values ('k', $1, '{"n":0}')`, [vector(1)]);
@@ -53,7 +54,7 @@ describe.each([18, 16] as const)('on Postgres %i', (major) => {
         `do $$ begin while (select log_cnt from pgquorum.dot) > 0 loop perform nextval('pgquorum.dot'); end ` +
           'loop; end $$',
       );
-      const client = await cluster.client(0);
+      const client = await cluster.session(0);
       await client.query(
         `set synchronous_commit = off; update docs set metadata = '{"n":${n}}', embedding = '${vector(n)}'`,
       );
@@ -85,14 +86,14 @@ describe.each([18, 16] as const)('on Postgres %i', (major) => {
 
   test('with synchronous replication a re-read waits for the commit to become visible', async () => {
     await using servers = await startServers({ count: 2, major });
-    await using cluster = await initOn(servers.nodes, { cluster: 'sync', collections: [] });
+    await using cluster = await startCluster({ nodes: servers.nodes, name: 'sync', started: 'nodes' });
     await cluster.create('docs', { dimension });
     await cluster.query(0, `insert into docs values ('k', $1, '{"n":0}')`, [vector(1)]);
     await using reading = await SlotReading.start(cluster);
     await reading.until('the insert', ({ writes }) => writes.length === 1);
     await cluster.asSuper(0, `alter system set synchronous_standby_names = 'nobody'`);
     await cluster.asSuper(0, 'select pg_reload_conf()');
-    const user = await cluster.client(0);
+    const user = await cluster.session(0);
     await eventually(
       'the setting counts',
       async () =>
@@ -131,7 +132,7 @@ describe.each([18, 16] as const)('on Postgres %i', (major) => {
 });
 
 test('unchanged values that the WAL leaves out are re-read, and never pass for those of another moment', async () => {
-  await using cluster = await initTestCluster({ count: 2 });
+  await using cluster = await startCluster({ count: 2, started: 'nodes' });
   await cluster.create('docs', { dimension });
   await using reading = await SlotReading.start(cluster);
   const keys = 4;
@@ -181,7 +182,7 @@ test('unchanged values that the WAL leaves out are re-read, and never pass for t
 });
 
 test('reads an update again with a toasted text key, values without binary form, or another key type', async () => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
   await using reading = await SlotReading.start(cluster);
   const key = randomBytes(32).toString('hex');
   const wide = Array.from({ length: 40 }, (_, at) => `w${at}`);
@@ -214,11 +215,11 @@ test('reads an update again with a toasted text key, values without binary form,
 });
 
 test('a re-read has the columns that came after the stream was last told of the table', async () => {
-  await using cluster = await initTestCluster({ count: 2 });
+  await using cluster = await startCluster({ count: 2, started: 'nodes' });
   await cluster.create('docs', { dimension });
   await cluster.query(0, `insert into docs values ('k', $1)`, [vector(1)]);
   const start = await startOf(cluster, 0, 1);
-  const batches = openWal(cluster.nodes[0]!, start).read({
+  const batches = openWal(cluster.numbered[0]!, start).read({
     from: start.from,
     signal: AbortSignal.timeout(60_000),
   });
@@ -247,11 +248,11 @@ test('a re-read has the columns that came after the stream was last told of the 
 });
 
 test('a transaction beyond the budget is re-read in chunks, whole and exact', async () => {
-  await using cluster = await initTestCluster({ count: 2 });
+  await using cluster = await startCluster({ count: 2, started: 'nodes' });
   await cluster.create('docs', { dimension: 64 });
   await using reading = await SlotReading.start(cluster, { transactionBytesMax: 64 * 1024 });
   const rows = 5000;
-  const client = await cluster.client(0);
+  const client = await cluster.session(0);
   await client.query(`begin; insert into docs values ('before', null)`);
   await client.query(
     `insert into docs select 'k' || i, array_fill(i::real, array[64])::vector,
@@ -283,7 +284,7 @@ test('a transaction beyond the budget is re-read in chunks, whole and exact', as
 });
 
 test('what is read again at once is bounded in bytes too, and counts once against a limit of bandwidth', async () => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
   const [rows, bytes] = [40, 300_000];
   await cluster.query(0, 'alter table docs add body text; alter table docs alter body set storage external');
   await cluster.query(
@@ -306,7 +307,7 @@ test('what is read again at once is bounded in bytes too, and counts once agains
 });
 
 test('a row that went behind the triggers is reported and not published as alive', async () => {
-  await using cluster = await initTestCluster({ count: 2 });
+  await using cluster = await startCluster({ count: 2, started: 'nodes' });
   await cluster.create('docs', { dimension });
   await cluster.query(0, `insert into docs values ('k', $1), ('stays', $1)`, [vector(1)]);
   await cluster.query(0, `update docs set metadata = '{"n":1}'`);

@@ -2,18 +2,19 @@
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { isDataChange, type LogBatch } from '#core/model/changes/change.ts';
 import { FaultProxy, totalTraffic } from '#embedded/fault-proxy.ts';
-import { initTestCluster, openWal, type TestCluster } from '#testing/cluster.pg.ts';
-import { startOf } from '#testing/slot-reading.pg.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
+import { openWal } from '../harness/edges.ts';
+import { startOf } from '../harness/slot-reading.ts';
 
 const transactions = 200;
 const dimension = 768;
 const vectorBytes = 4 * dimension;
 
-let cluster: TestCluster;
+let cluster: Cluster;
 let from: bigint;
 
 beforeAll(async () => {
-  cluster = await initTestCluster({ count: 2 });
+  cluster = await startCluster({ count: 2, started: 'nodes' });
   await cluster.create('docs', { dimension, conflicts: { strategy: 'crdt', crdt: { n: 'g-counter' } } });
   from = (await startOf(cluster, 0, 1)).from.get(0)!;
   await cluster.query(
@@ -28,7 +29,7 @@ afterAll(() => cluster[Symbol.asyncDispose]());
 
 /** Reads the next transactions over a slow link. */
 async function read(count: number) {
-  const origin = cluster.nodes[0]!;
+  const origin = cluster.numbered[0]!;
   await using link = await FaultProxy.beforeUrl(origin.address.url);
   link.toClient.delayMs = 10;
   const far = { ...origin, address: { ...origin.address, url: link.through(origin.address.url) } };

@@ -6,14 +6,14 @@ import { once } from 'node:events';
 import net from 'node:net';
 import { expect, test } from '@jest/globals';
 import { SlotStream } from '#core/changelog/wal/slot.pg.ts';
-import { initTestCluster } from '#testing/cluster.pg.ts';
 import { edgeSlot } from '#core/model/names.ts';
 import { FaultProxy } from '#embedded/fault-proxy.ts';
+import { startCluster } from '../harness/cluster.ts';
 
 test('opening a stream ends when the server answers nothing any more', async () => {
-  await using cluster = await initTestCluster({ count: 2 });
-  const [origin, target] = cluster.nodes;
-  const slot = edgeSlot(cluster.cluster, origin!.number, target!.number);
+  await using cluster = await startCluster({ count: 2, started: 'nodes' });
+  const [origin, target] = cluster.numbered;
+  const slot = edgeSlot(cluster.name, origin!.number, target!.number);
   const steps = ['pg_try_advisory_lock', 'confirmed_flush_lsn', 'START_REPLICATION'];
   await Promise.all(
     steps.map(async (step) => {

@@ -3,18 +3,19 @@
  * prepared transactions, which may have been forgotten.
  */
 import { expect, test } from '@jest/globals';
-import { initTestCluster, listeningLogger } from '#testing/cluster.pg.ts';
+import { listeningLogger } from '#testing/logger.ts';
 import { eventually } from '#testing/wait.ts';
 import { edgeSlot } from '#core/model/names.ts';
 import { startReplicator } from '../../apps/replicator/src/app.module.ts';
+import { startCluster } from '../harness/cluster.ts';
 import { settingsFor } from '../support/gateway-fixture.ts';
 
 test('an edge that makes its slot anew waits for a prepared transaction and brings what it wrote', async () => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
-  const [origin, target] = cluster.nodes.map(({ number }) => number);
-  await cluster.dropSlot(0, edgeSlot(cluster.cluster, origin!, target!));
+  await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
+  const [origin, target] = cluster.numbered.map(({ number }) => number);
+  await cluster.dropSlot(0, edgeSlot(cluster.name, origin!, target!));
   await cluster.query(0, `begin; insert into docs values ('k', '[1,2,3]'); prepare transaction 'forgotten'`);
-  const settings = settingsFor(cluster.servers, cluster.cluster, { PGQUORUM_REPLICATOR_NODES: 'n2' });
+  const settings = settingsFor(cluster.nodes, cluster.name, { PGQUORUM_REPLICATOR_NODES: 'n2' });
   const replicator = await startReplicator(settings, listeningLogger().logger);
   try {
     const waiting = () =>

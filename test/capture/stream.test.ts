@@ -6,50 +6,50 @@ import { lsnFromText } from '#core/changelog/lsn.ts';
 import { publicationCheckMs } from '#core/changelog/wal/publication.pg.ts';
 import type { WriteChange } from '#core/model/changes/change.ts';
 import { isPgquorumError } from '#core/platform/errors/error.ts';
-import { initOn, initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { startServers } from '#testing/servers.pg.ts';
-import { columnOf, SlotReading, startOf } from '#testing/slot-reading.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { dropCollection } from '#core/schema/create/change.pg.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
+import { columnOf, SlotReading, startOf } from '../harness/slot-reading.ts';
 
 const codeOf = (cause: unknown): string => (isPgquorumError(cause) ? cause.code : String(cause));
 
-const confirmed = async (cluster: TestCluster): Promise<bigint> => {
+const confirmed = async (cluster: Cluster): Promise<bigint> => {
   const [row] = await cluster.query<{ lsn: string }>(
     0,
     `select confirmed_flush_lsn::text as lsn from pg_replication_slots where slot_name = $1`,
-    [`pgquorum_${cluster.cluster}_1_2`],
+    [`pgquorum_${cluster.name}_1_2`],
   );
   return lsnFromText(row!.lsn);
 };
 
-const problem = async (cluster: TestCluster): Promise<string | null> =>
+const problem = async (cluster: Cluster): Promise<string | null> =>
   (
     await cluster.query<{ problem: string | null }>(1, 'select problem from pgquorum.source where origin = 1')
   )[0]!.problem;
 
 test('a second reader of a slot is refused, but an edge, the only rightful one, terminates old readers', async () => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
   const first = await SlotReading.start(cluster);
   await cluster.query(0, `insert into docs values ('a', '[1,2,3]')`);
   await first.until('the first write', ({ writes }) => writes.length === 1);
   const second = await SlotReading.start(cluster, { sole: false });
   expect(codeOf(await eventually('the refusal', () => second.failure))).toBe('slot_in_use');
   expect(first.failure).toBeNull();
-  const edge = cluster.edge(0, 1);
+  const edge = cluster.edges.start(0, 1);
   await eventually('the first reader was ended', () => first.failure);
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   expect(await cluster.state(1, 'docs')).toEqual(await cluster.state(0, 'docs'));
   expect(await problem(cluster)).toBeNull();
   expect(edge.failures).toEqual([]);
 });
 
 test('a slot that is gone, or made anew under the same name, is position_lost and shown', async () => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
-  const slot = `pgquorum_${cluster.cluster}_1_2`;
+  await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
+  const slot = `pgquorum_${cluster.name}_1_2`;
   await cluster.query(0, `insert into docs values ('a', '[1,2,3]')`);
   await cluster.query(0, 'select pg_drop_replication_slot($1)', [slot]);
-  const edge = cluster.edge(0, 1);
+  const edge = cluster.edges.start(0, 1);
   await eventually('the lost slot is shown', async () =>
     (await problem(cluster))?.startsWith(`position_lost: slot ${slot} is missing`),
   );
@@ -71,7 +71,12 @@ test('a slot that is gone, or made anew under the same name, is position_lost an
 
 test('writes under a foreign replication origin are sent; if the slot may have skipped some, it says so', async () => {
   await using servers = await startServers({ count: 2 });
-  await using cluster = await initOn(servers.nodes, { cluster: 'marks', collections: ['docs'] });
+  await using cluster = await startCluster({
+    nodes: servers.nodes,
+    name: 'marks',
+    collections: ['docs'],
+    started: 'nodes',
+  });
   const before = await SlotReading.start(cluster);
   await cluster.query(0, `insert into docs values ('a', '[1,2,3]')`);
   await before.until('the write without a mark', ({ writes }) => writes.length === 1);
@@ -89,7 +94,7 @@ test.each([
   ['always', 'position_lost'],
   ['', 'not_ready'],
 ])('a new subscription to a table with "enable %s trigger" ends the stream with %s', async (when, code) => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
   const table = 'create table fed (id int primary key) partition by hash (id)';
   await cluster.asSuper(
     1,
@@ -106,7 +111,7 @@ test.each([
   await reading.until('the stream runs', ({ writes }) => writes.length === 1);
   await cluster.asSuper(
     0,
-    `create subscription feeding connection '${cluster.servers[1]!.superUrl}' publication feeding
+    `create subscription feeding connection '${cluster.nodes[1]!.superUrl}' publication feeding
       with (create_slot = false, slot_name = none, enabled = false, copy_data = false)`,
   );
   try {
@@ -117,8 +122,8 @@ test.each([
 });
 
 test('a slot of another plugin or database is not taken for ours', async () => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
-  const slot = `pgquorum_${cluster.cluster}_1_2`;
+  await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
+  const slot = `pgquorum_${cluster.name}_1_2`;
   await cluster.query(0, 'select pg_drop_replication_slot($1)', [slot]);
   await cluster.query(1, `select pg_create_logical_replication_slot($1, 'pgoutput')`, [slot]);
   await using reading = await SlotReading.start(cluster);
@@ -131,10 +136,10 @@ test('a slot of another plugin or database is not taken for ours', async () => {
 test.each([18, 16] as const)(
   'a publication that was dropped and remade on Postgres %i is position_lost: what was written meanwhile was skipped',
   async (major) => {
-    await using cluster = await initTestCluster({ count: 2, major, collections: ['docs'] });
-    cluster.edge(0, 1);
+    await using cluster = await startCluster({ count: 2, major, collections: ['docs'], started: 'nodes' });
+    cluster.edges.start(0, 1);
     await cluster.query(0, `insert into docs values ('a', '[1,2,3]')`);
-    await cluster.caughtUp();
+    await cluster.edges.caughtUp();
     // The publication is dropped and created again while the stream runs. The loss must be noticed without a restart.
     await cluster.query(0, 'drop publication pgquorum');
     await cluster.query(0, `insert into docs values ('lost', '[1,2,3]')`);
@@ -149,8 +154,8 @@ test.each([18, 16] as const)(
       await cluster.query(0, 'update pgquorum.heartbeat set at = clock_timestamp()');
       return (await problem(cluster))?.startsWith('position_lost');
     });
-    await cluster.stopEdges();
-    cluster.edge(0, 1);
+    await cluster.edges.stop();
+    cluster.edges.start(0, 1);
     await eventually('it is shown after a restart too', async () =>
       (await problem(cluster))?.includes('was created for an earlier publication'),
     );
@@ -158,7 +163,7 @@ test.each([18, 16] as const)(
 );
 
 test('changes pass while the check of the publication waits for its answer, which then ends the stream', async () => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
   await using reading = await SlotReading.start(cluster);
   let written = 0;
   const passes = async (): Promise<void> => {
@@ -183,7 +188,7 @@ test('changes pass while the check of the publication waits for its answer, whic
 });
 
 test('a change that the server can never decode is position_lost, so that a new slot passes it', async () => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
   await using reading = await SlotReading.start(cluster);
   await cluster.query(0, 'alter publication pgquorum drop table docs');
   await cluster.query(
@@ -199,8 +204,13 @@ test('a change that the server can never decode is position_lost, so that a new 
 
 test('a commit that begins exactly at the confirmed position is delivered after a restart', async () => {
   await using servers = await startServers({ count: 2, settings: { autovacuum: 'off' } });
-  await using cluster = await initOn(servers.nodes, { cluster: 'exact', collections: ['docs'] });
-  const [one, two] = [await cluster.client(0), await cluster.client(0)];
+  await using cluster = await startCluster({
+    nodes: servers.nodes,
+    name: 'exact',
+    collections: ['docs'],
+    started: 'nodes',
+  });
+  const [one, two] = [await cluster.session(0), await cluster.session(0)];
   let round = 0;
   let from: bigint | undefined;
   const adjacent = async () => {
@@ -242,7 +252,12 @@ test('a commit that begins exactly at the confirmed position is delivered after 
 test('the server is never told more than was confirmed, also by its own questions and at the end', async () => {
   // The server requests a status after half of wal_sender_timeout, just before the reader would send one by itself.
   await using servers = await startServers({ count: 2, settings: { wal_sender_timeout: '9s' } });
-  await using cluster = await initOn(servers.nodes, { cluster: 'told', collections: ['docs'] });
+  await using cluster = await startCluster({
+    nodes: servers.nodes,
+    name: 'told',
+    collections: ['docs'],
+    started: 'nodes',
+  });
   const before = await confirmed(cluster);
   const reading = await SlotReading.start(cluster);
   for (let n = 0; n < 20; n += 1)
@@ -266,19 +281,24 @@ test('the server is never told more than was confirmed, also by its own question
 
 test('unrelated WAL does not hold the slot back, nor does it reach the peer', async () => {
   await using servers = await startServers({ count: 2 });
-  await using cluster = await initOn(servers.nodes, { cluster: 'unrelated', collections: ['docs'] });
-  const edge = cluster.edge(0, 1);
+  await using cluster = await startCluster({
+    nodes: servers.nodes,
+    name: 'unrelated',
+    collections: ['docs'],
+    started: 'nodes',
+  });
+  const edge = cluster.edges.start(0, 1);
   await cluster.query(0, `insert into docs values ('a', '[1,2,3]')`);
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   await cluster.query(
     0,
     'create table public.unrelated as select i, repeat($$x$$, 200) as filler from generate_series(1, 20000) i',
   );
   // Also write in another database of the server. The slot skips these writes, but must still advance.
   await cluster.asSuper(0, 'create database elsewhere');
-  const elsewhere = new URL(cluster.servers[0]!.superUrl);
+  const elsewhere = new URL(cluster.nodes[0]!.superUrl);
   elsewhere.pathname = '/elsewhere';
-  const stranger = await cluster.client(0, { url: elsewhere.href });
+  const stranger = await cluster.session(elsewhere.href);
   await stranger.query(
     'create table busy as select i, repeat($$x$$, 200) as filler from generate_series(1, 20000) i',
   );
@@ -310,7 +330,7 @@ test('unrelated WAL does not hold the slot back, nor does it reach the peer', as
 });
 
 test('rows of all sizes arrive byte for byte while many wait', async () => {
-  await using cluster = await initTestCluster({ count: 2 });
+  await using cluster = await startCluster({ count: 2, started: 'nodes' });
   await cluster.create('docs', { dimension: 16 });
   await cluster.query(0, 'alter table docs add raw bytea');
   await cluster.query(0, 'alter table docs alter raw set storage external');
@@ -339,7 +359,7 @@ test('rows of all sizes arrive byte for byte while many wait', async () => {
 });
 
 test('many small transactions keep their order', async () => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
   await using reading = await SlotReading.start(cluster);
   await Promise.all(
     [0, 1, 2, 3].map(async (writer) => {
@@ -365,8 +385,8 @@ test('many small transactions keep their order', async () => {
 });
 
 test('a collection dropped and created again does not get what was written into the old one', async () => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
-  const addresses = cluster.nodes.map((node) => node.address);
+  await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
+  const addresses = cluster.numbered.map((node) => node.address);
   await cluster.query(0, `insert into docs values ('old', '[1,2,3]')`);
   await dropCollection({ nodes: addresses, name: 'docs' });
   await cluster.create('docs');
@@ -374,5 +394,5 @@ test('a collection dropped and created again does not get what was written into 
   await using reading = await SlotReading.start(cluster);
   await reading.until('the new one', ({ writes }) => writes.some((change) => change.key[0] === 'new'));
   expect(reading.writes.map((change) => change.key[0])).toEqual(['new']);
-  expect((await startOf(cluster, 0, 1)).source.slot).toBe(`pgquorum_${cluster.cluster}_1_2`);
+  expect((await startOf(cluster, 0, 1)).source.slot).toBe(`pgquorum_${cluster.name}_1_2`);
 });

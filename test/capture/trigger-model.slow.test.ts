@@ -5,11 +5,12 @@
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import fc from 'fast-check';
 import { goldenKeyHashes } from '#core/model/placement/golden-key-hashes.testing.ts';
-import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
+import { isLong } from '#testing/variables.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { ModelledTable, type Statement, type Step } from './trigger-model/table.ts';
 
 const keys = ['a', 'b', 'c', 'd', ''];
-const runs = process.env['PGQUORUM_TEST_LONG'] === '1' ? 500 : 25;
+const runs = isLong ? 500 : 25;
 
 const statements: fc.Arbitrary<Statement> = fc.oneof(
   {
@@ -67,11 +68,11 @@ const steps: fc.Arbitrary<Step> = fc.oneof(
 );
 
 describe.each([18, 16] as const)('on Postgres %i', (major) => {
-  let cluster: TestCluster;
+  let cluster: Cluster;
   let tables = 0;
 
   beforeAll(async () => {
-    cluster = await initTestCluster({ count: 1, major });
+    cluster = await startCluster({ count: 1, major, started: 'nodes' });
   });
   afterAll(() => cluster[Symbol.asyncDispose]());
 
@@ -86,7 +87,7 @@ describe.each([18, 16] as const)('on Postgres %i', (major) => {
             name,
             hasIncarnations ? { conflicts: { strategy: 'crdt', crdt: { n: 'pn-counter' } } } : {},
           );
-          const client = await cluster.client(0);
+          const client = await cluster.session(0);
           const table = new ModelledTable(client, name, { hasIncarnations });
           for (const step of history) await table.take(step);
           await client.end();

@@ -4,8 +4,8 @@
  */
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import type { ConflictRules } from '#core/collections/conflict-rules.ts';
-import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { changeCollection } from '#core/schema/create/change.pg.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
 
 interface Row extends Record<string, unknown> {
   id: string;
@@ -18,11 +18,11 @@ interface Row extends Record<string, unknown> {
 }
 
 describe.each([18, 16] as const)('rules on Postgres %i', (major) => {
-  let cluster: TestCluster;
+  let cluster: Cluster;
   let tables = 0;
 
   beforeAll(async () => {
-    cluster = await initTestCluster({ count: 1, major });
+    cluster = await startCluster({ count: 1, major, started: 'nodes' });
   });
   afterAll(() => cluster[Symbol.asyncDispose]());
 
@@ -43,7 +43,7 @@ describe.each([18, 16] as const)('rules on Postgres %i', (major) => {
   const counted: ConflictRules = { strategy: 'crdt', crdt: { views: 'pn-counter', tags: 'or-set' } };
 
   test('counters that are drawn while the sequence is moved forward are all different', async () => {
-    const clients = await Promise.all([1, 2, 3, 4].map(() => cluster.client(0)));
+    const clients = await Promise.all([1, 2, 3, 4].map(() => cluster.session(0)));
     const drawn = await Promise.all(
       clients.map(async (client, at) => {
         const counters: string[] = [];
@@ -61,7 +61,7 @@ describe.each([18, 16] as const)('rules on Postgres %i', (major) => {
   });
 
   test('a writer that is cancelled while it notes or draws something keeps no lock', async () => {
-    const [holder, writer] = [await cluster.client(0), await cluster.client(0)];
+    const [holder, writer] = [await cluster.session(0), await cluster.session(0)];
     const note = `select pgquorum.unconfirmed_number(n.number, n.spare, n.timeline, 'epoch') from pgquorum.node n`;
     await writer.query('set statement_timeout = 200');
     for (const [sequence, statement] of [
@@ -105,7 +105,7 @@ describe.each([18, 16] as const)('rules on Postgres %i', (major) => {
     await sql(`insert into docs values ('a', '[1,2,3]')`);
     const again = await version('a');
     expect(again.crdt).toEqual({ [again.dot]: {} });
-    const client = await cluster.client(0);
+    const client = await cluster.session(0);
     await client.query('begin');
     await client.query(`set local pgquorum.revive = 'on'`);
     await client.query(`insert into ${name} values ('b', '[1,2,3]')`);
@@ -143,7 +143,7 @@ describe.each([18, 16] as const)('rules on Postgres %i', (major) => {
 
   test('a version has the model rank of its write; the next write inherits it, and none may lower it', async () => {
     const { name, sql, version } = await collection({ strategy: 'lww', models: ['small', 'large'] });
-    const client = await cluster.client(0);
+    const client = await cluster.session(0);
     const withModel = async (model: string, statement: string) => {
       await client.query('begin');
       await client.query(`select set_config('pgquorum.model', $1, true)`, [model]);
@@ -188,7 +188,7 @@ describe.each([18, 16] as const)('rules on Postgres %i', (major) => {
     const { name, sql, version } = await collection({ strategy: 'lww' });
     await sql(`insert into docs values ('a', '[1,2,3]')`);
     await changeCollection({
-      nodes: cluster.nodes.map((node) => node.address),
+      nodes: cluster.numbered.map((node) => node.address),
       name,
       change: (before) => ({ ...before, conflicts: { ...counted, models: ['small', 'large'] } }),
     });

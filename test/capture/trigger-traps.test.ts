@@ -4,16 +4,17 @@ import type pg from 'pg';
 import { keyText } from '#core/model/changes/change.ts';
 import { installStatements } from '#core/collections/install.ts';
 import { keyHash } from '#core/model/placement/key-hash.ts';
-import { initOn, initTestCluster, testDefinition, type TestCluster } from '#testing/cluster.pg.ts';
+import { testDefinition } from '#testing/definition.ts';
 import { startServers } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
 
 describe.each([18, 16] as const)('triggers on Postgres %i', (major) => {
-  let cluster: TestCluster;
+  let cluster: Cluster;
   let tables = 0;
 
   beforeAll(async () => {
-    cluster = await initTestCluster({ count: 1, major });
+    cluster = await startCluster({ count: 1, major, started: 'nodes' });
   });
   afterAll(() => cluster[Symbol.asyncDispose]());
 
@@ -24,7 +25,7 @@ describe.each([18, 16] as const)('triggers on Postgres %i', (major) => {
     return name;
   }
 
-  const versions = async (name: string, of: pg.Client | TestCluster = cluster): Promise<string[]> => {
+  const versions = async (name: string, of: pg.Client | Cluster = cluster): Promise<string[]> => {
     const text = `select id || case when deleted then ' dead' else ' alive' end as line
       from pgquorum.version_${name} order by id`;
     const rows =
@@ -163,7 +164,7 @@ describe.each([18, 16] as const)('triggers on Postgres %i', (major) => {
     );
     const insert = async (ids: readonly string[]) => {
       // Uses a new session. Once a session has written, its triggers look up every key, and this test must avoid that.
-      const client = await cluster.client(0);
+      const client = await cluster.session(0);
       const rows = ids.map((id) => `('${id}', '[1,2,3]')`).join(', ');
       await client.query(`insert into ${name} (id, embedding) values ${rows}`);
       await client.end();
@@ -177,7 +178,7 @@ describe.each([18, 16] as const)('triggers on Postgres %i', (major) => {
       '6 alive',
       '7 alive',
     ]);
-    const [gone, twice] = [await cluster.client(0), await cluster.client(0)];
+    const [gone, twice] = [await cluster.session(0), await cluster.session(0)];
     await gone.query(`with d as (delete from ${name} where id = '0' returning 1)
       insert into ${name} (id, embedding) select x, '[1,2,3]' from (values ('8'), ('9')) v(x), d`);
     expect(await versions(name)).toEqual(expect.arrayContaining(['0 dead', '8 alive', '9 alive']));
@@ -192,7 +193,7 @@ describe.each([18, 16] as const)('triggers on Postgres %i', (major) => {
 
   test('truncate is refused under an older snapshot, which does not show rows that others wrote since', async () => {
     const name = await collection(`('a', '[1,2,3]')`);
-    const client = await cluster.client(0);
+    const client = await cluster.session(0);
     for (const level of ['repeatable read', 'serializable']) {
       await client.query(`begin isolation level ${level}; select 1`);
       await client.query(`select count(*) from ${name}`);
@@ -213,8 +214,8 @@ describe.each([18, 16] as const)('triggers on Postgres %i', (major) => {
 
   test('a transaction with writes, also a truncate, can be prepared', async () => {
     const name = await collection(`('a', '[1,2,3]'), ('b', '[1,2,3]')`);
-    const client = await cluster.client(0);
-    const gid = `${cluster.cluster} ${name}`;
+    const client = await cluster.session(0);
+    const gid = `${cluster.name} ${name}`;
     await client.query(
       `begin; update ${name} set metadata = '{"n":1}' where id = 'a'; delete from ${name} where id = 'b';
         insert into ${name} values ('c', '[1,2,3]'); prepare transaction '${gid}'`,
@@ -229,14 +230,14 @@ describe.each([18, 16] as const)('triggers on Postgres %i', (major) => {
 
   test('a role with table privileges only can write, and can not switch versioning off', async () => {
     const name = await collection(`('a', '[1,2,3]')`);
-    const role = `plain_${cluster.cluster}`;
+    const role = `plain_${cluster.name}`;
     await cluster.asSuper(0, `create role ${role} login password 'plain'`);
     try {
       await cluster.query(0, `grant select, insert, update, delete, truncate on ${name} to ${role}`);
-      const url = new URL(cluster.servers[0]!.url);
+      const url = new URL(cluster.nodes[0]!.url);
       url.username = role;
       url.password = 'plain';
-      const client = await cluster.client(0, { url: url.href });
+      const client = await cluster.session(url.href);
       const before = await counters(name);
       await client.query(`set pgquorum.apply = 'on'`);
       await client.query(`update ${name} set metadata = '{"n":1}'`);
@@ -274,12 +275,12 @@ describe.each([18, 16] as const)('triggers on Postgres %i', (major) => {
   test('the setting of apply counts for our own role only, however another one becomes it', async () => {
     const name = await collection(`('a', '[1,2,3]')`);
     const before = await counters(name);
-    const own = await cluster.client(0);
+    const own = await cluster.session(0);
     await own.query(`set pgquorum.apply = 'on'; update ${name} set metadata = '{"own":1}'`);
     expect(await counters(name)).toEqual(before);
     await own.query(`set pgquorum.apply = 'off'; update ${name} set metadata = '{"own":2}'`);
     expect(await counters(name)).not.toEqual(before);
-    const other = await cluster.client(0, { url: cluster.servers[0]!.superUrl });
+    const other = await cluster.session(cluster.nodes[0]!.superUrl);
     const between = await counters(name);
     await other.query(
       `set role pgquorum; set pgquorum.apply = 'on'; update ${name} set metadata = '{"other":1}'`,
@@ -289,7 +290,7 @@ describe.each([18, 16] as const)('triggers on Postgres %i', (major) => {
 
   test('session_replication_role = replica does not switch versioning off', async () => {
     const name = await collection(`('a', '[1,2,3]')`);
-    const client = await cluster.client(0, { url: cluster.servers[0]!.superUrl });
+    const client = await cluster.session(cluster.nodes[0]!.superUrl);
     await client.query(`set session_replication_role = replica`);
     await client.query(`insert into ${name} values ('b', '[1,2,3]'); delete from ${name} where id = 'a'`);
     expect(await versions(name)).toEqual(['a dead', 'b alive']);
@@ -299,7 +300,7 @@ describe.each([18, 16] as const)('triggers on Postgres %i', (major) => {
 
   test('a writer that waited for another one of the key has seen it', async () => {
     const name = await collection(`('a', '[1,2,3]'), ('b', '[1,2,3]')`);
-    const [one, two] = [await cluster.client(0), await cluster.client(0)];
+    const [one, two] = [await cluster.session(0), await cluster.session(0)];
     await one.query(`begin; update ${name} set metadata = '{"by":1}' where id = 'a'`);
     const waiting = two.query(`update ${name} set metadata = '{"by":2}' where id = 'a'`);
     await eventually(
@@ -374,7 +375,7 @@ describe.each([18, 16] as const)('triggers on Postgres %i', (major) => {
       0,
     ))
       await cluster.query(0, statement);
-    const client = await cluster.client(0);
+    const client = await cluster.session(0);
     const request = '0190b2a4-0000-8000-8000-00000000abcd';
     await client.query(
       `set datestyle = 'German'; set bytea_output = escape; set pgquorum.request = '${request}'`,
@@ -393,7 +394,12 @@ describe.each([18, 16] as const)('triggers on Postgres %i', (major) => {
 
 test('no dot is used twice over an immediate stop, and none that was durable is forgotten', async () => {
   await using servers = await startServers({ count: 1 });
-  await using cluster = await initOn(servers.nodes, { cluster: 'dots', collections: ['docs'] });
+  await using cluster = await startCluster({
+    nodes: servers.nodes,
+    name: 'dots',
+    collections: ['docs'],
+    started: 'nodes',
+  });
   const server = servers.nodes[0]!;
   const used = new Set<string>();
   const highest = async () =>
@@ -406,7 +412,7 @@ test('no dot is used twice over an immediate stop, and none that was durable is 
       )[0]!.counter,
     );
   for (let round = 0; round < 3; round += 1) {
-    const client = await cluster.client(0);
+    const client = await cluster.session(0);
     for (let write = 0; write < 5; write += 1) {
       await client.query(
         `insert into docs values ('k', '[1,2,3]') on conflict (id) do update set metadata = '{}'`,

@@ -2,13 +2,13 @@
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import { keyText } from '#core/model/changes/change.ts';
 import { keyHash } from '#core/model/placement/key-hash.ts';
-import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { copyIn } from '#testing/copy-in.pg.ts';
 import { writeLocally } from '#core/model/versioning/local-write.ts';
 import type { KeyState } from '#core/model/versioning/merge.ts';
 import { noHorizon } from '#core/model/versioning/purge.ts';
 import type { Epoch, Version } from '#core/model/versioning/version.ts';
 import type { HlcValue, NodeNumber } from '#core/model/clocks/dot.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
 
 interface Row {
   id: string;
@@ -24,11 +24,11 @@ interface Row {
 }
 
 describe.each([18, 16] as const)('triggers on Postgres %i', (major) => {
-  let cluster: TestCluster;
+  let cluster: Cluster;
   let tables = 0;
 
   beforeAll(async () => {
-    cluster = await initTestCluster({ count: 1, major });
+    cluster = await startCluster({ count: 1, major, started: 'nodes' });
   });
   afterAll(() => cluster[Symbol.asyncDispose]());
 
@@ -165,7 +165,7 @@ describe.each([18, 16] as const)('triggers on Postgres %i', (major) => {
 
   test('merge, copy and truncate are versioned', async () => {
     const { name, sql, versions } = await collection();
-    const client = await cluster.client(0);
+    const client = await cluster.session(0);
     await copyIn(client, `copy ${name} (id, embedding) from stdin`, `a\t[1,2,3]\nb\t[1,2,3]\n`);
     expect(alive(await versions())).toEqual(['a', 'b']);
     await sql(
@@ -198,7 +198,7 @@ describe.each([18, 16] as const)('triggers on Postgres %i', (major) => {
 
   test('a transaction counts all its statements; after a rollback its dots are never used', async () => {
     const { name, sql, version, versions } = await collection();
-    const client = await cluster.client(0);
+    const client = await cluster.session(0);
     await client.query(
       `begin; insert into ${name} values ('a', '[1,2,3]'); update ${name} set metadata = '{"n":1}';
         delete from ${name}; insert into ${name} values ('a', '[1,2,3]'); commit`,
@@ -303,7 +303,7 @@ describe.each([18, 16] as const)('triggers on Postgres %i', (major) => {
 
   test('a request without an idempotency key is remembered when its version is replaced soon after', async () => {
     const { name, sql, versions } = await collection();
-    const client = await cluster.client(0);
+    const client = await cluster.session(0);
     const request = '0190b2a4-0000-4000-8000-00000000abcd';
     await client.query(
       `begin; set local pgquorum.request = '${request}';
@@ -334,7 +334,7 @@ describe.each([18, 16] as const)('triggers on Postgres %i', (major) => {
 
   test('several requests can share a transaction: each key has its own', async () => {
     const { name, sql, versions } = await collection();
-    const client = await cluster.client(0);
+    const client = await cluster.session(0);
     const requests = {
       a: '0190b2a4-0000-8000-8000-00000000000a',
       b: '0190b2a4-0000-4000-8000-00000000000b',
@@ -355,7 +355,7 @@ describe.each([18, 16] as const)('triggers on Postgres %i', (major) => {
 
   test('a request with an idempotency key is remembered per key', async () => {
     const { name, sql, versions } = await collection();
-    const client = await cluster.client(0);
+    const client = await cluster.session(0);
     const request = '0190b2a4-0000-8000-8000-00000000abcd';
     await client.query(
       `begin; set local pgquorum.request = '${request}';
@@ -410,7 +410,7 @@ describe.each([18, 16] as const)('triggers on Postgres %i', (major) => {
 
 describe.each([18, 16] as const)('keys on Postgres %i', (major) => {
   test('their text and hash are the same in SQL and in TypeScript', async () => {
-    await using cluster = await initTestCluster({ count: 1, major });
+    await using cluster = await startCluster({ count: 1, major, started: 'nodes' });
     const controls = Array.from({ length: 31 }, (_, at) => String.fromCharCode(at + 1)).join('');
     const keys = [
       ['plain'],

@@ -3,10 +3,11 @@
  * resyncs when it is back.
  */
 import { expect, test } from '@jest/globals';
-import { listeningLogger } from '#testing/cluster.pg.ts';
+import { listeningLogger } from '#testing/logger.ts';
 import { eventually } from '#testing/wait.ts';
 import { startReplicator } from '../../apps/replicator/src/app.module.ts';
-import { freshGateway, settingsFor } from '../support/gateway-fixture.ts';
+import { freshGateway } from '../harness/cluster.ts';
+import { settingsFor } from '../support/gateway-fixture.ts';
 import type { Health } from '#core/health/problems/problem.ts';
 import { followAdvice } from '../health/health-fixture.ts';
 

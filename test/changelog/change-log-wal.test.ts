@@ -1,9 +1,9 @@
 import { publicationsIdSql } from '#core/changelog/wal/publication.pg.ts';
 import type { CollectionDefinition } from '#core/collections/definition.ts';
 import { WalChangeLog } from '#core/changelog/wal/log.pg.ts';
-import { initTestCluster } from '#testing/cluster.pg.ts';
 import { edgeSlot } from '#core/model/names.ts';
 import type { NodeNumber } from '#core/model/clocks/dot.ts';
+import { startCluster } from '../harness/cluster.ts';
 import { changeLogContract, type ChangeLogHarness } from './change-log.ts';
 import type { WriteOp } from './write-history.ts';
 
@@ -16,10 +16,10 @@ const transactionBytesMax = 2 * 1024 * 1024;
 const definition: Partial<CollectionDefinition> = { dimension: 1 };
 
 async function openWalLog(): Promise<ChangeLogHarness> {
-  const cluster = await initTestCluster({ count: 1 });
+  const cluster = await startCluster({ count: 1, started: 'nodes' });
   await cluster.create(collection, definition);
-  const [node] = cluster.nodes;
-  const slot = edgeSlot(cluster.cluster, node!.number, 2 as NodeNumber);
+  const [node] = cluster.numbered;
+  const slot = edgeSlot(cluster.name, node!.number, 2 as NodeNumber);
   const makeSlot = async (): Promise<bigint> => {
     const [made] = await cluster.query<{ position: string }>(
       0,
@@ -30,7 +30,7 @@ async function openWalLog(): Promise<ChangeLogHarness> {
   };
   const [publication] = await cluster.query<{ id: number }>(0, `select ${publicationsIdSql} as id`);
   const beginning = await makeSlot();
-  const writer = await cluster.client(0);
+  const writer = await cluster.session(0);
   let writes = 0;
   return {
     collection,

@@ -3,17 +3,23 @@ import { expect, test } from '@jest/globals';
 import { MemoryLog } from '#core/changelog/memory.ts';
 import { logSlot } from '#core/model/names.ts';
 import { runResyncedFeed } from '#core/replication/resync/resynced-feed.pg.ts';
-import { initTestCluster, openWal, TestEdge } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
+import { startCluster } from '../harness/cluster.ts';
+import { openWal, TestEdge } from '../harness/edges.ts';
 
 test('a reader is in resync before it applies a change from beyond the gap, and begins only one', async () => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['docs'], log: 'kafka' });
-  const [origin, target] = [cluster.nodes[0]!, cluster.nodes[1]!];
+  await using cluster = await startCluster({
+    count: 2,
+    collections: ['docs'],
+    log: 'kafka',
+    started: 'nodes',
+  });
+  const [origin, target] = [cluster.numbered[0]!, cluster.numbered[1]!];
   const log = new MemoryLog({ origin: origin.number, streams: 1 });
   const feed = (signal: AbortSignal): Promise<void> =>
     runResyncedFeed(
       {
-        cluster: cluster.cluster,
+        cluster: cluster.name,
         origin,
         openReader: (start) => openWal(origin, start),
         openWriter: () => Promise.resolve(log.writer()),
@@ -31,7 +37,7 @@ test('a reader is in resync before it applies a change from beyond the gap, and 
     const stop = new AbortController();
     const feeding = feed(stop.signal);
     const openReader = () => Promise.resolve(log.reader());
-    const edge = new TestEdge(cluster.cluster, origin, target, { log: 'kafka', openReader });
+    const edge = new TestEdge(cluster.name, origin, target, { log: 'kafka', openReader });
     const stateSql = `select s.state, (select r.reason from pgquorum.resync r),
         (select count(*)::int from pgquorum.event where type = 'resync' and body ->> 'happened' = 'started') as begun
       from pgquorum.source s, docs d where s.log = 'kafka' and d.id = $1`;
@@ -44,7 +50,7 @@ test('a reader is in resync before it applies a change from beyond the gap, and 
   };
   expect(await replicate('before')).toEqual({ state: 'ready', reason: null, begun: 0 });
 
-  await cluster.dropSlot(0, logSlot(cluster.cluster, origin.number));
+  await cluster.dropSlot(0, logSlot(cluster.name, origin.number));
   await cluster.query(0, `insert into docs values ('never in the topic', '[1,2,3]')`);
   await expect(feed(new AbortController().signal)).rejects.toMatchObject({ code: 'position_lost' });
 

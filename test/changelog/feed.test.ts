@@ -8,7 +8,7 @@ import { runRepublish } from '#core/changelog/kafka/republish.pg.ts';
 import { MemoryLog } from '#core/changelog/memory.ts';
 import type { ChangeLogWriter } from '#core/changelog/port.ts';
 import { WalChangeLog } from '#core/changelog/wal/log.pg.ts';
-import { testDefinition } from '#testing/cluster.pg.ts';
+import { testDefinition } from '#testing/definition.ts';
 import { freshNodes, type FreshNodes } from '#testing/fresh-nodes.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';

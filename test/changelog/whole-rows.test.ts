@@ -9,19 +9,19 @@ import { DebeziumEncoder } from '#core/changelog/encoding/debezium.ts';
 import { BackwardBytes } from '#core/changelog/encoding/backward-bytes.ts';
 import type { LogBatch, WriteChange } from '#core/model/changes/change.ts';
 import { Regions } from '#embedded/regions.ts';
-import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
-import { SlotReading, type ReadingOptions } from '#testing/slot-reading.pg.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
+import { SlotReading, type ReadingOptions } from '../harness/slot-reading.ts';
 
 const dimension = 768;
 /** SQL for a vector that is stored out of line. Its first element is `first`. */
 const wide = (first: number): string =>
   `(select array_agg(${first} + sin(n)) from generate_series(0, ${dimension - 1}) n)::vector`;
 
-let cluster: TestCluster;
+let cluster: Cluster;
 let from: bigint | undefined;
 
 beforeAll(async () => {
-  cluster = await initTestCluster({ count: 2 });
+  cluster = await startCluster({ count: 2, started: 'nodes' });
   await cluster.create('docs', { dimension });
   await cluster.create('hits', { dimension, conflicts: { strategy: 'crdt', crdt: { n: 'g-counter' } } });
 });
@@ -125,9 +125,9 @@ test('a transaction that is too large only with its whole rows comes in parts, a
 });
 
 test('a reader that is far away reads the rows of many transactions in one round trip', async () => {
-  await using regions = await Regions.of(cluster.nodes.map(({ address }) => address));
+  await using regions = await Regions.of(cluster.numbered.map(({ address }) => address));
   regions.shape({ roundTripMs: 20 });
-  const node = regions.seenFrom(cluster.nodes[1]!.name)[0]!;
+  const node = regions.seenFrom(cluster.numbered[1]!.name)[0]!;
   const updates = Array.from({ length: 150 }, (_, at) => tag('far', at));
   const batches = await readLate([insert('far'), ...updates], { node });
   expect(batches.slice(1).map((batch) => received(batch).json.row.metadata.tag)).toEqual(

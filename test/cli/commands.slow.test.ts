@@ -154,7 +154,7 @@ test('a terminal gets tables that fit, colors unless NO_COLOR is set, and no con
 });
 
 test('a command that destroys asks on a terminal, and needs --yes without one', async () => {
-  await client.collections.put('doomed', { dimension: 3, index: { type: 'none' } });
+  await client.collections.put('doomed', { dimension: 3 });
   await refusesWithoutYes('collections drop doomed');
   for (const [answer, code, left] of [
     ['n\n', 2, 2],

@@ -4,7 +4,8 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { projectRoot } from '#core/platform/config/project-root.ts';
-import { freshGateway, type TestGateway } from '../support/gateway-fixture.ts';
+import { freshGateway } from '../harness/cluster.ts';
+import { type TestGateway } from '../support/gateway-fixture.ts';
 import { runCli, type RunOptions } from './run.ts';
 
 let gateway: TestGateway;
@@ -87,7 +88,7 @@ test('rows that fail are named by their line, also in a later request, and the o
   const lines = Array.from({ length: 4100 }, (_, at) => JSON.stringify({ id: at, embedding: [at, 1] }));
   lines[4] = 'no JSON';
   lines[4049] = '{"id": "short", "embedding": [1]}';
-  await gateway.send('PUT', '/v1/collections/piped', { body: { dimension: 2, index: { type: 'none' } } });
+  await gateway.send('PUT', '/v1/collections/piped', { body: { dimension: 2 } });
   const { code, stdout } = await run(['piped', '-', '--json'], { input: lines.join('\n') });
   expect(JSON.parse(stdout)).toEqual({
     written: 4098,

@@ -55,7 +55,7 @@ const leaderOf = (among: readonly number[]): Promise<number> =>
 
 const path = (name: string): string => `/v1/collections/${name}`;
 const put = (name: string, dimension = 3) =>
-  gateway.send('PUT', path(name), { body: { dimension, shards: 4, index: { type: 'none' } } });
+  gateway.send('PUT', path(name), { body: { dimension, shards: 4 } });
 const write = (name: string, id: string, level = 'one') =>
   gateway.send('POST', `${path(name)}/vectors?consistency=${level}`, {
     body: { vectors: [{ id, embedding: [1, 2, 3] }] },

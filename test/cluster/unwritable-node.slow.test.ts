@@ -8,19 +8,19 @@ import { afterAll, afterEach, beforeAll, beforeEach, expect, test } from '@jest/
 import { newestTopology, TopologyStore } from '#core/cluster/control/store.pg.ts';
 import type { HealthProblem } from '#core/health/problems/problem.ts';
 import { withConnection } from '#core/postgres/connect.pg.ts';
-import { listeningLogger } from '#testing/cluster.pg.ts';
+import { listeningLogger } from '#testing/logger.ts';
 import { query } from '#testing/query.pg.ts';
 import { startServers, type Servers } from '#testing/servers.pg.ts';
+import { isLong } from '#testing/variables.ts';
 import { eventually } from '#testing/wait.ts';
 import { startReplicator } from '../../apps/replicator/src/app.module.ts';
 import { settingsFor, startGateway, type TestGateway } from '../support/gateway-fixture.ts';
 import { followAdvice, healthOf, untilHealthy, untilProblem } from '../health/health-fixture.ts';
 
-const long = process.env['PGQUORUM_TEST_LONG'] === '1';
 const cluster = 'unwritable';
 const ttlMs = 3000;
 const env = { PGQUORUM_HEARTBEAT_INTERVAL_MS: '300', PGQUORUM_FAILURE_TIMEOUT_MS: String(ttlMs) };
-const definition = { dimension: 1, shards: 4, index: { type: 'none' } };
+const definition = { dimension: 1, shards: 4 };
 const stack = new AsyncDisposableStack();
 let servers: Servers;
 let gateway: TestGateway;
@@ -152,7 +152,7 @@ test('a node whose commits hang counts as down, and its sessions do not pile up'
   const [{ since }] = (await gateway.sql(1, 'select now()::text as since')) as [{ since: string }];
   await eventually('many attempts could have ended', async () => {
     const beats = await gateway.sql(1, 'select from pgquorum.pulse where at > $1', [since]);
-    return beats.length > (long ? 90 : 40);
+    return beats.length > (isLong ? 90 : 40);
   });
   // The loops of three nodes connect to n1. Each loop may have one abandoned session and one new session: six in all.
   const piled = await asSuper(`select application_name, wait_event, count(*) from pg_stat_activity

@@ -7,7 +7,8 @@ import { locks } from '#core/postgres/locks.ts';
 import { changeRequest, parseChange } from '#core/data/collections/definition-request.ts';
 import { addRecord } from '../conflicts/conflict-records.ts';
 import { eventually } from '#testing/wait.ts';
-import { freshGateway, type TestGateway } from '../support/gateway-fixture.ts';
+import { freshGateway } from '../harness/cluster.ts';
+import { type TestGateway } from '../support/gateway-fixture.ts';
 import { changeCollection } from '#core/schema/create/change.pg.ts';
 import { parseWith } from '#core/platform/requests/fields.ts';
 

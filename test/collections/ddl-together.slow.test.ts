@@ -50,7 +50,7 @@ afterAll(async () => {
 });
 
 async function create(name: string): Promise<void> {
-  const body = { dimension: 3, index: { type: 'none' } };
+  const body = { dimension: 3 };
   expect((await gateways[0]!.send('PUT', `/v1/collections/${name}`, { body })).status).toBe(201);
 }
 

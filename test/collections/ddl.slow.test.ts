@@ -49,7 +49,7 @@ const everywhere = <R extends pg.QueryResultRow>(text: string): Promise<R[][]> =
   Promise.all(places.map((place) => gateway.sql<R>(place, text)));
 
 async function create(name: string): Promise<void> {
-  const body = { dimension: 3, index: { type: 'none' } };
+  const body = { dimension: 3 };
   expect((await gateway.send('PUT', `/v1/collections/${name}`, { body })).status).toBe(201);
 }
 

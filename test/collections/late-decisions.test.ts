@@ -1,7 +1,6 @@
 /** The process that proposed a decision dies before any node has committed it. Each node must reconcile by itself. */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { newestEntry } from '#core/shards/moves/shards.pg.ts';
-import { initTestCluster, listeningLogger, testDefinition, type TestCluster } from '#testing/cluster.pg.ts';
 import type { NodeAddress } from '#core/platform/config/settings.ts';
 import type { CollectionChange } from '#core/cluster/topology/collection-commands.ts';
 import { decideOn, newestTopology, TopologyStore } from '#core/cluster/control/store.pg.ts';
@@ -14,16 +13,19 @@ import { attachCollection, previewAttach } from '#core/schema/attach/attach.pg.t
 import type { ShardNumber } from '#core/model/versioning/version.ts';
 import { dropCollection } from '#core/schema/create/change.pg.ts';
 import { recordMissed } from '#core/replication/apply/parking/parking.pg.ts';
+import { testDefinition } from '#testing/definition.ts';
+import { listeningLogger } from '#testing/logger.ts';
 import { eventually } from '#testing/wait.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { startGateway } from '../support/gateway-fixture.ts';
 import { parseWith } from '#core/platform/requests/fields.ts';
 
-let cluster: TestCluster;
+let cluster: Cluster;
 let nodes: NodeAddress[];
 
 beforeAll(async () => {
-  cluster = await initTestCluster({ count: 2 });
-  nodes = cluster.nodes.map(({ address }) => address);
+  cluster = await startCluster({ count: 2, started: 'nodes' });
+  nodes = cluster.numbered.map(({ address }) => address);
 });
 afterAll(() => cluster[Symbol.asyncDispose]());
 
@@ -88,9 +90,9 @@ test('a late detach keeps the losing rows where the request wanted them', async 
   await cluster.everywhere('create table items (id text primary key, embedding vector(3))');
   await attachCollection({ nodes, name: 'items', request: request({ table: 'public.items' }) });
   for (const place of [0, 1]) await cluster.query(place, `insert into items values ('k', '[1,1,${place}]')`);
-  cluster.replicate();
-  await cluster.caughtUp();
-  await cluster.stopEdges();
+  cluster.edges.startAll();
+  await cluster.edges.caughtUp();
+  await cluster.edges.stop();
   await decideOnly('items', (epoch) => ({
     kind: 'drop-collection',
     epoch,
@@ -106,7 +108,7 @@ test('a node that creates a collection late joins a shard that is moving to it',
   const definition = { ...testDefinition, shards: 1, replicationFactor: 1 };
   const table = ownTable('mapped', definition);
   await decideOnly('mapped', () => ({ kind: 'create-collection', table, definition, replicas: [['n1']] }));
-  const entry = await newestEntry(cluster.nodes, { collection: 'mapped', shard: 0 as ShardNumber });
+  const entry = await newestEntry(cluster.numbered, { collection: 'mapped', shard: 0 as ShardNumber });
   await decideOn(nodes, { ...entry, kind: 'change-shard', next: ['n2'] });
   expect([await catchUp(0), await catchUp(1)]).toEqual([true, true]);
   expect(await cluster.query(1, `select role from pgquorum.shard_role where collection = 'mapped'`)).toEqual([
@@ -117,22 +119,22 @@ test('a node that creates a collection late joins a shard that is moving to it',
 test('nothing is left to copy of a dropped collection', async () => {
   await cluster.create('gone');
   await dropCollection({ nodes, name: 'gone' });
-  await recordMissed(await cluster.client(0), {
+  await recordMissed(await cluster.session(0), {
     collection: 'gone',
-    origin: cluster.nodes[1]!.number,
+    origin: cluster.numbered[1]!.number,
     reason: 'a gap',
   });
-  cluster.copier(1, 0);
+  cluster.edges.startCopier(1, 0);
   await eventually(
     'the pause ends',
     async () => (await cluster.query(0, `select from pgquorum.pause where collection = 'gone'`)).length === 0,
   );
-  await cluster.stopEdges();
+  await cluster.edges.stop();
 });
 
 test('a write into a dropped collection is not acknowledged by a node that has the next one', async () => {
   await cluster.create('reborn');
-  await using gateway = await startGateway({ nodes, cluster: cluster.cluster });
+  await using gateway = await startGateway({ nodes, cluster: cluster.name });
   // Simulates that only n2 has dropped the collection and created it again. The gateway does not know this.
   await cluster.query(1, `update pgquorum.reconciled set epoch = 1000 where collection = 'reborn'`);
   const vectors = Array.from({ length: 20 }, (_, at) => ({ id: `k${at}`, embedding: [1, 2, 3] }));

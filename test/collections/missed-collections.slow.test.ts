@@ -5,20 +5,21 @@
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { reconcilePublication } from '#core/changelog/wal/publication.pg.ts';
 import { loadSettings } from '#core/platform/config/settings.ts';
-import { initTestCluster, listeningLogger, type TestCluster } from '#testing/cluster.pg.ts';
+import { listeningLogger } from '#testing/logger.ts';
 import { eventually } from '#testing/wait.ts';
 import { startReplicator } from '../../apps/replicator/src/app.module.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { settingsFor } from '../support/gateway-fixture.ts';
 import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
 import { StatusBoard } from '#core/health/status.pg.ts';
 
-let cluster: TestCluster;
+let cluster: Cluster;
 let written = 0;
 
 beforeAll(async () => {
-  cluster = await initTestCluster({ count: 2, collections: ['docs', 'other', 'third'] });
-  cluster.edge(0, 1);
-  cluster.copier(0, 1);
+  cluster = await startCluster({ count: 2, collections: ['docs', 'other', 'third'], started: 'nodes' });
+  cluster.edges.start(0, 1);
+  cluster.edges.startCopier(0, 1);
 });
 
 afterAll(() => cluster[Symbol.asyncDispose]());
@@ -34,7 +35,7 @@ async function othersFlow(): Promise<void> {
   const id = `o${(written += 1)}`;
   await cluster.query(0, 'insert into other (id) values ($1)', [id]);
   await arrived('other', id);
-  expect(cluster.edges.flatMap(({ failures }) => failures)).toEqual([]);
+  expect(cluster.edges.running.flatMap(({ failures }) => failures)).toEqual([]);
   expect(await cluster.query(1, 'select state, synced::int from pgquorum.source where origin = 1')).toEqual([
     { state: 'ready', synced: 0 },
   ]);
@@ -52,10 +53,10 @@ test('a value that cannot be sent pauses its collection until it is gone, with t
     { collection: 'docs', missed: true, reason: expect.stringMatching(remedy) },
   ]);
   await othersFlow();
-  const nodes = new Nodes(cluster.nodes, { poolMax: 1, application: 'test' });
+  const nodes = new Nodes(cluster.numbered, { poolMax: 1, application: 'test' });
   try {
     const { edges } = await new StatusBoard(nodes, loadSettings({})).read();
-    expect(edges.find(({ to }) => to === cluster.nodes[1]!.name)!.problem).toMatch(
+    expect(edges.find(({ to }) => to === cluster.numbered[1]!.name)!.problem).toMatch(
       /^collection docs is paused: .*column acl .* drop the column/,
     );
   } finally {
@@ -78,7 +79,7 @@ test('a key whose type changes everywhere pauses nothing: statements are prepare
   await cluster.everywhere('alter table docs alter column id type varchar(90)');
   await cluster.query(0, `insert into docs (id) values ('varchar')`);
   await arrived('docs', 'varchar');
-  const lines = cluster.edges.flatMap((edge) => edge.lines);
+  const lines = cluster.edges.running.flatMap((edge) => edge.lines);
   expect(lines.filter(({ msg }) => msg.startsWith('collection paused'))).toEqual([]);
   await othersFlow();
 });
@@ -86,18 +87,18 @@ test('a key whose type changes everywhere pauses nothing: statements are prepare
 test('a losing row that went behind the triggers ends nothing, where a later write has seen it', async () => {
   const update = (place: number, by: string) =>
     cluster.query(place, `update docs set metadata = $1 where id = 'b'`, [JSON.stringify({ by })]);
-  await cluster.stopEdges();
+  await cluster.edges.stop();
   await update(1, 'loser');
   await update(0, 'concurrent');
-  cluster.edge(1, 0);
-  await cluster.caughtUp();
-  await cluster.stopEdges();
+  cluster.edges.start(1, 0);
+  await cluster.edges.caughtUp();
+  await cluster.edges.stop();
   await update(0, 'later');
-  const behind = await cluster.client(1);
+  const behind = await cluster.session(1);
   await behind.query(`set pgquorum.apply = 'on'; delete from docs where id = 'b'`);
   // n2 applies both writes of n1 in one transaction.
-  cluster.edge(0, 1, { lanes: 1, syncIntervalMs: 500 });
-  cluster.copier(0, 1);
+  cluster.edges.start(0, 1, { lanes: 1, syncIntervalMs: 500 });
+  cluster.edges.startCopier(0, 1);
   await eventually('the later write is there', async () => {
     const rows = await cluster.query(1, `select from docs where id = 'b' and metadata ->> 'by' = 'later'`);
     return rows.length === 1;
@@ -108,7 +109,7 @@ test('a losing row that went behind the triggers ends nothing, where a later wri
 test('a table that was taken out of the publication is put back, and what it missed is copied', async () => {
   await cluster.query(0, 'alter publication pgquorum drop table docs');
   await cluster.query(0, `insert into docs (id) values ('unpublished')`);
-  const origin = await cluster.client(0);
+  const origin = await cluster.session(0);
   expect(await reconcilePublication(origin)).toEqual(['docs']);
   await arrived('docs', 'unpublished');
   // Missed changes are also copied if a user has removed the tables from the publication and added them again.
@@ -126,15 +127,15 @@ test('a table that was taken out of the publication is put back, and what it mis
 });
 
 test('a renamed or dropped table stops no other one, and a renamed one continues under its old name', async () => {
-  await cluster.stopEdges();
+  await cluster.edges.stop();
   await cluster.query(0, `insert into docs (id) values ('before')`);
   await cluster.query(0, `insert into third (id) values ('before')`);
   await cluster.query(0, 'alter table docs rename to moved');
   await cluster.query(0, 'drop table third');
-  cluster.edge(0, 1);
-  cluster.copier(0, 1);
+  cluster.edges.start(0, 1);
+  cluster.edges.startCopier(0, 1);
   await othersFlow();
-  const origin = await cluster.client(0);
+  const origin = await cluster.session(0);
   expect(await reconcilePublication(origin)).toEqual([]);
   await cluster.query(0, 'alter table moved rename to docs');
   await cluster.query(0, `insert into docs (id) values ('after')`);
@@ -155,9 +156,9 @@ test('a value that Postgres can send and no program can read is told from others
 });
 
 test('a row that the server can not decode is passed, and pauses its collection alone until it is gone', async () => {
-  await cluster.stopEdges();
+  await cluster.edges.stop();
   const replicator = await startReplicator(
-    settingsFor(cluster.servers, cluster.cluster),
+    settingsFor(cluster.nodes, cluster.name),
     listeningLogger().logger,
   );
   try {

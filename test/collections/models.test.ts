@@ -4,10 +4,11 @@
  */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { PgquorumClient, type SearchRequest } from '../../libs/client/index.ts';
+import { freshGateway } from '../harness/cluster.ts';
 import { allOf } from '../imports/line-client.ts';
 import { failure, GrpcClient } from '../support/grpc-client.ts';
 import { addRecord } from '../conflicts/conflict-records.ts';
-import { freshGateway, type TestGateway } from '../support/gateway-fixture.ts';
+import { type TestGateway } from '../support/gateway-fixture.ts';
 
 let gateway: TestGateway;
 const vectors = '/v1/collections/docs/vectors';

@@ -3,12 +3,12 @@ import { expect, test } from '@jest/globals';
 import { preflight } from '#core/membership/preflight/preflight.pg.ts';
 import { withConnection } from '#core/postgres/connect.pg.ts';
 import { reconcileIndexes } from '#core/schema/indexes/reconcile.pg.ts';
-import { initTestCluster } from '#testing/cluster.pg.ts';
+import { startCluster } from '../harness/cluster.ts';
 
 test('an HNSW index is built without parallel workers only before pgvector 0.8.2', async () => {
-  await using cluster = await initTestCluster({ count: 1 });
+  await using cluster = await startCluster({ count: 1, started: 'nodes' });
   const workersAfterBuild = (version: string, name: string) =>
-    withConnection({ url: cluster.servers[0]!.superUrl }, { application: 'a test' }, async (client) => {
+    withConnection({ url: cluster.nodes[0]!.superUrl }, { application: 'a test' }, async (client) => {
       await client.query(`update pg_extension set extversion = $1 where extname = 'vector'`, [version]);
       await client.query(
         `set max_parallel_maintenance_workers = 2; create table public.${name} (v public.vector(3))`,
@@ -25,18 +25,18 @@ test('an HNSW index is built without parallel workers only before pgvector 0.8.2
 });
 
 test('preflight warns of an old pgvector only if there is an HNSW index outside the schema pgquorum', async () => {
-  await using cluster = await initTestCluster({ count: 1 });
+  await using cluster = await startCluster({ count: 1, started: 'nodes' });
   // This view hides the catalog view of the same name, and reports an old pgvector.
   await cluster.asSuper(
     0,
     `create view public.pg_available_extensions as select 'vector' as name, '0.8.1' as default_version;
      grant select on public.pg_available_extensions to public;
-     alter role pgquorum in database ${cluster.cluster}_n1 set search_path = public, pg_catalog`,
+     alter role pgquorum in database ${cluster.name}_n1 set search_path = public, pg_catalog`,
   );
   const warnings = async () => {
     const { findings } = await preflight({
-      nodes: cluster.nodes.map(({ address }) => address),
-      cluster: cluster.cluster,
+      nodes: cluster.numbered.map(({ address }) => address),
+      cluster: cluster.name,
       log: 'wal',
       clockDriftMaxMs: 10_000,
       connectionsPerNode: 16,

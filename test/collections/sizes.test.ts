@@ -2,7 +2,8 @@
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import pg from 'pg';
 import type { SizedCollectionPage } from '../../libs/client/index.ts';
-import { freshGateway, type TestGateway } from '../support/gateway-fixture.ts';
+import { freshGateway } from '../harness/cluster.ts';
+import { type TestGateway } from '../support/gateway-fixture.ts';
 
 let gateway: TestGateway;
 beforeAll(async () => {
@@ -17,7 +18,7 @@ async function sizes() {
 
 async function fill(name: string, definition: object): Promise<void> {
   await gateway.send('PUT', `/v1/collections/${name}`, {
-    body: { dimension: 1, index: { type: 'none' }, ...definition },
+    body: { dimension: 1, ...definition },
   });
   const vectors = Array.from({ length: 40 }, (_, at) => ({ id: `v${at}`, embedding: [1] }));
   await gateway.send('POST', `/v1/collections/${name}/vectors?consistency=all`, { body: { vectors } });
@@ -34,7 +35,7 @@ test('small collections are counted without their deleted rows, also if they are
 });
 
 test('a large collection is estimated, and a locked one does not hold up the list', async () => {
-  await gateway.send('PUT', '/v1/collections/large', { body: { dimension: 1, index: { type: 'none' } } });
+  await gateway.send('PUT', '/v1/collections/large', { body: { dimension: 1 } });
   const clients = gateway.nodes.map(({ url }) => new pg.Client(url));
   try {
     for (const client of clients) {

@@ -5,11 +5,11 @@
 import { afterAll, beforeAll, describe, expect, jest, test } from '@jest/globals';
 import type { INestApplicationContext } from '@nestjs/common';
 import { createLogger } from '#core/platform/observability/logger.ts';
-import { initOn, initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { FakeClock, findFakeClock } from '#testing/fake-clock.ts';
 import { startServers, type Servers } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { startReplicator } from '../../apps/replicator/src/app.module.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { settingsFor, startGateway, type TestGateway } from '../support/gateway-fixture.ts';
 import type { Health } from '#core/health/problems/problem.ts';
 import { followAdvice } from '../health/health-fixture.ts';
@@ -34,7 +34,7 @@ interface NodeItem {
 (missing === undefined ? describe : describe.skip)('a node whose clock is wrong', () => {
   let clock: FakeClock;
   let servers: Servers;
-  let cluster: TestCluster;
+  let cluster: Cluster;
   let replicator: INestApplicationContext;
   let gateway: TestGateway;
 
@@ -45,7 +45,12 @@ interface NodeItem {
       count: 3,
       environment: (place): Readonly<Record<string, string>> => (place === wrong ? clock.environment : {}),
     });
-    cluster = await initOn(servers.nodes, { cluster: 'clocks', collections: ['docs'] });
+    cluster = await startCluster({
+      nodes: servers.nodes,
+      name: 'clocks',
+      collections: ['docs'],
+      started: 'nodes',
+    });
     const settings = settingsFor(servers.nodes, 'clocks', { PGQUORUM_HEARTBEAT_INTERVAL_MS: '100' });
     replicator = await startReplicator(settings, createLogger({ app: 'test', level: 'silent' }));
     gateway = await startGateway({ nodes: servers.nodes, cluster: 'clocks' });
@@ -176,7 +181,7 @@ interface NodeItem {
     clock.set(-day);
     await offsetIs(-day);
     // All rows are written before one of them is committed, so no write has seen another.
-    const writers = await Promise.all(places.map((place) => cluster.client(place)));
+    const writers = await Promise.all(places.map((place) => cluster.session(place)));
     for (const [place, writer] of writers.entries()) {
       await writer.query('begin');
       await writer.query(
@@ -208,7 +213,7 @@ interface NodeItem {
     await put(wrong, 'ahead', 'ahead');
     await seen(0, 'ahead', 'ahead');
     await eventually('nothing lags', async () => (await lagMs()) < 500);
-    const user = await cluster.client(0);
+    const user = await cluster.session(0);
     await user.query('begin; lock table pgquorum.progress in exclusive mode');
     try {
       clock.set(0);
@@ -235,8 +240,8 @@ interface NodeItem {
 });
 
 test('a replicator whose clock is set back goes on to say how far it is', async () => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
-  cluster.edge(0, 1);
+  await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
+  cluster.edges.start(0, 1);
   const isApplied = async (id: string): Promise<boolean> =>
     (await cluster.query(1, 'select from docs where id = $1', [id])).length > 0;
   await cluster.query(0, `insert into docs (id) values ('before')`);
@@ -260,8 +265,8 @@ test('a replicator whose clock is set back goes on to say how far it is', async 
 });
 
 test('sessions that apply changes are exchanged now and then, with all that their server keeps for them', async () => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
-  cluster.edge(0, 1);
+  await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
+  cluster.edges.start(0, 1);
   const write = async (id: string): Promise<void> => {
     await cluster.query(0, 'insert into docs (id) values ($1)', [id]);
     await eventually('it is applied', async () => {

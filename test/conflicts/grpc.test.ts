@@ -1,7 +1,8 @@
 /** Conflict rules and conflict records over gRPC. */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
+import { freshGateway } from '../harness/cluster.ts';
 import { addRecord } from './conflict-records.ts';
-import { freshGateway, type TestGateway } from '../support/gateway-fixture.ts';
+import { type TestGateway } from '../support/gateway-fixture.ts';
 import { failure, GrpcClient } from '../support/grpc-client.ts';
 
 let gateway: TestGateway;

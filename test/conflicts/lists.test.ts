@@ -1,7 +1,8 @@
 /** Lists and counts conflict records with every filter, and checks whether each record is marked as noise. */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
+import { freshGateway } from '../harness/cluster.ts';
 import { addRecord } from './conflict-records.ts';
-import { freshGateway, type TestGateway } from '../support/gateway-fixture.ts';
+import { type TestGateway } from '../support/gateway-fixture.ts';
 
 let gateway: TestGateway;
 

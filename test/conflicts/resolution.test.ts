@@ -10,7 +10,8 @@ import {
 import { conflictId } from '#core/model/changes/conflict-record.ts';
 import type { Clock } from '#core/model/clocks/clock.ts';
 import type { Dot } from '#core/model/clocks/dot.ts';
-import { freshGateway, type TestGateway } from '../support/gateway-fixture.ts';
+import { freshGateway } from '../harness/cluster.ts';
+import { type TestGateway } from '../support/gateway-fixture.ts';
 
 let gateway: TestGateway;
 let client: pg.Client;

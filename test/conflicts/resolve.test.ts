@@ -4,9 +4,10 @@ import pg from 'pg';
 import { bulkDecisionWork } from '#core/data/conflicts/bulk-decision.pg.ts';
 import type { JobNode } from '#core/jobs/job.ts';
 import { isTemporary } from '#core/postgres/classify.ts';
+import { freshGateway } from '../harness/cluster.ts';
 import { directJob } from '../support/direct-job.ts';
 import { addRecord } from './conflict-records.ts';
-import { freshGateway, type TestGateway } from '../support/gateway-fixture.ts';
+import { type TestGateway } from '../support/gateway-fixture.ts';
 
 let gateway: TestGateway;
 const vectors = '/v1/collections/docs/vectors';

@@ -45,7 +45,6 @@ export async function createResolved(cluster: Cluster, name: string, resolver: s
   const body = {
     dimension: 3,
     shards,
-    index: { type: 'none' },
     conflicts: { strategy: 'custom', resolver },
   };
   const answer = await cluster.gateway.send('PUT', `/v1/collections/${name}`, { body });

@@ -2,14 +2,14 @@
 import { expect, test } from '@jest/globals';
 import { createLogger } from '#core/platform/observability/logger.ts';
 import { pruneConflicts } from '#core/data/conflicts/prune.pg.ts';
-import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { startReplicator } from '../../apps/replicator/src/app.module.ts';
 import { REPLICATION, type Replication } from '../../apps/replicator/src/tokens.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { settingsFor } from '../support/gateway-fixture.ts';
 
 /** Adds a record in each state for each age. An age is the time since the state of the record last changed. */
-async function addRecords(cluster: TestCluster, place: number, agesMs: readonly number[]): Promise<void> {
+async function addRecords(cluster: Cluster, place: number, agesMs: readonly number[]): Promise<void> {
   await cluster.query(
     place,
     `insert into pgquorum.conflict (id, collection, key, key_texts, shard, kind, loser_rank, loser_epoch,
@@ -23,7 +23,7 @@ async function addRecords(cluster: TestCluster, place: number, agesMs: readonly 
   );
 }
 
-const kept = async (cluster: TestCluster, place: number): Promise<Record<string, number>> =>
+const kept = async (cluster: Cluster, place: number): Promise<Record<string, number>> =>
   Object.fromEntries(
     (
       await cluster.query<{ state: string; count: number }>(
@@ -36,13 +36,13 @@ const kept = async (cluster: TestCluster, place: number): Promise<Record<string,
 const hour = 3_600_000;
 
 test('records that are closed go after their time, the oldest go beyond the number, open ones never', async () => {
-  await using cluster = await initTestCluster({ count: 1, collections: ['docs'] });
+  await using cluster = await startCluster({ count: 1, collections: ['docs'], started: 'nodes' });
   await addRecords(
     cluster,
     0,
     [1, 2, 3].map((hours) => hours * hour),
   );
-  const client = await cluster.client(0);
+  const client = await cluster.session(0);
   expect(await pruneConflicts(client, { keptMax: 100, keptMs: 2.5 * hour })).toBe(3);
   expect(await kept(cluster, 0)).toEqual({ open: 3, resolved: 2, restored: 2, superseded: 2 });
   expect(await pruneConflicts(client, { keptMax: 4, keptMs: 100 * hour })).toBe(2);
@@ -56,21 +56,21 @@ test('records that are closed go after their time, the oldest go beyond the numb
 });
 
 test('many records go in steps, all of them', async () => {
-  await using cluster = await initTestCluster({ count: 1, collections: ['docs'] });
+  await using cluster = await startCluster({ count: 1, collections: ['docs'], started: 'nodes' });
   await addRecords(
     cluster,
     0,
     Array.from({ length: 900 }, (_, at) => hour + at),
   );
-  const client = await cluster.client(0);
+  const client = await cluster.session(0);
   expect(await pruneConflicts(client, { keptMax: 10, keptMs: 2 * hour })).toBe(2690);
   expect(await kept(cluster, 0)).toMatchObject({ open: 900 });
 });
 
 test('the replicator forgets them on every node and counts the open ones by collection', async () => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['docs', 'quiet'] });
+  await using cluster = await startCluster({ count: 2, collections: ['docs', 'quiet'], started: 'nodes' });
   for (const place of [0, 1]) await addRecords(cluster, place, [hour, 3 * hour]);
-  const settings = settingsFor(cluster.servers, cluster.cluster, {
+  const settings = settingsFor(cluster.nodes, cluster.name, {
     PGQUORUM_CONFLICTS_KEPT_MS: String(2 * hour),
     PGQUORUM_CONFLICTS_KEPT_MAX: '2',
   });

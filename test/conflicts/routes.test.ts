@@ -2,8 +2,9 @@
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import pg from 'pg';
 import { eventually } from '#testing/wait.ts';
+import { freshGateway } from '../harness/cluster.ts';
 import { addRecord as addRecordTo, type Loser } from './conflict-records.ts';
-import { freshGateway, type Answer, type TestGateway } from '../support/gateway-fixture.ts';
+import { type Answer, type TestGateway } from '../support/gateway-fixture.ts';
 
 let gateway: TestGateway;
 const vectors = '/v1/collections/docs/vectors';

@@ -16,6 +16,8 @@ import { createRequire } from 'node:module';
 import { delimiter, join } from 'node:path';
 import { afterAll, afterEach, describe, expect } from '@jest/globals';
 import type * as Playwright from 'playwright-core';
+import { projectRoot } from '#core/platform/config/project-root.ts';
+import { keepsFiles, skipped, waitMs } from '#testing/variables.ts';
 
 const require = createRequire(import.meta.url);
 
@@ -26,13 +28,10 @@ const require = createRequire(import.meta.url);
 const executablePath = ['chromium-headless-shell', 'chromium', 'chromium-browser', 'google-chrome']
   .flatMap((name) => (process.env['PATH'] ?? '').split(delimiter).map((folder) => join(folder, name)))
   .find((path) => existsSync(path));
-const available =
-  executablePath !== undefined && !(process.env['PGQUORUM_TEST_SKIP'] ?? '').split(',').includes('chromium');
+const available = executablePath !== undefined && !skipped.has('chromium');
 
-/** If set, `checkAppearance` saves a screenshot of each theme and width in this folder. */
-const screenshots = process.env['PGQUORUM_TEST_SCREENSHOTS'];
-/** The time limit for each wait. It is so long that only a real failure reaches it. Lower it while you write a test. */
-const waitMs = Number(process.env['PGQUORUM_TEST_BROWSER_WAIT_MS'] ?? 120_000);
+/** With PGQUORUM_TEST_KEEP, `checkAppearance` saves a screenshot of each theme and width in this folder. */
+const screenshots = join(projectRoot, '.cache/screenshots');
 
 const desktop = { width: 1360, height: 860 };
 const phone = { width: 375, height: 740 };
@@ -143,7 +142,7 @@ async function checkAppearance(page: Playwright.Page, name: string): Promise<voi
     await page.evaluate(
       `document.fonts.ready.then(async () => { for (let n = 0; n < 3; n++) await new Promise(requestAnimationFrame) })`,
     );
-    if (screenshots !== undefined) {
+    if (keepsFiles) {
       const fullPage = (await page.getByRole('dialog').count()) === 0;
       await page.screenshot({ path: join(screenshots, `${name}-${look}.png`), fullPage });
     }

@@ -8,8 +8,8 @@ import type { INestApplicationContext } from '@nestjs/common';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import type { Locator, Page } from 'playwright-core';
 import { projectRoot } from '#core/platform/config/project-root.ts';
-import { listeningLogger } from '#testing/cluster.pg.ts';
 import { freshNodes } from '#testing/fresh-nodes.pg.ts';
+import { listeningLogger } from '#testing/logger.ts';
 import { eventually } from '#testing/wait.ts';
 import { startReplicator } from '../../apps/replicator/src/app.module.ts';
 import { PgquorumClient } from '../../libs/client/index.ts';
@@ -23,7 +23,6 @@ const keys = {
 const digest = (key: string): string => `sha256:${createHash('sha256').update(key).digest('hex')}`;
 const env = {
   PGQUORUM_API_KEYS: `admin=${digest(keys.admin)},reader=${digest(keys.reader)}:vectors:read@papers`,
-  PGQUORUM_CONSISTENCY_LEVEL: 'quorum',
 };
 
 const html = '<img src=x onerror=alert(1)>';

@@ -2,7 +2,8 @@
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { digestOf } from '#core/platform/access/api-key.ts';
 import type { Access } from '../../libs/client/index.ts';
-import { freshGateway, type TestGateway } from '../support/gateway-fixture.ts';
+import { freshGateway } from '../harness/cluster.ts';
+import { type TestGateway } from '../support/gateway-fixture.ts';
 
 let gateway: TestGateway;
 const get = (path: string, headers = {}) =>

@@ -9,12 +9,12 @@ import { SignJWT } from 'jose';
 import type { Locator, Page } from 'playwright-core';
 import { digestOf } from '#core/platform/access/api-key.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
-import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { testRunFolder } from '#testing/test-run.ts';
 import { eventually } from '#testing/wait.ts';
 import { startReplicator, type Loops } from '../../apps/replicator/src/embedded.ts';
 import { addRecord } from '../conflicts/conflict-records.ts';
-import { settingsFor, startGateway, type TestGateway } from '../support/gateway-fixture.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
+import { settingsFor, type TestGateway } from '../support/gateway-fixture.ts';
 import { describeInBrowser, reboundHost } from './browser.ts';
 
 const grants = {
@@ -33,14 +33,13 @@ const tokenOf = (pgquorum: string): Promise<string> =>
     .sign(Buffer.from(jwtSecret));
 const html = '<img src=x onerror="document.title=1"><b>bold</b>';
 
-let cluster: TestCluster;
+let cluster: Cluster;
 let replicator: Loops;
 let gateway: TestGateway;
 let keyed: TestGateway;
 
 const urlOf = (one: TestGateway): string => `http://127.0.0.1:${one.gateway.httpPort}`;
-const start = (env?: Record<string, string>) =>
-  startGateway({ nodes: cluster.servers, cluster: cluster.cluster, env });
+const start = (env?: Record<string, string>) => cluster.startGateway(env);
 const button = (within: Page | Locator, name: string) => within.getByRole('button', { name, exact: true });
 const heading = (page: Page, name: string) => page.getByRole('heading', { level: 1, name, exact: true });
 const views = (page: Page) => page.getByRole('navigation').getByRole('link');
@@ -80,11 +79,11 @@ const everywhere = (statement: string, rows: unknown[]) =>
 
 describeInBrowser('the console', (open) => {
   beforeAll(async () => {
-    cluster = await initTestCluster({ count: 2, collections: ['docs', 'notes'] });
+    cluster = await startCluster({ count: 2, collections: ['docs', 'notes'], started: 'nodes' });
     await writeConflicts();
     [replicator, gateway, keyed] = await Promise.all([
       startReplicator(
-        settingsFor(cluster.servers, cluster.cluster),
+        settingsFor(cluster.nodes, cluster.name),
         createLogger({ app: 'test', level: 'silent' }),
       ),
       start({ PGQUORUM_BACKUP_TARGET: testRunFolder('no-backups') }),

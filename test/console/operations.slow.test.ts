@@ -285,7 +285,7 @@ describeInBrowser('the console of pgquorum up', (open) => {
   });
 
   test('a clash shows both rows, and is resolved', async () => {
-    await client.collections.put('names', { dimension: 2, index: { type: 'none' }, shards: 1 });
+    await client.collections.put('names', { dimension: 2, shards: 1 });
     for (const { name } of started.nodes)
       await sql(name, `create unique index on names ((metadata ->> 'name'))`);
     await withClient(started.nodes[0]!.url, async (first) => {
@@ -307,7 +307,7 @@ describeInBrowser('the console of pgquorum up', (open) => {
   });
 
   test('dead letters are shown, replayed and discarded, and a verification repairs what is missing', async () => {
-    await client.collections.put('parts', { dimension: 2, index: { type: 'none' }, shards: 4 });
+    await client.collections.put('parts', { dimension: 2, shards: 4 });
     await sql(
       'n2',
       `create function refuse() returns trigger language plpgsql as $$ begin raise 'not on <b>this</b> node'; end $$;
@@ -359,7 +359,6 @@ describeInBrowser('the console of pgquorum up', (open) => {
   test('a hot shard is listed, a shard is moved, and a plan is shown before it runs', async () => {
     await client.collections.put('spread', {
       dimension: 2,
-      index: { type: 'none' },
       shards: 3,
       replicationFactor: 1,
       partitioning: { type: 'range', splitPoints: ['h', 'p'] },

@@ -4,8 +4,9 @@ import type { INestApplicationContext } from '@nestjs/common';
 import { afterAll, beforeAll, expect, jest, test } from '@jest/globals';
 import pg from 'pg';
 import type { Page } from 'playwright-core';
-import { listeningLogger } from '#testing/cluster.pg.ts';
+import { listeningLogger } from '#testing/logger.ts';
 import { startServers, type Servers } from '#testing/servers.pg.ts';
+import { isLong } from '#testing/variables.ts';
 import { eventually } from '#testing/wait.ts';
 import { startReplicator } from '../../apps/replicator/src/app.module.ts';
 import { untilHealthy } from '../health/health-fixture.ts';
@@ -13,7 +14,6 @@ import { settingsFor, startGateway, type TestGateway } from '../support/gateway-
 import { describeInBrowser } from './browser.ts';
 import type { Overview } from '../../libs/client/index.ts';
 
-const isLong = process.env['PGQUORUM_TEST_LONG'] === '1';
 const size = isLong ? { nodes: 7, collections: 100 } : { nodes: 3, collections: 6 };
 const cluster = 'overview';
 const env = { PGQUORUM_HEARTBEAT_INTERVAL_MS: isLong ? '1000' : '300', PGQUORUM_METRICS_PORT: '0' };
@@ -41,7 +41,7 @@ async function replicate(): Promise<void> {
 const write = () => gateway.sql(0, 'insert into docs (id) values (gen_random_uuid())');
 
 async function create(name: string): Promise<void> {
-  const body = { dimension: 1, index: { type: 'none' } };
+  const body = { dimension: 1 };
   expect(await gateway.send('PUT', `/v1/collections/${name}`, { body })).toMatchObject({ status: 201 });
 }
 

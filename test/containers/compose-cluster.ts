@@ -18,6 +18,7 @@ import { projectRoot } from '#core/platform/config/project-root.ts';
 import { run, type RunResult } from '#embedded/process.ts';
 import { dockerProblem, projectImage, testImage } from '#testing/docker-images.ts';
 import { testRunPid } from '#testing/test-run.ts';
+import { skipped } from '#testing/variables.ts';
 import {
   durationMs,
   composePasswords,
@@ -35,8 +36,7 @@ const gigabyte = 1024 ** 3;
 
 /** Returns why the container tests cannot run here, or undefined if they can. */
 export async function containersSkipped(): Promise<string | undefined> {
-  const skipped = (process.env['PGQUORUM_TEST_SKIP'] ?? '').split(/[\s,]+/);
-  return skipped.includes('containers') ? 'PGQUORUM_TEST_SKIP names them' : dockerProblem();
+  return skipped.has('containers') ? 'PGQUORUM_TEST_SKIP names them' : dockerProblem();
 }
 
 export class ComposeCluster implements AsyncDisposable {

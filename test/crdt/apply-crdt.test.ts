@@ -4,36 +4,36 @@
  */
 import { expect, test } from '@jest/globals';
 import type { ConflictRules } from '#core/collections/conflict-rules.ts';
-import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
-import { SlotReading } from '#testing/slot-reading.pg.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
+import { SlotReading } from '../harness/slot-reading.ts';
 
 const conflicts: ConflictRules = {
   strategy: 'crdt',
   crdt: { views: 'g-counter', stock: 'pn-counter', title: 'lww-register', tags: 'or-set' },
 };
 
-async function openCluster(count: number): Promise<TestCluster> {
-  const cluster = await initTestCluster({ count });
+async function openCluster(count: number): Promise<Cluster> {
+  const cluster = await startCluster({ count, started: 'nodes' });
   await cluster.create('docs', { conflicts });
   return cluster;
 }
 
-const settled = async (cluster: TestCluster) => {
-  for (let round = 0; round < 2; round += 1) await cluster.applied();
+const settled = async (cluster: Cluster) => {
+  for (let round = 0; round < 2; round += 1) await cluster.edges.applied();
 };
 
-const values = async (cluster: TestCluster, place: number, key: string) =>
+const values = async (cluster: Cluster, place: number, key: string) =>
   (await cluster.query<{ crdt: unknown }>(place, `select pgquorum.crdt_get('docs', $1) as crdt`, [key]))[0]!
     .crdt;
 
-const openRecords = (cluster: TestCluster, place: number) =>
+const openRecords = (cluster: Cluster, place: number) =>
   cluster.query<{ id: string; key: string; kind: string; loser: string; row: Record<string, string> | null }>(
     place,
     `select id, key, kind, loser_origin || '.' || loser_counter as loser, loser_row as row
       from pgquorum.conflict where state = 'open' order by key, loser_origin, loser_counter`,
   );
 
-const expectAlike = async (cluster: TestCluster) => {
+const expectAlike = async (cluster: Cluster) => {
   const [first, ...others] = await cluster.states('docs');
   for (const other of others) expect(other).toEqual(first);
 };
@@ -41,9 +41,9 @@ const expectAlike = async (cluster: TestCluster) => {
 test('operations on three nodes at once add up, without a conflict', async () => {
   await using cluster = await openCluster(3);
   await cluster.query(0, `insert into docs select 'k' || i, '[1,2,3]' from generate_series(1, 3) i`);
-  cluster.replicate();
+  cluster.edges.startAll();
   await settled(cluster);
-  await cluster.stopEdges();
+  await cluster.edges.stop();
   for (const place of [0, 1, 2]) {
     await cluster.query(place, `select pgquorum.counter_add('docs', 'k1', 'views', $1)`, [place + 1]);
     await cluster.query(place, `select pgquorum.counter_add('docs', 'k1', 'stock', $1)`, [5 - 4 * place]);
@@ -55,7 +55,7 @@ test('operations on three nodes at once add up, without a conflict', async () =>
   }
   // One node also writes the row itself. This does not conflict with the operations.
   await cluster.query(1, `update docs set metadata = '{"by":1}' where id = 'k1'`);
-  cluster.replicate();
+  cluster.edges.startAll();
   await settled(cluster);
   for (const place of [0, 1, 2]) {
     expect(await values(cluster, place, 'k1')).toEqual({
@@ -97,7 +97,7 @@ test('operations that a reader finds waiting are sent one by one, in the order o
   await count('b');
   expect(await readAll()).toEqual([...waiting, 'b']);
   await reading.stop();
-  cluster.replicate();
+  cluster.edges.startAll();
   await settled(cluster);
   expect([await values(cluster, 1, 'a'), await values(cluster, 1, 'b')]).toMatchObject([
     { views: 20 },
@@ -110,9 +110,9 @@ test('operations on a row that another node deleted leave a record, and count ag
   await using cluster = await openCluster(3);
   await cluster.query(0, `insert into docs values ('a', '[1,2,3]', '{"n":1}'), ('b', '[1,2,3]', '{"n":1}')`);
   await cluster.query(0, `select pgquorum.counter_add('docs', 'a', 'views', 1)`);
-  cluster.replicate();
+  cluster.edges.startAll();
   await settled(cluster);
-  await cluster.stopEdges();
+  await cluster.edges.stop();
   await cluster.query(0, `select pgquorum.counter_add('docs', 'a', 'views', 10)`);
   await cluster.query(1, `delete from docs where id = 'a'`);
   // The row is deleted and inserted again. The operation belongs to the old incarnation of the row, so it does not
@@ -120,7 +120,7 @@ test('operations on a row that another node deleted leave a record, and count ag
   await cluster.query(0, `select pgquorum.counter_add('docs', 'b', 'views', 10)`);
   await cluster.query(2, `delete from docs where id = 'b'`);
   await cluster.query(2, `insert into docs values ('b', '[3,2,1]')`);
-  cluster.replicate();
+  cluster.edges.startAll();
   await settled(cluster);
   const records = await openRecords(cluster, 0);
   expect(records.map(({ key, kind }) => [key, kind])).toEqual([
@@ -134,7 +134,7 @@ test('operations on a row that another node deleted leave a record, and count ag
     expect(await values(cluster, place, 'b')).toMatchObject({ views: 0 });
   }
   await expectAlike(cluster);
-  const client = await cluster.client(2);
+  const client = await cluster.session(2);
   await client.query('begin');
   await client.query(`set local pgquorum.revive = 'on'`);
   await client.query(`insert into docs values ('a', '[1,2,3]', '{"n":1}')`);
@@ -149,8 +149,8 @@ test('operations on a row that another node deleted leave a record, and count ag
 
 test('a plain update keeps the fields, in the transaction of an operation and beside it', async () => {
   await using cluster = await openCluster(2);
-  cluster.replicate();
-  const client = await cluster.client(0);
+  cluster.edges.startAll();
+  const client = await cluster.session(0);
   await client.query(`insert into docs values ('a', '[1,2,3]')`);
   await client.query('begin');
   await client.query(`select pgquorum.counter_add('docs', 'a', 'stock', 3)`);
@@ -171,7 +171,7 @@ test('a plain update keeps the fields, in the transaction of an operation and be
 test('many clients operate on all nodes, with writes, deletes and inserts between, and all nodes agree', async () => {
   await using cluster = await openCluster(3);
   await cluster.query(0, `insert into docs select 'k' || i, '[1,2,3]' from generate_series(0, 9) i`);
-  cluster.replicate();
+  cluster.edges.startAll();
   await settled(cluster);
   let counted = 0;
   await Promise.all(
@@ -219,11 +219,11 @@ test('many clients operate on all nodes, with writes, deletes and inserts betwee
 test('an operation that a dropped repeat of a request had seen is superseded on all nodes in any order', async () => {
   await using cluster = await openCluster(3);
   await cluster.query(0, `insert into docs values ('k', '[1,2,3]')`);
-  cluster.replicate();
+  cluster.edges.startAll();
   await settled(cluster);
-  await cluster.stopEdges();
+  await cluster.edges.stop();
   const retry = async (place: number) => {
-    const client = await cluster.client(place);
+    const client = await cluster.session(place);
     await client.query(
       `begin; set local pgquorum.request = '0190b2a4-0000-7000-8000-00000000beef';
         update docs set metadata = '{"by":"request"}' where id = 'k'; commit`,
@@ -239,12 +239,12 @@ test('an operation that a dropped repeat of a request had seen is superseded on 
   await later();
   await cluster.query(2, `delete from docs where id = 'k'`);
   // n1 receives the attempt of n2 and discards it. Only then does n1 receive the delete that undoes the increment.
-  cluster.edge(1, 0);
-  await cluster.applied();
-  cluster.edge(2, 0);
-  await cluster.applied();
-  await cluster.stopEdges();
-  cluster.replicate();
+  cluster.edges.start(1, 0);
+  await cluster.edges.applied();
+  cluster.edges.start(2, 0);
+  await cluster.edges.applied();
+  await cluster.edges.stop();
+  cluster.edges.startAll();
   await settled(cluster);
   await expectAlike(cluster);
   for (const place of [0, 1, 2])

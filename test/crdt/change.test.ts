@@ -2,12 +2,13 @@
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import type pg from 'pg';
 import { installStatements } from '#core/collections/install.ts';
-import { initTestCluster, testDefinition, type TestCluster } from '#testing/cluster.pg.ts';
+import { testDefinition } from '#testing/definition.ts';
 import { eventually } from '#testing/wait.ts';
 import { valueOf, valuesOf } from '#core/model/crdt/values.ts';
 import type { Clock } from '#core/model/clocks/clock.ts';
 import type { CrdtFields } from '#core/model/crdt/field.ts';
 import { mergeCrdt, type CrdtState } from '#core/model/crdt/state.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
 
 const fields: CrdtFields = {
   likes: 'g-counter',
@@ -28,11 +29,11 @@ interface Version {
 }
 
 describe.each([18, 16] as const)('on Postgres %i', (major) => {
-  let cluster: TestCluster;
+  let cluster: Cluster;
   let tables = 0;
 
   beforeAll(async () => {
-    cluster = await initTestCluster({ count: 1, major });
+    cluster = await startCluster({ count: 1, major, started: 'nodes' });
   });
   afterAll(() => cluster[Symbol.asyncDispose]());
 
@@ -105,7 +106,7 @@ describe.each([18, 16] as const)('on Postgres %i', (major) => {
       0,
       `update pgquorum.version_${name} set applied = true, seen = clock || '{"2": 7}' where id = 'a'`,
     );
-    const done = (await change(await cluster.client(0), name, { likes: { increment: 2 }, tags: { add: 5 } }))
+    const done = (await change(await cluster.session(0), name, { likes: { increment: 2 }, tags: { add: 5 } }))
       .rows[0] as Record<string, unknown>;
     const after = await version(name);
     expect(done).toMatchObject({
@@ -141,7 +142,7 @@ describe.each([18, 16] as const)('on Postgres %i', (major) => {
       0,
       `update pgquorum.version_${name} set seen = clock || '{"1": ${last + 500}}' where id = 'a'`,
     );
-    const client = await cluster.client(0);
+    const client = await cluster.session(0);
     const first = (await change(client, name, { likes: { increment: 1 } })).rows[0] as { counter: string };
     expect(Number(first.counter)).toBeGreaterThan(last + 500);
     const second = (await change(client, name, { likes: { increment: 1 } }, null, 'b')).rows[0] as {
@@ -152,7 +153,7 @@ describe.each([18, 16] as const)('on Postgres %i', (major) => {
 
   test('a request is executed once, and answers the same when it is repeated', async () => {
     const name = await collection();
-    const client = await cluster.client(0);
+    const client = await cluster.session(0);
     const operations = { likes: { increment: 2 } };
     const first = (await change(client, name, operations, request(1))).rows[0] as Record<string, unknown>;
     const before = await version(name);
@@ -240,7 +241,7 @@ describe.each([18, 16] as const)('on Postgres %i', (major) => {
 
   test('a request can write the row and operate on it, in either order', async () => {
     const name = await collection();
-    const client = await cluster.client(0);
+    const client = await cluster.session(0);
     await client.query(`begin; set local pgquorum.request = '${request(1)}'`);
     await client.query(`update ${name} set metadata = '{"n":1}' where id = 'a'`);
     expect((await change(client, name, { likes: { increment: 1 } }, request(1))).rows[0]).toMatchObject({
@@ -262,7 +263,7 @@ describe.each([18, 16] as const)('on Postgres %i', (major) => {
 
   test('clients that count at once lose nothing, and one request that comes at once counts once', async () => {
     const name = await collection();
-    const clients = await Promise.all(Array.from({ length: 4 }, () => cluster.client(0)));
+    const clients = await Promise.all(Array.from({ length: 4 }, () => cluster.session(0)));
     await Promise.all(
       clients.map(async (client, at) => {
         for (let n = 0; n < 15; n += 1)
@@ -281,7 +282,7 @@ describe.each([18, 16] as const)('on Postgres %i', (major) => {
 
   test('the row is locked before its version, as users and apply do', async () => {
     const name = await collection();
-    const [user, counter] = [await cluster.client(0), await cluster.client(0)];
+    const [user, counter] = [await cluster.session(0), await cluster.session(0)];
     await user.query(`begin; select from ${name} where id = 'a' for update`);
     const counting = change(counter, name, { likes: { increment: 1 } });
     await eventually(
@@ -300,7 +301,7 @@ describe.each([18, 16] as const)('on Postgres %i', (major) => {
 
   test('what can not be done is refused with its own state, and leaves nothing', async () => {
     const name = await collection();
-    const client = await cluster.client(0);
+    const client = await cluster.session(0);
     const before = await version(name);
     const refused = (code: string, operations: unknown, key = 'a', collectionName = name) =>
       expect(change(client, collectionName, operations, request(9), key)).rejects.toMatchObject({ code });
@@ -329,7 +330,7 @@ describe.each([18, 16] as const)('on Postgres %i', (major) => {
 
   test('an operation can be prepared, and rolls back with its transaction', async () => {
     const name = await collection();
-    const client = await cluster.client(0);
+    const client = await cluster.session(0);
     const before = await version(name);
     await client.query('begin');
     await change(client, name, { likes: { increment: 1 } }, request(1));
@@ -338,7 +339,7 @@ describe.each([18, 16] as const)('on Postgres %i', (major) => {
     expect((await change(client, name, { likes: { increment: 1 } }, request(1))).rows[0]).toMatchObject({
       repeated: false,
     });
-    const gid = `${cluster.cluster}_crdt`;
+    const gid = `${cluster.name}_crdt`;
     await client.query('begin');
     await change(client, name, { likes: { increment: 1 } });
     await client.query(`prepare transaction '${gid}'`);
@@ -376,7 +377,7 @@ describe.each([18, 16] as const)('on Postgres %i', (major) => {
     ))
       await cluster.query(0, statement);
     await declare(name);
-    const client = await cluster.client(0);
+    const client = await cluster.session(0);
     await client.query(`set datestyle = 'German'; set bytea_output = escape`);
     await client.query(`insert into ${name} values ('2026-01-31', '\\x00ff5c', -7, 'abc', '[1,2,3]')`);
     const text = '["2026-01-31", "\\\\x00ff5c", "-7", "abc"]';

@@ -7,8 +7,9 @@ import { expect, test } from '@jest/globals';
 import type { ConflictRules } from '#core/collections/conflict-rules.ts';
 import { installStatements } from '#core/collections/install.ts';
 import { CounterCompactor } from '#core/replication/folding/compactor.pg.ts';
-import { initTestCluster, testDefinition, type TestCluster } from '#testing/cluster.pg.ts';
+import { testDefinition } from '#testing/definition.ts';
 import { eventually } from '#testing/wait.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
 
 const conflicts: ConflictRules = { strategy: 'crdt', crdt: { views: 'g-counter', stock: 'pn-counter' } };
 const places = [0, 1, 2];
@@ -16,9 +17,9 @@ const places = [0, 1, 2];
 class Compactors implements AsyncDisposable {
   readonly #all: CounterCompactor[];
 
-  constructor(cluster: TestCluster) {
-    this.#all = cluster.nodes.map(
-      (node) => new CounterCompactor({ node, nodes: cluster.nodes, pageKeys: 4 }),
+  constructor(cluster: Cluster) {
+    this.#all = cluster.numbered.map(
+      (node) => new CounterCompactor({ node, nodes: cluster.numbered, pageKeys: 4 }),
     );
   }
 
@@ -36,23 +37,23 @@ class Compactors implements AsyncDisposable {
   }
 }
 
-async function openCluster(keys: number): Promise<TestCluster> {
-  const cluster = await initTestCluster({ count: 3 });
+async function openCluster(keys: number): Promise<Cluster> {
+  const cluster = await startCluster({ count: 3, started: 'nodes' });
   await cluster.create('docs', { conflicts });
   await cluster.query(0, `insert into docs select 'k' || i, '[1,2,3]' from generate_series(0, $1) i`, [
     keys - 1,
   ]);
-  cluster.replicate();
+  cluster.edges.startAll();
   await settled(cluster);
   return cluster;
 }
 
-const settled = async (cluster: TestCluster) => {
-  for (let round = 0; round < 2; round += 1) await cluster.applied();
+const settled = async (cluster: Cluster) => {
+  for (let round = 0; round < 2; round += 1) await cluster.edges.applied();
 };
 
 const count = async (
-  cluster: TestCluster,
+  cluster: Cluster,
   place: number,
   operation: { key: string; stock: number; request: string },
 ): Promise<boolean> =>
@@ -65,7 +66,7 @@ const count = async (
     )
   )[0]!.repeated;
 
-const valuesOf = async (cluster: TestCluster, place: number) =>
+const valuesOf = async (cluster: Cluster, place: number) =>
   Object.fromEntries(
     (
       await cluster.query<{ id: string; crdt: { stock: number; views: number } }>(
@@ -75,7 +76,7 @@ const valuesOf = async (cluster: TestCluster, place: number) =>
     ).map((row) => [row.id, row.crdt]),
   );
 
-const unfolded = async (cluster: TestCluster, place: number): Promise<number> =>
+const unfolded = async (cluster: Cluster, place: number): Promise<number> =>
   (
     await cluster.query<{ n: number }>(
       place,
@@ -83,10 +84,10 @@ const unfolded = async (cluster: TestCluster, place: number): Promise<number> =>
     )
   )[0]!.n;
 
-const listed = async (cluster: TestCluster, place: number): Promise<number> =>
+const listed = async (cluster: Cluster, place: number): Promise<number> =>
   (await cluster.query<{ n: number }>(place, 'select count(*)::int as n from pgquorum.unfolded'))[0]!.n;
 
-const foldAll = (cluster: TestCluster, compactors: Compactors) =>
+const foldAll = (cluster: Cluster, compactors: Compactors) =>
   eventually('all is folded everywhere', async () => {
     await compactors.pass();
     const left = await Promise.all(
@@ -95,7 +96,7 @@ const foldAll = (cluster: TestCluster, compactors: Compactors) =>
     return left.every((n) => n === 0);
   });
 
-const expectAlike = async (cluster: TestCluster) => {
+const expectAlike = async (cluster: Cluster) => {
   await settled(cluster);
   const [first, ...others] = await cluster.states('docs');
   for (const other of others) expect(other).toEqual(first);
@@ -146,22 +147,22 @@ test('nothing is folded while a node is away, and a request that it accepted mea
   await using cluster = await openCluster(2);
   await using compactors = new Compactors(cluster);
   const both = { key: 'k0', stock: 5, request: randomUUID() };
-  await cluster.stopEdges();
+  await cluster.edges.stop();
   await count(cluster, 0, both);
   // The first two nodes receive each other's changes. The third node is disconnected and gets the same request.
-  cluster.edge(0, 1);
-  cluster.edge(1, 0);
+  cluster.edges.start(0, 1);
+  cluster.edges.start(1, 0);
   await settled(cluster);
   for (let pass = 0; pass < 3; pass += 1) expect(await compactors.pass()).toBe(0);
   expect(await count(cluster, 2, both)).toBe(false);
   // The third node receives the changes of the others, but they do not receive its changes.
-  cluster.edge(0, 2);
-  cluster.edge(1, 2);
+  cluster.edges.start(0, 2);
+  cluster.edges.start(1, 2);
   await settled(cluster);
   for (let pass = 0; pass < 3; pass += 1) expect(await compactors.pass()).toBe(0);
   expect(await unfolded(cluster, 0)).toBe(1);
-  cluster.edge(2, 0);
-  cluster.edge(2, 1);
+  cluster.edges.start(2, 0);
+  cluster.edges.start(2, 1);
   await foldAll(cluster, compactors);
   for (const place of places) {
     expect(await count(cluster, place, both)).toBe(true);
@@ -181,7 +182,7 @@ test('what a node has parked it has not seen, whatever its progress says', async
   for (const place of [0, 1]) await cluster.query(place, 'alter table docs add lang text');
   await cluster.query(0, `update docs set lang = 'en' where id = 'k0'`);
   await count(cluster, 0, one);
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   expect(await cluster.query(2, 'select from pgquorum.parked')).not.toEqual([]);
   for (let pass = 0; pass < 3; pass += 1) expect(await compactors.pass()).toBe(0);
   expect(await count(cluster, 2, one)).toBe(false);
@@ -196,7 +197,7 @@ test('a key that someone has locked is left alone, waited for shortly, and folde
   await using compactors = new Compactors(cluster);
   for (const key of ['k0', 'k1']) await count(cluster, 0, { key, stock: 1, request: randomUUID() });
   await settled(cluster);
-  const user = await cluster.client(0);
+  const user = await cluster.session(0);
   await user.query('begin');
   await user.query(`select from docs where id = 'k0' for update`);
   expect((await compactors.at(0).pass()).folded).toBe(1);
@@ -232,7 +233,7 @@ test('a deleted row is left alone; restored, it is folded and counts what it cou
   await cluster.query(1, 'delete from docs');
   await settled(cluster);
   for (let pass = 0; pass < 2; pass += 1) expect(await compactors.pass()).toBe(0);
-  const user = await cluster.client(2);
+  const user = await cluster.session(2);
   await user.query('begin');
   await user.query(`set local pgquorum.revive = 'on'`);
   await user.query(`insert into docs values ('k0', '[1,2,3]')`);
@@ -247,7 +248,7 @@ test('a sequence that has gone back gives folds a dot of their own all the same'
   await using compactors = new Compactors(cluster);
   await count(cluster, 0, { key: 'k0', stock: 4, request: randomUUID() });
   await settled(cluster);
-  const number = cluster.nodes[0]!.number;
+  const number = cluster.numbered[0]!.number;
   const [before] = await cluster.query<{ own: number }>(
     0,
     `select (coalesce(seen, clock) ->> '${number}')::int as own from pgquorum.version_docs`,
@@ -267,7 +268,7 @@ test('a sequence that has gone back gives folds a dot of their own all the same'
 });
 
 test('keys of several columns, of types other than text, are found', async () => {
-  await using cluster = await initTestCluster({ count: 2 });
+  await using cluster = await startCluster({ count: 2, started: 'nodes' });
   const key = [
     { name: 'day', type: 'date' },
     { name: 'raw', type: 'bytea' },
@@ -284,7 +285,7 @@ test('keys of several columns, of types other than text, are found', async () =>
     0,
     `insert into pairs select '2026-01-31', '\\x00ff5c', i, '[1,2,3]' from generate_series(-1, 1) i`,
   );
-  cluster.replicate();
+  cluster.edges.startAll();
   for (const part of [-1, 0, 1])
     await cluster.query(0, `select pgquorum.crdt_change('pairs', $1, '{"stock": {"increment": 2}}', $2)`, [
       JSON.stringify(['2026-01-31', '\\x00ff5c', String(part)]),
@@ -294,7 +295,7 @@ test('keys of several columns, of types other than text, are found', async () =>
   await using compactors = new Compactors(cluster);
   expect(await compactors.pass()).toBe(3);
   await settled(cluster);
-  const cells = `select v."Part"::int as part, l.value -> 'f' -> 'stock' -> 'p' -> '${cluster.nodes[0]!.number}' as cell
+  const cells = `select v."Part"::int as part, l.value -> 'f' -> 'stock' -> 'p' -> '${cluster.numbered[0]!.number}' as cell
     from pgquorum.version_pairs v, jsonb_each(v.crdt) l order by 1`;
   for (const place of [0, 1])
     expect(await cluster.query(place, cells)).toEqual([-1, 0, 1].map((part) => ({ part, cell: [2, 0] })));

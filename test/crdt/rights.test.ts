@@ -4,10 +4,10 @@
  */
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import type pg from 'pg';
-import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
 
 describe.each([18, 16] as const)('on Postgres %i', (major) => {
-  let cluster: TestCluster;
+  let cluster: Cluster;
   let tables = 0;
   let role: string;
   let client: pg.Client;
@@ -29,13 +29,13 @@ describe.each([18, 16] as const)('on Postgres %i', (major) => {
   }
 
   beforeAll(async () => {
-    cluster = await initTestCluster({ count: 1, major });
-    role = `crdt_${cluster.cluster}`;
+    cluster = await startCluster({ count: 1, major, started: 'nodes' });
+    role = `crdt_${cluster.name}`;
     await cluster.asSuper(0, `create role ${role} login password 'plain'`);
-    const url = new URL(cluster.servers[0]!.url);
+    const url = new URL(cluster.nodes[0]!.url);
     url.username = role;
     url.password = 'plain';
-    client = await cluster.client(0, { url: url.href });
+    client = await cluster.session(url.href);
     name = await collection();
   });
   afterAll(async () => {
@@ -65,7 +65,7 @@ describe.each([18, 16] as const)('on Postgres %i', (major) => {
 
   test('are checked for the current role: a superuser who became another role has only its rights', async () => {
     const other = await collection();
-    const become = await cluster.client(0, { url: cluster.servers[0]!.superUrl });
+    const become = await cluster.session(cluster.nodes[0]!.superUrl);
     await become.query(`select pgquorum.counter_add('${other}', 'a', 'likes')`);
     await become.query(`set role ${role}`);
     await denied(become.query(`select pgquorum.counter_add('${other}', 'a', 'likes')`));

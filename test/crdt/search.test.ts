@@ -3,7 +3,8 @@
  * nodes by SQL.
  */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
-import { freshGateway, type TestGateway } from '../support/gateway-fixture.ts';
+import { freshGateway } from '../harness/cluster.ts';
+import { type TestGateway } from '../support/gateway-fixture.ts';
 
 let gateway: TestGateway;
 

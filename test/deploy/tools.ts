@@ -5,6 +5,7 @@ import { join } from 'node:path';
 import { parse, parseAllDocuments } from 'yaml';
 import { projectRoot } from '#core/platform/config/project-root.ts';
 import { run } from '#embedded/process.ts';
+import { skipped } from '#testing/variables.ts';
 
 const probes = {
   helm: ['helm', 'version'],
@@ -14,11 +15,7 @@ const probes = {
 
 /** Whether all these tools can be used. scripts/test.mjs reports the tests that are skipped because one is missing. */
 export const available = (...tools: (keyof typeof probes)[]): boolean =>
-  tools.every(
-    (tool) =>
-      !(process.env['PGQUORUM_TEST_SKIP'] ?? '').split(',').includes(tool) &&
-      spawnSync(probes[tool][0], [probes[tool][1]]).status === 0,
-  );
+  tools.every((tool) => !skipped.has(tool) && spawnSync(probes[tool][0], [probes[tool][1]]).status === 0);
 
 export const deployPath = (path: string): string => join(projectRoot, 'deploy', path);
 export const deployText = (path: string): string => readFileSync(deployPath(path), 'utf8');

@@ -21,6 +21,7 @@ import { projectRoot } from '#core/platform/config/project-root.ts';
 import { readHolder } from '#embedded/lock.ts';
 import { identify, run } from '#embedded/process.ts';
 import { startGuarded } from '#testing/guarded-server.ts';
+import { isLong } from '#testing/variables.ts';
 import { eventually } from '#testing/wait.ts';
 import { readClusterFile } from '../../apps/cli/src/supervisor/cluster-file.ts';
 import { PgquorumClient } from '../../libs/client/client.ts';
@@ -52,7 +53,7 @@ const pgquorum = (...args: string[]): Promise<string> => must(join(app, 'node_mo
 
 /** Returns the folder to pack. The long form of the test packs a copy without installed packages or a build. */
 async function sourceFolder(): Promise<string> {
-  if (process.env['PGQUORUM_TEST_LONG'] !== '1') return projectRoot;
+  if (!isLong) return projectRoot;
   const files = await must('git', ['ls-files', '--cached', '--others', '--exclude-standard'], projectRoot);
   for (const file of files.trim().split('\n')) cpSync(join(projectRoot, file), join(folder, 'clone', file));
   return join(folder, 'clone');

@@ -12,6 +12,7 @@ import { settingsDocument } from '#core/platform/config/document.ts';
 import { causes, problemCodes } from '#core/health/problems/problem.ts';
 import { projectRoot } from '#core/platform/config/project-root.ts';
 import { errorsDocument } from '#core/platform/errors/document.ts';
+import { writesFiles } from '#testing/variables.ts';
 import { catalog } from '../../apps/cli/src/catalog.ts';
 import { commandsDocument } from '../../apps/cli/src/reference.ts';
 import { projectFiles } from '../tidy/tree.ts';
@@ -63,7 +64,7 @@ test.each<[string, () => string]>([
   const path = join(projectRoot, file);
   const options = { ...(await resolveConfig(path)), filepath: path };
   const text = file.endsWith('.ts') ? await format(make(), options) : make();
-  if (process.env['PGQUORUM_TEST_WRITE'] === '1') writeFileSync(path, text);
+  if (writesFiles) writeFileSync(path, text);
   expect(readFileSync(path, 'utf8')).toBe(text);
 });
 
@@ -91,7 +92,7 @@ test('the descriptors for reflection are those of the .proto files, of health an
     if (info !== null) info.location = info.location.filter(({ leadingComments }) => leadingComments !== '');
   const set = FileDescriptorSet.encode(decoded).finish();
   const path = join(projectRoot, protoFolder, 'reflection.binpb');
-  if (process.env['PGQUORUM_TEST_WRITE'] === '1') writeFileSync(path, set);
+  if (writesFiles) writeFileSync(path, set);
   expect(readFileSync(path).equals(set)).toBe(true);
 });
 

@@ -46,7 +46,7 @@ export interface ReadmeCluster extends AsyncDisposable {
   block(language: string, text: string, part?: string): string;
 }
 
-export async function readmeCluster({ count = 2, level = 'one' } = {}): Promise<ReadmeCluster> {
+export async function readmeCluster({ count = 2, level = 'quorum' } = {}): Promise<ReadmeCluster> {
   const folder = mkdtempSync(join(tmpdir(), 'pgquorum-readme-'));
   const fresh = await freshNodes({ count });
   const nodes = fresh.nodes.map(({ name, url, zone }) => ({ name, url, zone }));

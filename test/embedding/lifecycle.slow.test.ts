@@ -39,7 +39,6 @@ describe('on three nodes with two gateways', () => {
     const env = {
       PGQUORUM_BACKUP_TARGET: target,
       PGQUORUM_PG_BIN: pgBin,
-      PGQUORUM_CONSISTENCY_LEVEL: 'quorum',
     };
     cluster = await startCluster({ spare: 1, gateways: 2, env: { ...env, ...endpoint.env() } });
     client = cluster.client(0, { deadlineMs: 120_000 });
@@ -123,7 +122,7 @@ describe('on three nodes with two gateways', () => {
   });
 
   test('of two moves at once one fails, and late answers of a cancelled one are not stored', async () => {
-    await client.collections.put('twice', { embedder: { field: 'text' }, index: { type: 'none' } });
+    await client.collections.put('twice', { embedder: { field: 'text' } });
     await client.vectors.upsert('twice', later(5, 'twice'));
     await embedded(cluster, 'twice');
     const gate = Promise.withResolvers<void>();

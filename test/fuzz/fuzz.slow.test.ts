@@ -7,13 +7,13 @@
  * Each round has its own seed, new servers and new tables. A failure prints the seed, and the tables and transactions
  * of the keys that it concerns.
  *
- *   PGQUORUM_TEST_SEED=<seed>            the seed of the first round; each following round adds 1
- *   PGQUORUM_TEST_FUZZ_SECONDS=<n>       how long new rounds are started
- *   PGQUORUM_TEST_FUZZ_WITHOUT=<names>   statement kinds, types, features and faults to leave out, separated by
- *                                        semicolons
+ *   PGQUORUM_TEST_SEED=<seed>    the seed of the first round; each following round adds 1
+ *   PGQUORUM_TEST_SECONDS=<n>    how long new rounds are started
+ *   PGQUORUM_TEST_SKIP=<names>   statement kinds, types, features and faults to leave out
  */
 import { describe, expect, test } from '@jest/globals';
 import { setTimeout as sleep } from 'node:timers/promises';
+import { askedSeconds, isLong, seedOr, skipped } from '#testing/variables.ts';
 import { startCluster } from '../harness/cluster.ts';
 import { attachAgain, attachAll } from './attach.ts';
 import { Clients } from './clients.ts';
@@ -26,17 +26,12 @@ import { Migrator } from './migrator.ts';
 import { Scenario } from './scenario.ts';
 import { Sightings } from './sightings.ts';
 
-const long = process.env['PGQUORUM_TEST_LONG'] === '1';
-const seconds = Number(process.env['PGQUORUM_TEST_FUZZ_SECONDS'] ?? (long ? 1800 : 0));
+const seconds = askedSeconds ?? (isLong ? 1800 : 0);
 /** The short form always uses the same tables and statements. Only the long form uses new ones. */
-const firstSeed = Number(
-  process.env['PGQUORUM_TEST_SEED'] ?? (seconds > 0 ? Math.floor(Math.random() * 2 ** 31) : 480_602_131),
-);
-const without = new Set(
-  (process.env['PGQUORUM_TEST_FUZZ_WITHOUT'] ?? '').split(';').map((name) => name.trim()),
-);
+const firstSeed = seconds > 0 ? seedOr() : seedOr(480_602_131);
+const without = skipped;
 /** A round ends after this many transactions, however long they take on a busy machine. */
-const transactions = long || seconds > 0 ? 300 : 200;
+const transactions = isLong || seconds > 0 ? 300 : 200;
 
 const say = (line: string): boolean => process.stderr.write(`${line}\n`);
 

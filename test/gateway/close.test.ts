@@ -2,7 +2,7 @@
 import { expect, test } from '@jest/globals';
 import { once } from 'node:events';
 import { createConnection } from 'node:net';
-import { freshGateway } from '../support/gateway-fixture.ts';
+import { freshGateway } from '../harness/cluster.ts';
 
 test('a connection on which nothing was asked yet holds no gateway up', async () => {
   const gateway = await freshGateway();

@@ -166,7 +166,7 @@ test('who finds none free waits for a moment, and is then told when to come back
 
 test('writes with a key do not depend on a node that has no connection free for them', async () => {
   const other = `/v1/collections/${nameWithPrimary('other', 'n2', 2)}`;
-  await gateway.send('PUT', other, { body: { dimension: 1, index: { type: 'none' } } });
+  await gateway.send('PUT', other, { body: { dimension: 1 } });
   await using _blocked = await blockWrites(0);
   const stuck = Array.from({ length: 2 * requestsMost }, (_, at) =>
     upsert(`f${at}`, 'consistency=one&timeoutMs=6000'),

@@ -271,7 +271,7 @@ test('writes that queue for a far node when it falls silent go to another node, 
     nodes: [{ name: 'n1', zone: 'z', url: proxy.through(fresh.nodes[0]!.url) }, fresh.nodes[1]!],
     cluster: fresh.cluster,
   });
-  await gateway.send('PUT', '/v1/collections/docs', { body: { dimension: 3, index: { type: 'none' } } });
+  await gateway.send('PUT', '/v1/collections/docs', { body: { dimension: 3 } });
   const ids = await eventually('the far node coordinates writes', async () => {
     const { results } = (await upsert(gateway, idsOf('key', 40))).body;
     const far = results.filter(({ coordinator }) => coordinator === 'n1').map(({ id }) => id);

@@ -1,7 +1,7 @@
 /** A client far away from the gateway. A large message must take only a few round trips, not one for every 64 KiB. */
 import { expect, test } from '@jest/globals';
 import { FaultProxy } from '#embedded/fault-proxy.ts';
-import { freshGateway } from '../support/gateway-fixture.ts';
+import { freshGateway } from '../harness/cluster.ts';
 import { GrpcClient } from '../support/grpc-client.ts';
 
 const dimension = 768;
@@ -10,7 +10,7 @@ const tripMs = 2 * oneWayMs;
 
 test('a batch of 1.5 MB over gRPC takes a few trips', async () => {
   await using gateway = await freshGateway({ count: 1 });
-  await gateway.send('PUT', '/v1/collections/docs', { body: { dimension, index: { type: 'none' } } });
+  await gateway.send('PUT', '/v1/collections/docs', { body: { dimension } });
   await using proxy = await FaultProxy.before({ host: '127.0.0.1', port: gateway.gateway.grpcPort });
   using client = new GrpcClient(proxy.port);
   const upsert = (count: number) =>

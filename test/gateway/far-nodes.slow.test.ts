@@ -3,8 +3,8 @@ import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { PostgresLeaseNetwork } from '#core/cluster/leases/network.pg.ts';
 import { LeaseStore } from '#core/cluster/leases/store.ts';
 import { TopologyStore } from '#core/cluster/control/store.pg.ts';
-import { listeningLogger } from '#testing/cluster.pg.ts';
 import { freshNodes, type FreshNodes } from '#testing/fresh-nodes.pg.ts';
+import { listeningLogger } from '#testing/logger.ts';
 import { eventually } from '#testing/wait.ts';
 import { startReplicator } from '../../apps/replicator/src/app.module.ts';
 import { FaultProxy } from '#embedded/fault-proxy.ts';
@@ -34,7 +34,7 @@ beforeAll(async () => {
   fresh = stack.use(await freshNodes({ count: 3 }));
   const [n1, n2, n3] = fresh.nodes;
   near = stack.use(await startGateway({ nodes: fresh.nodes, cluster: fresh.cluster }));
-  await near.send('PUT', '/v1/collections/books', { body: { dimension: 1, index: { type: 'none' } } });
+  await near.send('PUT', '/v1/collections/books', { body: { dimension: 1 } });
   nodes = [n1!, await farAway(n2!), await farAway(n3!)];
   const serve = async (from: readonly NodeUrl[], served: string) => {
     const settings = settingsFor(from, fresh.cluster, { PGQUORUM_REPLICATOR_NODES: served });

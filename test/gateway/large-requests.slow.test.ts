@@ -1,6 +1,6 @@
 /**
  * No request may block the gateway's event loop for 250 ms: neither a hostile one nor the largest that is allowed. The
- * test measures processor time, so a busy machine does not matter. PGQUORUM_TEST_VERBOSE=1 prints the times.
+ * test measures processor time, so a busy machine does not matter.
  */
 import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -379,10 +379,8 @@ async function longestTurnMs(request: () => Promise<void>): Promise<number> {
   return leastMs;
 }
 
-test.each(cases)('%s: %s', async (name, outcome, request) => {
+test.each(cases)('%s: %s', async (_name, outcome, request) => {
   const longestMs = await longestTurnMs(async () => expect(await request()).toBe(outcome));
-  if (process.env['PGQUORUM_TEST_VERBOSE'] === '1')
-    process.stderr.write(`${Math.round(longestMs)} ms: ${name}\n`);
   expect(longestMs).toBeLessThan(turnMsMax);
 });
 

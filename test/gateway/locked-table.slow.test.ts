@@ -6,14 +6,14 @@ import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
-import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { AppProcess } from '../harness/processes.ts';
-import { startGateway, type Answer, type TestGateway } from '../support/gateway-fixture.ts';
+import { type Answer, type TestGateway } from '../support/gateway-fixture.ts';
 
 test('changes of other collections are applied, and those of the locked one when it is free', async () => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['docs', 'others'] });
-  const user = await cluster.client(1);
+  await using cluster = await startCluster({ count: 2, collections: ['docs', 'others'], started: 'nodes' });
+  const user = await cluster.session(1);
   await user.query('begin; lock table docs in access exclusive mode');
   // Hundreds of transactions. If the applier waited for the lock with each of them, it would take minutes.
   await cluster.query(
@@ -21,7 +21,7 @@ test('changes of other collections are applied, and those of the locked one when
     `do $$ begin for i in 1..600 loop insert into docs values ('k' || i, '[1,2,3]'); commit; end loop; end $$`,
   );
   await cluster.query(0, `insert into others values ('k', '[1,2,3]')`);
-  const edge = cluster.edge(0, 1);
+  const edge = cluster.edges.start(0, 1);
   await eventually(
     'the other collection goes on',
     async () => (await cluster.query(1, 'select from others')).length === 1,
@@ -35,20 +35,20 @@ test('changes of other collections are applied, and those of the locked one when
 });
 
 test('a replicator that looks at the table can be stopped', async () => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
   const folder = mkdtempSync(join(tmpdir(), 'pgquorum-locked-'));
-  const nodes = cluster.nodes.map(({ address }) => address);
+  const nodes = cluster.numbered.map(({ address }) => address);
   const replicator = new AppProcess(
     'replicator',
     {
       PGQUORUM_NODES: JSON.stringify(nodes),
-      PGQUORUM_CLUSTER: cluster.cluster,
+      PGQUORUM_CLUSTER: cluster.name,
       PGQUORUM_VERIFY_INTERVAL_MS: '200',
     },
     join(folder, 'log'),
   );
   try {
-    const user = await cluster.client(1);
+    const user = await cluster.session(1);
     // The verification of a small collection reads only its versions.
     await user.query('begin; lock table docs, pgquorum.version_docs in access exclusive mode');
     replicator.start();
@@ -72,16 +72,16 @@ test('a replicator that looks at the table can be stopped', async () => {
 });
 
 describe('a gateway, while a table is locked', () => {
-  let cluster: TestCluster;
+  let cluster: Cluster;
   let gateway: TestGateway;
   const patient = 'timeoutMs=20000';
   const impatient = 'timeoutMs=2000';
 
   beforeAll(async () => {
-    cluster = await initTestCluster({ count: 3 });
-    const env = { PGQUORUM_CONSISTENCY_LEVEL: 'quorum', PGQUORUM_ZONE: cluster.servers[0]!.zone };
-    gateway = await startGateway({ nodes: cluster.servers, cluster: cluster.cluster, env });
-    cluster.replicate();
+    cluster = await startCluster({ count: 3, started: 'nodes' });
+    const env = { PGQUORUM_ZONE: cluster.nodes[0]!.zone };
+    gateway = await cluster.startGateway(env);
+    cluster.edges.startAll();
   });
   afterAll(async () => {
     await gateway?.[Symbol.asyncDispose]();
@@ -91,7 +91,7 @@ describe('a gateway, while a table is locked', () => {
   /** A new collection with the rows `own` and `other`. Its name must make n1 its primary. */
   async function create(name: string, more: object = {}) {
     const path = `/v1/collections/${name}`;
-    const body = { dimension: 2, shards: 16, index: { type: 'none' }, coordinator: 'primary', ...more };
+    const body = { dimension: 2, shards: 16, coordinator: 'primary', ...more };
     expect(await gateway.send('PUT', path, { body })).toMatchObject({ status: 201 });
     const upsert = (ids: readonly string[], how: string, metadata = {}, headers = {}) =>
       gateway.send('POST', `${path}/vectors?${how}`, {
@@ -122,7 +122,7 @@ describe('a gateway, while a table is locked', () => {
   const resultsOf = ({ body }: Answer): Written[] => (body as { results: Written[] }).results;
 
   async function lock(place: number, sql: string): Promise<AsyncDisposable & { readonly pid: number }> {
-    const client = await cluster.client(place);
+    const client = await cluster.session(place);
     const { rows } = await client.query<{ pid: number }>('select pg_backend_pid() as pid');
     await client.query(`begin; set local application_name = 'a migration'; ${sql}`);
     return { pid: rows[0]!.pid, [Symbol.asyncDispose]: async () => void (await client.query('rollback')) };
@@ -165,11 +165,7 @@ describe('a gateway, while a table is locked', () => {
   test('finds the lock by a read too', async () => {
     const { own, row } = await create('read');
     for (const level of ['one', 'quorum', 'all']) {
-      await using fresh = await startGateway({
-        nodes: cluster.servers,
-        cluster: cluster.cluster,
-        env: { PGQUORUM_ZONE: cluster.servers[0]!.zone },
-      });
+      await using fresh = await cluster.startGateway({ PGQUORUM_ZONE: cluster.nodes[0]!.zone });
       await using _lock = await lock(0, 'lock table read');
       const path = `/v1/collections/read/vectors/${own.id}?consistency=${level}&${patient}`;
       expect(await fresh.send('GET', path)).toMatchObject({ status: 200 });
@@ -198,7 +194,7 @@ describe('a gateway, while a table is locked', () => {
 
   test('does not compare with a version that other nodes have replaced meanwhile', async () => {
     const { own, upsert, row } = await create('compared1');
-    await cluster.stopEdges();
+    await cluster.edges.stop();
     try {
       {
         await using _lock = await lock(0, 'lock table compared1 in share mode');
@@ -207,7 +203,7 @@ describe('a gateway, while a table is locked', () => {
       const send = { body: { metadata: { b: 2 } }, headers: { 'if-match': own.version.text } };
       expect(await row('PATCH', own.id, patient, send)).toMatchObject({ status: 412 });
     } finally {
-      cluster.replicate();
+      cluster.edges.startAll();
     }
   });
 
@@ -221,7 +217,7 @@ describe('a gateway, while a table is locked', () => {
         search(how),
       ]);
     let waiting: Promise<Answer[]>;
-    const migration = await cluster.client(0);
+    const migration = await cluster.session(0);
     let migrated: Promise<unknown>;
     {
       await using _second = await lock(1, 'lock table everywhere');

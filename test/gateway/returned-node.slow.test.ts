@@ -29,9 +29,8 @@ beforeAll(async () => {
   gateway = await startGateway({
     nodes: servers.nodes,
     cluster,
-    env: { PGQUORUM_CONSISTENCY_LEVEL: 'quorum' },
   });
-  await gateway.send('PUT', '/v1/collections/books', { body: { dimension: 2, index: { type: 'none' } } });
+  await gateway.send('PUT', '/v1/collections/books', { body: { dimension: 2 } });
   await Promise.all(servers.nodes.map(({ name }) => replicate(name)));
 });
 afterAll(async () => {

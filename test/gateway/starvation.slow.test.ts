@@ -6,17 +6,19 @@
  *
  * The starving takes one minute. In the long form it takes twenty minutes for each change log.
  *
- *   PGQUORUM_TEST_SEED=<seed>               repeats the random choices, but not the timing
- *   PGQUORUM_TEST_STARVATION_SECONDS=<n>    how long the starving takes
- *   PGQUORUM_TEST_STARVATION_LOG=kafka      the change log
+ *   PGQUORUM_TEST_SEED=<seed>    repeats the random choices, but not the timing
+ *   PGQUORUM_TEST_SECONDS=<n>    how long the starving takes
+ *   PGQUORUM_TEST_LOG=kafka      the change log
  */
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { expect, test } from '@jest/globals';
 import { projectRoot } from '#core/platform/config/project-root.ts';
 import { startKafka, type KafkaBroker } from '#testing/broker.kafka.ts';
+import { changeLogs } from '#testing/change-logs.ts';
 import { query } from '#testing/query.pg.ts';
 import { withServers, type Servers, type TestServer } from '#testing/servers.pg.ts';
+import { askedLog, askedSeconds, isLong, seedOr } from '#testing/variables.ts';
 import { eventually } from '#testing/wait.ts';
 import { convergedServers } from '../harness/checkers/states.ts';
 import { AppProcess } from '../harness/processes.ts';
@@ -24,13 +26,9 @@ import { Prng } from '../simulation/prng.ts';
 import { Callers, collections, definitionOf } from './starvation/callers.ts';
 import { hardshipNames, starve } from './starvation/hardships.ts';
 
-const isLong = process.env['PGQUORUM_TEST_LONG'] === '1';
-const seconds = Number(process.env['PGQUORUM_TEST_STARVATION_SECONDS'] ?? (isLong ? 1200 : 60));
-const seed = Number(process.env['PGQUORUM_TEST_SEED'] ?? Math.floor(Math.random() * 2 ** 31));
-const hasKafka = !(process.env['PGQUORUM_TEST_SKIP'] ?? '').includes('kafka');
-const logs =
-  process.env['PGQUORUM_TEST_STARVATION_LOG']?.split(',') ??
-  (isLong && hasKafka ? ['wal', 'kafka'] : ['wal']);
+const seconds = askedSeconds ?? (isLong ? 1200 : 60);
+const seed = seedOr();
+const logs = askedLog === undefined ? await changeLogs(['wal']) : [askedLog];
 
 const connectionsPerNode = 8;
 /** Two of the connections are only for probes. */

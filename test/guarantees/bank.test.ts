@@ -1,26 +1,26 @@
 /** Transactions arrive whole, and in the order of their origin. The chaos run tests the same tables under load. */
 import { expect, test } from '@jest/globals';
-import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { attach } from '../attach/attaching.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
 import * as schema from '../harness/workloads/shop-schema.ts';
 
-const snapshotOf = async (cluster: TestCluster, place: number): Promise<schema.Snapshot> =>
+const snapshotOf = async (cluster: Cluster, place: number): Promise<schema.Snapshot> =>
   (await cluster.query<schema.Snapshot>(place, schema.readSnapshot))[0]!;
 
 /** Runs each call in its own transaction on the first node. */
-async function write(cluster: TestCluster, ...calls: string[]): Promise<void> {
+async function write(cluster: Cluster, ...calls: string[]): Promise<void> {
   for (const call of calls) await cluster.query(0, `select ${call}`);
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
 }
 
 test('a row lock holds back its whole transaction, and the later ones of the same or linked tables', async () => {
-  await using cluster = await initTestCluster({ count: 2, originPrivileges: true });
+  await using cluster = await startCluster({ count: 2, originPrivileges: true, started: 'nodes' });
   await cluster.everywhere(`${schema.createTables}; ${schema.createFunctions}`);
   for (const table of schema.tables) await attach(cluster, table, { table: `public.${table}` });
-  cluster.edge(0, 1);
+  cluster.edges.start(0, 1);
   await write(cluster, 'open_accounts(0)', 'place_order(0, 1)');
-  const holder = await cluster.client(1);
+  const holder = await cluster.session(1);
   const shown = async () => {
     const { faults, transfers } = await snapshotOf(cluster, 1);
     const [lines] = await cluster.query(1, 'select count(*)::int from lines');

@@ -11,7 +11,7 @@ import { startReplicator } from '../../apps/replicator/src/embedded.ts';
 import { settingsFor, startGateway, type Answer, type TestGateway } from '../support/gateway-fixture.ts';
 
 const cluster = 'once';
-const env = { PGQUORUM_CONSISTENCY_LEVEL: 'quorum', PGQUORUM_FAILURE_TIMEOUT_MS: '2000' };
+const env = { PGQUORUM_FAILURE_TIMEOUT_MS: '2000' };
 const stack = new AsyncDisposableStack();
 let servers: Servers;
 let gateway: TestGateway;
@@ -25,7 +25,7 @@ beforeAll(async () => {
   gateway = stack.use(await startGateway({ nodes: servers.nodes, cluster, env }));
   const conflicts = { strategy: 'crdt', crdt: { views: 'pn-counter' } };
   for (const [name, more] of Object.entries({ docs: {}, counted: { conflicts } })) {
-    const body = { dimension: 2, index: { type: 'none' }, ...more };
+    const body = { dimension: 2, ...more };
     await eventually(
       `${name} is made`,
       async () => (await gateway.send('PUT', `/v1/collections/${name}`, { body })).status < 300,

@@ -9,12 +9,13 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { expect, test } from '@jest/globals';
 import pg from 'pg';
 import { freshNodes } from '#testing/fresh-nodes.pg.ts';
+import { seedOr } from '#testing/variables.ts';
 import { eventually } from '#testing/wait.ts';
 import { Prng } from '../simulation/prng.ts';
 import { AppProcess } from '../harness/processes.ts';
 import { settingsFor, startGateway, type TestGateway } from '../support/gateway-fixture.ts';
 
-const seed = Number(process.env['PGQUORUM_TEST_SEED'] ?? Math.floor(Math.random() * 2 ** 31));
+const seed = seedOr();
 const writingMs = 6000;
 /** The minimum for each writer, however long that takes on a busy machine. */
 const writesMin = 20;

@@ -2,10 +2,11 @@
  * Random choices from a seed. Each part of a scenario forks its own generator, which is named after the part. So
  * leaving out one part does not change the choices of the others.
  */
+import { seedOr } from '#testing/variables.ts';
 import { Prng } from '../simulation/prng.ts';
 
 /** The seed of this test file. PGQUORUM_TEST_SEED repeats the choices of a run, but not its timing. */
-export const seed = process.env['PGQUORUM_TEST_SEED'] ?? String(Math.floor(Math.random() * 2 ** 31));
+export const seed = String(seedOr());
 
 export class Choice {
   readonly #path: string;

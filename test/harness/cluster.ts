@@ -5,7 +5,9 @@
  *     await cluster.query(0, `insert into docs values ('k', '[1,2,3]')`);
  *     await cluster.converged('docs');
  *
- * The defaults are the cheapest: databases on the shared server, and one replicator and one gateway in this process.
+ * Collections and requests have the defaults of the product: the index `async`, and the level `quorum`.
+ *
+ * The other defaults are the cheapest: databases on the shared server, and a replicator and a gateway in this process.
  * Ask for own servers and child processes only to kill or freeze them. A child that crashes fails the test. If a test
  * fails, the logs are kept, and their folder is printed. A "place" is the index of a node.
  */
@@ -32,7 +34,7 @@ import { withClient } from '#embedded/database.pg.ts';
 import type { Regions } from '#embedded/regions.ts';
 import type { KafkaBroker } from '#testing/broker.kafka.ts';
 import type { LogName } from '#testing/change-logs.ts';
-import { testDefinition } from '#testing/cluster.pg.ts';
+import { testDefinition } from '#testing/definition.ts';
 import { freshNodes, type FreshNodesOptions } from '#testing/fresh-nodes.pg.ts';
 import { query } from '#testing/query.pg.ts';
 import { startServers, type Servers, type ServersOptions } from '#testing/servers.pg.ts';
@@ -43,10 +45,13 @@ import { PgquorumClient, type ClientOptions } from '../../libs/client/index.ts';
 import { convergedServers } from './checkers/states.ts';
 import { placedExactly } from './checkers/placed.ts';
 import type { TestGateway } from '../support/gateway-fixture.ts';
+import { Edges } from './edges.ts';
 import { startNetwork, type BrokerChoice, type Endpoint, type Network } from './network.ts';
 import { Program, type Env } from './program.ts';
 
 export interface ClusterOptions extends FreshNodesOptions {
+  /** Default: a unique name. */
+  readonly name?: string;
   /** The number of nodes at the start. Default: 3. */
   readonly count?: number;
   /** The number of additional databases that are not nodes yet. They can join later. */
@@ -65,8 +70,8 @@ export interface ClusterOptions extends FreshNodesOptions {
    * treating that node as near.
    */
   readonly shape?: (regions: Regions<Endpoint>) => void;
-  /** Each value overrides fields of `testDefinition`. */
-  readonly collections?: Readonly<Record<string, Partial<CollectionDefinition>>>;
+  /** The names of collections, or for each name the fields that differ from `testDefinition`. */
+  readonly collections?: readonly string[] | Readonly<Record<string, Partial<CollectionDefinition>>>;
   /** One replicator for all nodes (the default), or one for each node. With regions, the default is `each`. */
   readonly replicators?: 'one' | 'each' | 'none';
   /** Default: 1. With regions, the first gateway is in the first region, and so on. */
@@ -75,15 +80,17 @@ export interface ClusterOptions extends FreshNodesOptions {
   readonly children?: 'replicators' | 'gateways' | 'all';
   /** Restarts a child process that has crashed, or that could not start because a node was down. */
   readonly supervised?: boolean;
-  /** Settings for all programs. The default consistency level is ONE, unless it is set here. */
+  /** Settings for all programs. */
   readonly env?: Env;
   /** Further settings of the replicators. */
   readonly replicatorEnv?: Env;
   /**
-   * False: the test calls `start`, or starts the programs itself. Until then the cluster is not initialized.
-   * `gateways`: only the gateways are started, and the test starts the replicators itself.
+   * How much is started. The test can start the rest itself. Default: everything.
+   * - `gateways`: all but the replicators.
+   * - `nodes`: no program. The cluster is initialized, and has its collections.
+   * - false: only the databases.
    */
-  readonly started?: boolean | 'gateways';
+  readonly started?: boolean | 'gateways' | 'nodes';
   /** Databases that the test has prepared, instead of new ones. */
   readonly nodes?: readonly TestNode[];
 }
@@ -134,6 +141,12 @@ export async function startCluster(options: ClusterOptions = {}): Promise<Cluste
   }
 }
 
+/** Starts a cluster without replicators, for a test that needs only its gateway. The cluster ends with the gateway. */
+export async function freshGateway(options: ClusterOptions = {}): Promise<TestGateway> {
+  const cluster = await startCluster({ ...options, started: 'gateways' });
+  return { ...cluster.gateway, [Symbol.asyncDispose]: () => cluster[Symbol.asyncDispose]() };
+}
+
 interface Parts {
   readonly name: string;
   readonly nodes: readonly TestNode[];
@@ -153,6 +166,7 @@ export class Cluster implements AsyncDisposable {
   numbered: readonly ClusterNode[] = [];
   readonly replicators: Program[] = [];
   readonly gateways: Program[] = [];
+  readonly edges: Edges = new Edges(this);
   /** The folder for the logs. Tests may also put their own files there. */
   readonly folder = mkdtempSync(join(tmpdir(), 'pgquorum-logs-'));
   readonly #options: ClusterOptions;
@@ -161,7 +175,12 @@ export class Cluster implements AsyncDisposable {
   #users = new AsyncDisposableStack();
 
   constructor(options: ClusterOptions, parts: Parts) {
-    [this.#options, this.#parts, this.name, this.nodes] = [options, parts, parts.name, parts.nodes];
+    [this.#options, this.#parts, this.name, this.nodes] = [
+      options,
+      parts,
+      options.name ?? parts.name,
+      parts.nodes,
+    ];
     logFolders?.push(this.folder);
     this.places = [...this.nodes.keys()].slice(0, this.nodes.length - (options.spare ?? 0));
     const { replicators = options.regions ? 'each' : 'one', gateways = 1 } = options;
@@ -225,14 +244,17 @@ export class Cluster implements AsyncDisposable {
   /** Initializes the cluster, creates the collections of the options, and starts the programs. */
   async start(): Promise<void> {
     await this.initialize();
-    for (const [name, definition] of Object.entries(this.#options.collections ?? {}))
-      await this.create(name, definition);
-    const replicators = this.#options.started === 'gateways' ? [] : this.replicators;
+    const { collections = [], started } = this.#options;
+    if (collections instanceof Array) for (const name of collections) await this.create(name);
+    else for (const [name, definition] of Object.entries(collections)) await this.create(name, definition);
+    if (started === 'nodes') return;
+    const replicators = started === 'gateways' ? [] : this.replicators;
     await Promise.all([...replicators, ...this.gateways].map((program) => program.start()));
   }
 
-  async initialize(): Promise<void> {
-    const log = this.brokers.length > 0 ? 'kafka' : 'wal';
+  async initialize(
+    log: LogName = this.#options.log ?? (this.brokers.length > 0 ? 'kafka' : 'wal'),
+  ): Promise<void> {
     this.numbered = await initCluster({ nodes: this.addresses(), cluster: this.name, log });
   }
 
@@ -273,7 +295,6 @@ export class Cluster implements AsyncDisposable {
       PGQUORUM_CLUSTER: this.name,
       PGQUORUM_HTTP_PORT: '0',
       PGQUORUM_GRPC_PORT: '0',
-      PGQUORUM_CONSISTENCY_LEVEL: 'one',
       // Many tests make conflicts on purpose, and expect a healthy cluster afterwards.
       PGQUORUM_LOST_WRITES_MAX: '1000000000',
       ...(brokers.length > 0 && { PGQUORUM_KAFKA_BROKERS: brokers.join(',') }),
@@ -302,6 +323,13 @@ export class Cluster implements AsyncDisposable {
     });
     this.#programs.push(program);
     return program;
+  }
+
+  /** Starts an additional gateway in this process. It ends with the cluster at the latest. */
+  async startGateway(env?: Env, beside?: number): Promise<TestGateway> {
+    const program = this.program('gateway', { env, beside, isChild: false });
+    await program.start();
+    return { ...program.gateway, [Symbol.asyncDispose]: () => program[Symbol.asyncDispose]() };
   }
 
   /**
@@ -363,10 +391,28 @@ export class Cluster implements AsyncDisposable {
     return Promise.all(this.places.map((place) => this.query<R>(place, sql, values)));
   }
 
+  /** Runs statements in a new session of the superuser. */
+  asSuper<R extends object = Record<string, unknown>>(place: number, sql: string): Promise<R[]> {
+    return withClient(this.nodes[place]!.superUrl, async (client) => (await client.query<R>(sql)).rows);
+  }
+
+  /** Drops a slot after its reader has ended. The server may need a moment to end the backend. */
+  async dropSlot(place: number, slot: string): Promise<void> {
+    await eventually(`slot ${slot} is not read any more`, async () => {
+      const [found] = await this.query<{ active: boolean }>(
+        place,
+        'select active from pg_replication_slots where slot_name = $1',
+        [slot],
+      );
+      return found?.active === false;
+    });
+    await this.query(place, 'select pg_drop_replication_slot($1)', [slot]);
+  }
+
   /** Opens a session of a user on a database, or at an address. It ends with the cluster at the latest. */
-  async session(where: number | string, name = 'a user'): Promise<pg.Client & AsyncDisposable> {
+  async session(where: number | string, config: pg.ClientConfig = {}): Promise<pg.Client & AsyncDisposable> {
     const url = typeof where === 'string' ? where : this.nodes[where]!.url;
-    const client = new pg.Client({ connectionString: url, application_name: name });
+    const client = new pg.Client({ connectionString: url, application_name: 'a user', ...config });
     client.on('error', () => undefined); // the query that fails rejects
     await client.connect();
     if (typeof where === 'number') await client.query('set pgquorum.scope = node');
@@ -464,6 +510,35 @@ export class Cluster implements AsyncDisposable {
         );
   }
 
+  /**
+   * Returns the rows, versions and open conflicts of a collection as lines of text. Leaves out what may differ between
+   * nodes that agree.
+   */
+  async state(place: number, collection: string): Promise<string[]> {
+    const lines = async (text: string): Promise<string[]> =>
+      (await this.query<{ line: string }>(place, text)).map((row) => row.line);
+    return [
+      ...(await lines(`select 'row ' || t::text as line from public.${collection} t order by 1`)),
+      ...(await lines(
+        `select 'version ' || (to_jsonb(v) - 'applied' - 'unopposed' ||
+          jsonb_build_object('seen', coalesce(v.seen, v.clock)))::text as line from pgquorum.version_${collection} v
+          order by 1`,
+      )),
+      ...(await lines(
+        `select 'conflict ' || jsonb_build_object('key', c.key, 'loser', c.loser_origin || '.' || c.loser_counter,
+          'clock', c.loser_clock, 'deleted', c.loser_deleted, 'row', c.loser_row)::text as line
+         from pgquorum.conflict c where c.collection = '${collection}' and c.state = 'open' order by 1`,
+      )),
+    ];
+  }
+
+  /** The state of each node, in the order of the nodes. */
+  async states(collection: string): Promise<string[][]> {
+    const states = [];
+    for (const place of this.places) states.push(await this.state(place, collection));
+    return states;
+  }
+
   /** Waits until all replicas have the same state of each key, and no other node has the key. */
   async converged(collection: string, places = this.places): Promise<void> {
     const nodes = places.map((place) => this.nodes[place]!);
@@ -490,6 +565,7 @@ export class Cluster implements AsyncDisposable {
       this.#parts.network.regions?.shape({ roundTripMs: 0 });
       await Promise.all(this.#programs.map((program) => program[Symbol.asyncDispose]()));
     });
+    stack.defer(() => this.edges.stop());
     await this.#users.disposeAsync();
   }
 }

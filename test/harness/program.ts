@@ -30,6 +30,11 @@ export interface ProgramOptions {
 
 const restartPauseMs = 500;
 
+/** The environment with which a process dies at a failpoint. The faults of the whole run stay. */
+export const dyingAt = (point: Failpoint, time = 1): Env => ({
+  PGQUORUM_TEST_FAULTS: `${process.env['PGQUORUM_TEST_FAULTS'] ?? ''} failpoint=${point}:${time}`,
+});
+
 export class Program {
   readonly name: string;
   /** One description for each crash of the child. If there is any when the cluster ends, the test fails. */
@@ -110,7 +115,7 @@ export class Program {
   ): Promise<void> {
     await this.#end('SIGKILL');
     const before = this.log.length;
-    const child = this.#spawn({ PGQUORUM_TEST_FAULTS: 'on', PGQUORUM_TEST_FAILPOINT: `${point}:${time}` });
+    const child = this.#spawn(dyingAt(point, time));
     const reached = (): boolean => this.log.includes(`reached failpoint ${point}\n`, before);
     const work = async (): Promise<void> => {
       if (this.#options.app === 'gateway') this.url = (await child.listening()).http;

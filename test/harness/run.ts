@@ -69,7 +69,7 @@ export interface Client {
 
 /** The definitions of the collections that the workloads share. Each workload uses its own keys. */
 const layouts = {
-  everywhere: { index: undefined }, // the default index
+  everywhere: {},
   parts: { replicationFactor: 3, shards: 4 },
   leased: { replicationFactor: 3, shards: 2, writes: 'leased' },
   paired: { replicationFactor: 2, shards: 3 },
@@ -79,7 +79,6 @@ const layouts = {
     shards: 3,
     dimension: 8,
     metric: 'l2',
-    index: undefined,
     nonHostWrites: 'accept',
   },
   counted: {
@@ -196,7 +195,7 @@ export class Run implements AsyncDisposable {
 
   /** Creates a collection through a gateway. A field of `more` that is undefined gets the default of pgquorum. */
   async create(name: string, more: object): Promise<void> {
-    const definition = { dimension: 3, shards: 4, index: { type: 'none' as const }, ...more };
+    const definition = { dimension: 3, shards: 4, ...more };
     await surely(`${name} is created`, () => this.client().api.collections.put(name, definition));
     this.#collections.add(name);
   }

@@ -14,12 +14,13 @@ import { collectionNamed } from '#core/cluster/topology/topology.ts';
 import type { Health } from '#core/health/problems/problem.ts';
 import { projectRoot } from '#core/platform/config/project-root.ts';
 import { hasCondition } from '#core/postgres/sqlstate.ts';
-import { listeningLogger } from '#testing/cluster.pg.ts';
+import { listeningLogger } from '#testing/logger.ts';
 import { query } from '#testing/query.pg.ts';
 import { startServers, type Servers } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { startReplicator } from '../../apps/replicator/src/app.module.ts';
-import { freshGateway, settingsFor, startGateway, type TestGateway } from '../support/gateway-fixture.ts';
+import { freshGateway } from '../harness/cluster.ts';
+import { settingsFor, startGateway, type TestGateway } from '../support/gateway-fixture.ts';
 import { GrpcClient } from '../support/grpc-client.ts';
 import { followAdvice, healthOf, untilHealthy, untilProblem, type Advice } from './health-fixture.ts';
 import { metricIn } from '../support/metric-lines.ts';
@@ -36,7 +37,7 @@ const asSuper = <R extends object>(sql: string) => query<R>({ url: servers.nodes
 const addresses = () => settingsFor(servers.nodes, cluster).nodes!;
 const put = (name: string) =>
   gateway.send('PUT', `/v1/collections/${name}`, {
-    body: { dimension: 1, shards: 16, index: { type: 'none' } },
+    body: { dimension: 1, shards: 16 },
   });
 
 beforeAll(async () => {

@@ -6,7 +6,7 @@ import pg from 'pg';
 import { TopologyStore } from '#core/cluster/control/store.pg.ts';
 import type { HealthProblem } from '#core/health/problems/problem.ts';
 import type { Edge } from '#core/health/status/status.ts';
-import { listeningLogger } from '#testing/cluster.pg.ts';
+import { listeningLogger } from '#testing/logger.ts';
 import { startServers, type Servers } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { startReplicator } from '../../apps/replicator/src/app.module.ts';

@@ -1,11 +1,12 @@
 /** Health names Kafka while its brokers are away. */
 import { expect, test } from '@jest/globals';
 import { startKafka } from '#testing/broker.kafka.ts';
-import { listeningLogger } from '#testing/cluster.pg.ts';
 import { kafkaAvailable } from '#testing/kafka-jars.ts';
+import { listeningLogger } from '#testing/logger.ts';
 import { eventually } from '#testing/wait.ts';
 import { startReplicator } from '../../apps/replicator/src/app.module.ts';
-import { freshGateway, settingsFor } from '../support/gateway-fixture.ts';
+import { freshGateway } from '../harness/cluster.ts';
+import { settingsFor } from '../support/gateway-fixture.ts';
 import { followAdvice, healthOf, untilHealthy, untilProblem } from './health-fixture.ts';
 
 const kafka = await kafkaAvailable();

@@ -6,10 +6,11 @@ import type { INestApplicationContext } from '@nestjs/common';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import pg from 'pg';
 import { problemCodes } from '#core/health/problems/problem.ts';
-import { listeningLogger, type LogLine } from '#testing/cluster.pg.ts';
+import { listeningLogger, type LogLine } from '#testing/logger.ts';
 import { eventually } from '#testing/wait.ts';
 import { startReplicator } from '../../apps/replicator/src/app.module.ts';
-import { freshGateway, settingsFor, type TestGateway } from '../support/gateway-fixture.ts';
+import { freshGateway } from '../harness/cluster.ts';
+import { settingsFor, type TestGateway } from '../support/gateway-fixture.ts';
 import { GrpcClient } from '../support/grpc-client.ts';
 import { metricIn, metricsAt } from '../support/metric-lines.ts';
 

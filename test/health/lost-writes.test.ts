@@ -3,10 +3,11 @@ import type { INestApplicationContext } from '@nestjs/common';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import pg from 'pg';
 import { lostWritesSql } from '#core/health/status/report.pg.ts';
-import { listeningLogger } from '#testing/cluster.pg.ts';
+import { listeningLogger } from '#testing/logger.ts';
 import { eventually } from '#testing/wait.ts';
 import { startReplicator } from '../../apps/replicator/src/app.module.ts';
-import { freshGateway, settingsFor, type TestGateway } from '../support/gateway-fixture.ts';
+import { freshGateway } from '../harness/cluster.ts';
+import { settingsFor, type TestGateway } from '../support/gateway-fixture.ts';
 import { metricIn } from '../support/metric-lines.ts';
 import { followAdvice, healthOf, untilHealthy } from './health-fixture.ts';
 
@@ -40,7 +41,7 @@ const records = (name: string, state: string): string =>
   `select from pgquorum.conflict where collection = '${name}' and state = '${state}'`;
 
 async function create(name: string, rows: number, more: object = {}): Promise<void> {
-  const body = { dimension: 1, shards: 4, index: { type: 'none' }, ...more };
+  const body = { dimension: 1, shards: 4, ...more };
   expect(await gateway.send('PUT', `/v1/collections/${name}`, { body })).toMatchObject({ status: 201 });
   const vectors = Array.from({ length: rows }, (_, at) => ({ id: `k${at}`, embedding: [1] }));
   await gateway.send('POST', `/v1/collections/${name}/vectors?consistency=all`, { body: { vectors } });

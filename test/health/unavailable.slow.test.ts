@@ -2,7 +2,7 @@
 import type { INestApplicationContext } from '@nestjs/common';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import type { Health } from '#core/health/problems/problem.ts';
-import { listeningLogger } from '#testing/cluster.pg.ts';
+import { listeningLogger } from '#testing/logger.ts';
 import { query } from '#testing/query.pg.ts';
 import { startServers, type Servers } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
@@ -13,7 +13,7 @@ import { metricIn } from '../support/metric-lines.ts';
 import { healthOf, untilHealthy } from './health-fixture.ts';
 
 const cluster = 'outages';
-const env = { PGQUORUM_HEARTBEAT_INTERVAL_MS: '200', PGQUORUM_CONSISTENCY_LEVEL: 'quorum' };
+const env = { PGQUORUM_HEARTBEAT_INTERVAL_MS: '200' };
 const shards = 8;
 const collections = {
   everywhere: {},
@@ -35,7 +35,7 @@ beforeAll(async () => {
   gateway = await startGateway({ nodes: servers.nodes, cluster, env });
   replicator = await startReplicator(settingsFor(servers.nodes, cluster, env), listeningLogger().logger);
   for (const [name, more] of Object.entries(collections)) {
-    const body = { dimension: 1, shards, index: { type: 'none' }, ...more };
+    const body = { dimension: 1, shards, ...more };
     expect(await gateway.send('PUT', `/v1/collections/${name}`, { body })).toMatchObject({ status: 201 });
   }
   const found = await gateway.sql<{ key: string }>(

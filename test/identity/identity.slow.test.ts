@@ -9,6 +9,7 @@ import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import type { TestServer } from '#testing/servers.pg.ts';
 import { query } from '#testing/query.pg.ts';
+import { isLong } from '#testing/variables.ts';
 import { eventually } from '#testing/wait.ts';
 import type { NodeNumber } from '#core/model/clocks/dot.ts';
 import { confirming } from './confirming.ts';
@@ -60,8 +61,8 @@ test('a node that was put back, restored or promoted takes another number, and n
   await goBack(writing, 0, async () => copyFolder(backup('first'), first.dataDir));
 
   // Restores a base backup, which has no replication slots, and starts it normally. This runs only with
-  // PGQUORUM_TEST_LONG, because the other cases use the same steps.
-  if (process.env['PGQUORUM_TEST_LONG'] === '1') {
+  // the long form, because the other cases use the same steps.
+  if (isLong) {
     await baseBackup(second, backup('second'), []);
     await written(writers[1]!, 10);
     await goBack(writing, 1, async () => copyFolder(backup('second'), second.dataDir));

@@ -9,7 +9,7 @@ import { expect, jest, test } from '@jest/globals';
 import pg from 'pg';
 import { WalBudget } from '#core/changelog/wal/wal-budget.pg.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
-import { initTestCluster, testDefinition, type TestCluster } from '#testing/cluster.pg.ts';
+import { testDefinition } from '#testing/definition.ts';
 import { startServers, withServers, type Servers, type TestServer } from '#testing/servers.pg.ts';
 import { query } from '#testing/query.pg.ts';
 import { eventually } from '#testing/wait.ts';
@@ -19,6 +19,7 @@ import { rememberSql } from '#core/membership/identity/identity.pg.ts';
 import { finishRenumbering, startRenumbering } from '#core/membership/identity/renumber.pg.ts';
 import type { NodeNumber } from '#core/model/clocks/dot.ts';
 import { copying } from '#testing/copier.pg.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { confirming } from './confirming.ts';
 import { baseBackup, copyFolder, identityOf, promote } from './copies.ts';
 import { createCollection } from '#core/schema/create/change.pg.ts';
@@ -68,12 +69,12 @@ async function copyAll(source: ClusterNode, target: ClusterNode): Promise<void> 
 
 /** Lets a node switch to its spare number. */
 async function renumber(
-  cluster: TestCluster,
+  cluster: Cluster,
   place: number,
   meanwhile: () => Promise<unknown> = () => Promise.resolve(),
 ): Promise<void> {
-  const { name, number, spare, address } = cluster.nodes[place]!;
-  const client = await cluster.client(place);
+  const { name, number, spare, address } = cluster.numbered[place]!;
+  const client = await cluster.session(place);
   const own = { name, number, spare, zone: address.zone };
   await startRenumbering(client, own, { number: spare!, former: [], reason: 'a test' });
   await meanwhile();
@@ -129,12 +130,12 @@ test('a standby that followed for long is promoted: what it was sent keeps its n
 });
 
 test('writes of a confirmed node keep their dots, and later writes have others, whatever their snapshot', async () => {
-  await using cluster = await initTestCluster({ collections: ['docs'] });
-  const node = cluster.nodes[0]!;
+  await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
+  const node = cluster.numbered[0]!;
   const insert = `insert into docs (id, embedding) values ($1, '[1,2,3]')`;
   const write = (id: string) => cluster.query(0, insert, [id]);
   await write('before');
-  const older = await cluster.client(0);
+  const older = await cluster.session(0);
   await older.query('begin isolation level repeatable read');
   await older.query('select from docs');
   await renumber(cluster, 0, () => write('meanwhile'));
@@ -222,8 +223,8 @@ test('a node that is put back to one copy again and again takes a number that no
 });
 
 test('a token that reaches another node late does not take the place of a newer one', async () => {
-  await using cluster = await initTestCluster();
-  const [first, second] = cluster.nodes as [ClusterNode, ClusterNode];
+  await using cluster = await startCluster({ count: 2, started: 'nodes' });
+  const [first, second] = cluster.numbered as [ClusterNode, ClusterNode];
   const remembered = async () =>
     (await cluster.query<{ token: string }>(1, 'select token from pgquorum.remembered'))[0];
   await using _ = confirming(first, [second], { aliveMs: 1 });
@@ -236,7 +237,7 @@ test('a token that reaches another node late does not take the place of a newer 
 });
 
 test('what feeds the topic of a node keeps its slot, and no other one is made', async () => {
-  await using cluster = await initTestCluster({ log: 'kafka' });
+  await using cluster = await startCluster({ count: 2, log: 'kafka', started: 'nodes' });
   const slots = () =>
     cluster.query(
       0,
@@ -244,19 +245,19 @@ test('what feeds the topic of a node keeps its slot, and no other one is made', 
     );
   const before = await slots();
   await renumber(cluster, 0);
-  await cluster.found('kafka');
-  expect(cluster.nodes[0]!.number).not.toBe(1);
+  await cluster.initialize('kafka');
+  expect(cluster.numbered[0]!.number).not.toBe(1);
   expect(await slots()).toEqual(before);
   expect(await cluster.query(0, `select slot from pgquorum.source where log = 'capture'`)).toEqual(before);
 });
 
 test('the slot of a peer that has another number is let go beyond the budget as well', async () => {
-  await using cluster = await initTestCluster();
+  await using cluster = await startCluster({ count: 2, started: 'nodes' });
   await renumber(cluster, 1);
-  await cluster.found();
-  const [origin, target] = cluster.nodes as [ClusterNode, ClusterNode];
-  const budget = new WalBudget({ cluster: cluster.cluster, origin, nodes: cluster.nodes, budgetBytes: 1000 });
-  const client = await cluster.client(0);
+  await cluster.initialize();
+  const [origin, target] = cluster.numbered as [ClusterNode, ClusterNode];
+  const budget = new WalBudget({ cluster: cluster.name, origin, nodes: cluster.numbered, budgetBytes: 1000 });
+  const client = await cluster.session(0);
   await client.query(`select pg_logical_emit_message(false, 'test', repeat('x', 100000))`);
   expect(await budget.release(client)).toEqual([]);
   const later = performance.now() + 60_000;

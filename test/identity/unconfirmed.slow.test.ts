@@ -12,7 +12,7 @@ import { createLogger } from '#core/platform/observability/logger.ts';
 import { closeClient, connect } from '#core/postgres/connect.pg.ts';
 import { pinSlotPosition } from '#core/replication/resync/pin-position.pg.ts';
 import { savePinnedPosition, readSourceState } from '#core/changelog/resync-state.pg.ts';
-import { testDefinition } from '#testing/cluster.pg.ts';
+import { testDefinition } from '#testing/definition.ts';
 import { withServers } from '#testing/servers.pg.ts';
 import { query } from '#testing/query.pg.ts';
 import { eventually } from '#testing/wait.ts';

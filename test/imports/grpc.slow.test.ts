@@ -4,7 +4,8 @@ import { once } from 'node:events';
 import type grpc from '@grpc/grpc-js';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { eventually } from '#testing/wait.ts';
-import { freshGateway, type TestGateway } from '../support/gateway-fixture.ts';
+import { freshGateway } from '../harness/cluster.ts';
+import { type TestGateway } from '../support/gateway-fixture.ts';
 import { failure, GrpcClient } from '../support/grpc-client.ts';
 
 const hashed = (name: string, grants: string): string =>
@@ -28,7 +29,7 @@ afterAll(async () => {
 });
 
 async function fresh(definition: object = {}, name = `lines${(collections += 1)}`): Promise<string> {
-  const body = { dimension: 2, index: { type: 'none' }, ...definition };
+  const body = { dimension: 2, ...definition };
   await client.call('Collections', 'Put', { name, definition: body });
   return name;
 }

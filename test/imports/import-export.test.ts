@@ -6,7 +6,8 @@ import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { dotOf } from '#core/model/versioning/version-view.ts';
 import { encodeToken } from '#core/replica/token.ts';
 import { eventually } from '#testing/wait.ts';
-import { freshGateway, type TestGateway } from '../support/gateway-fixture.ts';
+import { freshGateway } from '../harness/cluster.ts';
+import { type TestGateway } from '../support/gateway-fixture.ts';
 import { exportText, importLines, linesOf, openExport, openImport, type Report } from './line-client.ts';
 
 let gateway: TestGateway;
@@ -20,7 +21,7 @@ afterAll(async () => {
 
 async function fresh(definition: object = {}): Promise<string> {
   const name = `lines${(collections += 1)}`;
-  const body = { dimension: 2, index: { type: 'none' }, ...definition };
+  const body = { dimension: 2, ...definition };
   expect((await gateway.send('PUT', `/v1/collections/${name}`, { body })).status).toBe(201);
   return name;
 }

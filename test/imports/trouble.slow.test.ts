@@ -33,7 +33,7 @@ beforeAll(async () => {
   fresh = await freshNodes({ count: 2 });
   proxy = await FaultProxy.beforeUrl(fresh.nodes[0]!.url);
   gateway = await start();
-  const body = { dimension: 2, index: { type: 'none' } };
+  const body = { dimension: 2 };
   for (const name of ['docs', 'large'])
     expect((await gateway.send('PUT', `/v1/collections/${name}`, { body, headers: as('root') })).status).toBe(
       201,

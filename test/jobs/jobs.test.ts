@@ -9,16 +9,16 @@ import { PgquorumError } from '#core/platform/errors/error.ts';
 import type { Job, JobHandle, JobWork } from '#core/jobs/job.ts';
 import { runJobs } from '#core/jobs/runner.pg.ts';
 import { cancelJob, pruneJobs, readJob, startJob } from '#core/jobs/job-store.pg.ts';
-import { initTestCluster, listeningLogger, type TestCluster } from '#testing/cluster.pg.ts';
+import { listeningLogger } from '#testing/logger.ts';
 import { eventually } from '#testing/wait.ts';
-import { startCluster } from '../harness/cluster.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { steps, stepsTable } from './steps.ts';
 
-let cluster: TestCluster;
+let cluster: Cluster;
 const stops: (() => Promise<void>)[] = [];
 
 beforeAll(async () => {
-  cluster = await initTestCluster({ count: 1 });
+  cluster = await startCluster({ count: 1, started: 'nodes' });
   await cluster.query(0, stepsTable);
 });
 
@@ -44,7 +44,7 @@ const reaches = (id: string, state: Job['state']): Promise<Job> =>
 /** Starts a runner in this process. Returns a function that stops it. */
 function run(works: Record<string, JobWork>, awaited: readonly string[] = []): () => Promise<void> {
   const abort = new AbortController();
-  const home = cluster.nodes[0]!;
+  const home = cluster.numbered[0]!;
   const done = runJobs(
     { home, nodes: [home], works, atOnceMax: 2, awaited, logger: listeningLogger().logger },
     { everyMs: 500, signal: abort.signal },
@@ -397,7 +397,7 @@ async function expectResumed(id: string, to: number, processes: number): Promise
 async function startProcess(): Promise<ChildProcess> {
   const child = spawn(
     join(projectRoot, 'node_modules/.bin/node'),
-    [join(projectRoot, 'test/jobs/runner.ts'), JSON.stringify(cluster.nodes[0]!.address)],
+    [join(projectRoot, 'test/jobs/runner.ts'), JSON.stringify(cluster.numbered[0]!.address)],
     { stdio: ['ignore', 'inherit', 'inherit', 'ipc'], env: { PATH: process.env['PATH'] } },
   );
   await once(child, 'spawn');

@@ -14,7 +14,7 @@ import { withClient } from '#embedded/database.pg.ts';
 import { projectRoot } from '#core/platform/config/project-root.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
 import { sharedKafka } from '#testing/broker.kafka.ts';
-import { testDefinition } from '#testing/cluster.pg.ts';
+import { testDefinition } from '#testing/definition.ts';
 import { freshNodes, type FreshNodes } from '#testing/fresh-nodes.pg.ts';
 import { startGuarded } from '#testing/guarded-server.ts';
 import { connectAvailable, kafkaAvailable } from '#testing/kafka-jars.ts';

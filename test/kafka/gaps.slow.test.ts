@@ -11,6 +11,7 @@ import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import { Kafka, logLevel, type Admin } from 'kafkajs';
 import { kafkaAvailable } from '#testing/kafka-jars.ts';
 import { query } from '#testing/query.pg.ts';
+import { isLong } from '#testing/variables.ts';
 import { eventually } from '#testing/wait.ts';
 import { logSlot, topicName } from '#core/model/names.ts';
 import type { NodeNumber } from '#core/model/clocks/dot.ts';
@@ -24,7 +25,6 @@ import { allReady, finish, happened, showsAndRepairs, sourceOn, startWithKafka }
 const availability = await kafkaAvailable();
 const describeWithKafka = availability.kind === 'available' ? describe : describe.skip;
 /** If set, the expensive tests run too. */
-const long = process.env['PGQUORUM_TEST_LONG'] === '1';
 let admin: Admin;
 let writing: WrittenCluster;
 let cluster: Cluster;
@@ -54,7 +54,7 @@ describeWithKafka('with Kafka as the change log', () => {
 
   afterAll(async () => writing?.[Symbol.asyncDispose]());
 
-  if (long)
+  if (isLong)
     test('what expired while a reader was away is noticed, shown and copied', async () => {
       await replicators[1]!.kill();
       const missed = await written(writers[0]!);
@@ -85,7 +85,7 @@ describeWithKafka('with Kafka as the change log', () => {
     await allReady(writing);
   });
 
-  if (long)
+  if (isLong)
     test('what was committed while the slot of a feed was gone is copied by all who read its topic', async () => {
       const [first] = servers;
       await replicators[0]!.kill();
@@ -105,7 +105,7 @@ describeWithKafka('with Kafka as the change log', () => {
       await allReady(writing);
     });
 
-  if (long)
+  if (isLong)
     test('an existing table is attached through the topics', async () => {
       await query(servers[0]!, 'create table notes (no bigint primary key, v vector(2), said text)');
       await query(

@@ -10,6 +10,7 @@ import { join } from 'node:path';
 import { kafkaAvailable } from '#testing/kafka-jars.ts';
 import type { TestServer } from '#testing/servers.pg.ts';
 import { query } from '#testing/query.pg.ts';
+import { isLong } from '#testing/variables.ts';
 import { eventually } from '#testing/wait.ts';
 import type { Cluster } from '../harness/cluster.ts';
 import type { Program } from '../harness/program.ts';
@@ -22,7 +23,6 @@ import { allReady, finish, happened, readinessOf, showsAndRepairs, startWithKafk
 const availability = await kafkaAvailable();
 const describeWithKafka = availability.kind === 'available' ? describe : describe.skip;
 /** If set, the expensive tests run too. */
-const long = process.env['PGQUORUM_TEST_LONG'] === '1';
 let writing: WrittenCluster;
 let cluster: Cluster;
 let servers: TestServer[];
@@ -102,7 +102,7 @@ describeWithKafka('with Kafka as the change log', () => {
     await allReady(writing);
   });
 
-  if (long)
+  if (isLong)
     test('a standby that was behind and is promoted takes another number', async () => {
       const third = servers[2]!;
       const copy = join(cluster.folder, 'backup-third');
@@ -121,7 +121,7 @@ describeWithKafka('with Kafka as the change log', () => {
       await allReady(writing);
     });
 
-  if (long)
+  if (isLong)
     test('a clone stays out while the node lives, and follows it under another number', async () => {
       const first = servers[0]!;
       const { number, spare } = await identityOf(first);

@@ -9,7 +9,7 @@ import { createLogger } from '#core/platform/observability/logger.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { createCollection } from '#core/schema/create/change.pg.ts';
 import { sharedKafka } from '#testing/broker.kafka.ts';
-import { testDefinition } from '#testing/cluster.pg.ts';
+import { testDefinition } from '#testing/definition.ts';
 import { freshNodes, type FreshNodes } from '#testing/fresh-nodes.pg.ts';
 import { kafkaAvailable } from '#testing/kafka-jars.ts';
 import { eventually } from '#testing/wait.ts';

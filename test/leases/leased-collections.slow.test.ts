@@ -35,7 +35,7 @@ async function handTo(collection: string, to: string, shards?: number[]): Promis
   });
 }
 async function create(name: string, more: object = {}): Promise<void> {
-  const body = { dimension: 2, shards: 8, index: { type: 'none' }, writes: 'leased', ...more };
+  const body = { dimension: 2, shards: 8, writes: 'leased', ...more };
   expect(await cluster.gateway.send('PUT', `/v1/collections/${name}`, { body })).toMatchObject({
     status: 201,
   });

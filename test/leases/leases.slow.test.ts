@@ -1,7 +1,7 @@
 /**
  * Three processes wait in the queue for one lease. Its holder increments counters through the gateway and by SQL
- * (holders/holder.ts). In each round the holder, a node or both fail. PGQUORUM_TEST_ROUNDS sets the number of rounds.
- * With PGQUORUM_TEST_LONG there are 200, and the test also checks how long a takeover takes, which needs an idle
+ * (holders/holder.ts). In each round the holder, a node or both fail. PGQUORUM_TEST_RUNS sets the number of rounds.
+ * In the long form there are 200, and the test also checks how long a takeover takes, which needs an idle
  * machine.
  */
 import { spawn, type ChildProcess } from 'node:child_process';
@@ -12,6 +12,7 @@ import { projectRoot } from '#core/platform/config/project-root.ts';
 import type { FaultProxy } from '#embedded/fault-proxy.ts';
 import { query } from '#testing/query.pg.ts';
 import type { TestServer } from '#testing/servers.pg.ts';
+import { askedRuns, isLong } from '#testing/variables.ts';
 import { eventually } from '#testing/wait.ts';
 import { convergedServers } from '../harness/checkers/states.ts';
 import type { Cluster } from '../harness/cluster.ts';
@@ -21,10 +22,9 @@ import { createCollection, isWhole, startLeaseCluster } from './holders/cluster.
 import type { Grant, HolderOptions, Write } from './holders/holder.ts';
 import { nowMs, Times } from './holders/times.ts';
 
-const long = process.env['PGQUORUM_TEST_LONG'] === '1';
-const rounds = Number(process.env['PGQUORUM_TEST_ROUNDS'] ?? (long ? 200 : 14));
+const rounds = askedRuns ?? (isLong ? 200 : 14);
 /** On a busy machine, the TTL must be long to distinguish an immediate takeover from a takeover after the TTL. */
-const ttlMs = long ? 2000 : 6000;
+const ttlMs = isLong ? 2000 : 6000;
 const resource = 'counting';
 
 let cluster: Cluster;
@@ -272,12 +272,12 @@ test(`in ${rounds} rounds of faults, no write of an old holder is acknowledged`,
 test('the next holder follows at once after a crash, and after the TTL when the holder is silent', () => {
   for (const { name } of [killed, reset]) {
     expect(takeovers.percentile(name, 0)).toBeLessThan(ttlMs / 2);
-    if (long) expect(takeovers.percentile(name, 99)).toBeLessThan(1000);
+    if (isLong) expect(takeovers.percentile(name, 99)).toBeLessThan(1000);
   }
   for (const { name } of [frozen, cutOff]) {
     // The holder was last heard at most a quarter of the TTL before the fault, so most of the TTL was still left.
     expect(takeovers.percentile(name, 100)).toBeGreaterThan(ttlMs / 2);
     expect(takeovers.percentile(name, 0)).toBeLessThan(2 * ttlMs);
-    if (long) expect(takeovers.percentile(name, 100)).toBeLessThanOrEqual(ttlMs + 1000);
+    if (isLong) expect(takeovers.percentile(name, 100)).toBeLessThanOrEqual(ttlMs + 1000);
   }
 });

@@ -8,7 +8,7 @@ import { freshNodes } from '#testing/fresh-nodes.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { Cluster } from '../../apps/library/src/cluster.ts';
 import { FaultProxy } from '#embedded/fault-proxy.ts';
-import { freshGateway } from '../support/gateway-fixture.ts';
+import { freshGateway } from '../harness/cluster.ts';
 import { followAdvice } from '../health/health-fixture.ts';
 import { granted, leaseCluster, storeOf } from './stores.ts';
 import { pgbouncerPath, startPgBouncer } from '../membership/preflight/pgbouncer.ts';

@@ -16,7 +16,7 @@ import { allOf } from '../imports/line-client.ts';
 
 let cluster: Cluster;
 let gateway: TestGateway;
-const plain = { dimension: 2, shards: 2, index: { type: 'none' } };
+const plain = { dimension: 2, shards: 2 };
 
 beforeAll(async () => {
   cluster = await leaseCluster();

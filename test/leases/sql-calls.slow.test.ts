@@ -2,7 +2,7 @@
 import { expect, test } from '@jest/globals';
 import { withConnection } from '#core/postgres/connect.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { freshGateway } from '../support/gateway-fixture.ts';
+import { freshGateway } from '../harness/cluster.ts';
 
 test('a call with a limit ends if the replicator stops after it has taken the request', async () => {
   await using gateway = await freshGateway({ count: 1 });

@@ -1,6 +1,6 @@
 /**
  * Leased collections on real servers while clients write (holders/load.ts): planned hand-overs, and faults of the node
- * that writes. PGQUORUM_TEST_ROUNDS sets the number of hand-overs. With PGQUORUM_TEST_LONG there are 100 hand-overs,
+ * that writes. PGQUORUM_TEST_RUNS sets the number of hand-overs. In the long form there are 100 hand-overs,
  * every fault happens on every node, and a node is removed.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -10,6 +10,7 @@ import { withConnection } from '#core/postgres/connect.pg.ts';
 import type { FaultProxy } from '#embedded/fault-proxy.ts';
 import { query } from '#testing/query.pg.ts';
 import type { TestNode, TestServer } from '#testing/servers.pg.ts';
+import { askedRuns, isLong } from '#testing/variables.ts';
 import { eventually } from '#testing/wait.ts';
 import { convergedServers } from '../harness/checkers/states.ts';
 import type { Cluster, ClusterOptions } from '../harness/cluster.ts';
@@ -25,8 +26,7 @@ import { nowMs, Times } from './holders/times.ts';
 import { Writers } from './holders/writers.ts';
 import { check, hasGo } from './linearizability/check.ts';
 
-const long = process.env['PGQUORUM_TEST_LONG'] === '1';
-const handOvers = Number(process.env['PGQUORUM_TEST_ROUNDS'] ?? (long ? 100 : 3));
+const handOvers = askedRuns ?? (isLong ? 100 : 3);
 const shards = 64;
 /** The default of PGQUORUM_FAILURE_TIMEOUT_MS. */
 const writerTtlMs = 5000;
@@ -144,8 +144,8 @@ describe('on three nodes', () => {
   });
 
   // A node that fails repeatedly needs longer to return each time. So the short form fails each node only once.
-  const cases = (long ? [0, 1, 2] : [0]).flatMap((turn) =>
-    (long ? faults : faults.slice(0, 3)).map(([how, fail], at) => ({
+  const cases = (isLong ? [0, 1, 2] : [0]).flatMap((turn) =>
+    (isLong ? faults : faults.slice(0, 3)).map(([how, fail], at) => ({
       how,
       fail,
       place: (at + turn) % 3,
@@ -164,7 +164,7 @@ describe('on three nodes', () => {
       const others = cluster.servers.filter((node) => node !== old);
       await takenOver(others, (node) => load.checkOpen(node));
       times.add(`takeover when ${how}`, nowMs() - beganMs);
-      if (long) expect(nowMs() - beganMs).toBeLessThan(2 * writerTtlMs);
+      if (isLong) expect(nowMs() - beganMs).toBeLessThan(2 * writerTtlMs);
       expect(await upsert(name, ['meanwhile'], 1)).toMatchObject({ status: 200 });
       times.add(`first write when ${how}`, nowMs() - beganMs);
     } finally {
@@ -344,7 +344,7 @@ describe('on three nodes', () => {
       await using registers = new Registers('compared', [cluster.gateway, second]);
       expect(await upsert('compared', registers.ids, 0)).toMatchObject({ status: 200 });
       await registers.start();
-      for (let round = 1; round <= (long ? 12 : 1); round += 1) {
+      for (let round = 1; round <= (isLong ? 12 : 1); round += 1) {
         const old = cluster.servers[round % cluster.servers.length]!;
         await writers.handTo('compared', old.name);
         await registers.goOn();
@@ -425,7 +425,7 @@ describe('with each shard on three of four nodes', () => {
     expect(ended).toMatchObject({ state: 'done' });
   }
 
-  test(`${long ? 'a shard moves and its writer is removed' : 'a shard moves'} without a failed request`, async () => {
+  test(`${isLong ? 'a shard moves and its writer is removed' : 'a shard moves'} without a failed request`, async () => {
     const leaving = cluster.servers[3]!;
     await create('parts', leaving, { shards: few, replicationFactor: 3 });
     await using load = new Load(cluster, 'parts');
@@ -436,7 +436,7 @@ describe('with each shard on three of four nodes', () => {
     await runJob('POST', `/v1/cluster/shards/parts/${shard}/move`, { from: leaving.name, to });
     await eventually('the shard has another writer', async () => (await writers.of('parts'))[shard] !== 'n4');
     times.add('a move, the slowest request', await load.goesOn());
-    if (long) {
+    if (isLong) {
       expect(await writers.of('parts')).toContain(leaving.name);
       await runJob('DELETE', `/v1/replication/replicas/${leaving.name}`);
       await eventually('others write its shards', async () => !(await writers.of('parts')).includes('n4'));
@@ -445,7 +445,7 @@ describe('with each shard on three of four nodes', () => {
     await load.stop();
     expect(load.failures).toEqual([]);
     const placed = await replicas();
-    for (const node of long ? cluster.servers.filter((one) => one !== leaving) : cluster.servers) {
+    for (const node of isLong ? cluster.servers.filter((one) => one !== leaving) : cluster.servers) {
       const isHeld = (id: string) => placed[shardOf(id, { shards: few })]!.includes(node.name);
       await eventually(`${node.name} has the last rows`, () =>
         load.checkFinal(node, isHeld).then(() => true),

@@ -17,7 +17,7 @@ const send = (method: string, path: string, body?: object, headers: Record<strin
 const vectors = [{ id: 'a', embedding: [1, 2] }];
 
 async function create(name: string): Promise<void> {
-  const body = { dimension: 2, shards: 1, index: { type: 'none' }, writes: 'leased' };
+  const body = { dimension: 2, shards: 1, writes: 'leased' };
   expect(await send('PUT', `/collections/${name}`, body)).toMatchObject({ status: 201 });
 }
 async function handTo(name: string, to: string): Promise<void> {

@@ -4,7 +4,7 @@
  */
 import { expect, test } from '@jest/globals';
 import { connect } from '#core/postgres/connect.pg.ts';
-import { testDefinition } from '#testing/cluster.pg.ts';
+import { testDefinition } from '#testing/definition.ts';
 import { freshNodes } from '#testing/fresh-nodes.pg.ts';
 import { initCluster } from '#core/membership/startup/initialize.pg.ts';
 import { createCollection } from '#core/schema/create/change.pg.ts';

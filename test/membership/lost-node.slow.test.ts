@@ -5,6 +5,7 @@
  */
 import { expect, test } from '@jest/globals';
 import { changeLogs, type LogName } from '#testing/change-logs.ts';
+import { isLong } from '#testing/variables.ts';
 import { eventually } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { topicsOf, tracesOn } from './traces.ts';
@@ -260,7 +261,7 @@ const losses = [
   { what: 'a node is lost while another one leaves: both go', run: loseWhileLeaving },
   { what: 'a node is lost while another one joins: one goes, the other comes', run: loseWhileJoining },
   // This needs five servers, so it runs only in the long form.
-  ...(process.env['PGQUORUM_TEST_LONG'] === '1'
+  ...(isLong
     ? [
         {
           what: 'two nodes of five are lost at once, and the others give each other what they had of them',

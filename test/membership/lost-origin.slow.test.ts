@@ -38,7 +38,7 @@ test('nothing that was acknowledged at QUORUM is lost with the origin of its del
     children: 'replicators',
   });
   const [first, , third] = cluster.replicators;
-  await cluster.call('PUT', '/v1/collections/docs', { dimension, index: { type: 'none' } });
+  await cluster.call('PUT', '/v1/collections/docs', { dimension });
   const ids = await rowsOfThird(cluster);
   const [kept, winning, losing, unsafe] = ids as [string, string, string, string];
   // Only the change log delivers this row. So when it has arrived, all earlier changes have arrived too.

@@ -9,7 +9,6 @@ import { refuseAnswering } from '#core/membership/leaving/removable.pg.ts';
 import { watchReturned } from '#core/membership/identity/returned.pg.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
 import type { NodeAddress } from '#core/platform/config/settings.ts';
-import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { freshNodes } from '#testing/fresh-nodes.pg.ts';
 import { query } from '#testing/query.pg.ts';
 import { eventually } from '#testing/wait.ts';
@@ -17,6 +16,7 @@ import { initCluster } from '#core/membership/startup/initialize.pg.ts';
 import { openCluster } from '#core/membership/startup/open-cluster.pg.ts';
 import { startReplicator } from '../../apps/replicator/src/app.module.ts';
 import { FaultProxy } from '#embedded/fault-proxy.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { confirming } from '../identity/confirming.ts';
 import { settingsFor, startGateway } from '../support/gateway-fixture.ts';
 import { TopologyStore } from '#core/cluster/control/store.pg.ts';
@@ -80,31 +80,31 @@ test('an answer that is lost on its way holds up a start for seconds, not for ev
 });
 
 test('a node whose database is gone, new or closed delays no other; only an operator declares it lost', async () => {
-  await using cluster = await initTestCluster({ count: 3, collections: ['docs'] });
+  await using cluster = await startCluster({ count: 3, collections: ['docs'], started: 'nodes' });
   await using others = await freshNodes({ count: 1, bare: true });
-  await using foreign = await initTestCluster({ count: 3, collections: ['docs'] });
+  await using foreign = await startCluster({ count: 3, collections: ['docs'], started: 'nodes' });
   // The foreign cluster lists its own n2 as lost. That must not affect the n2 of this cluster.
   await foreign.query(2, `update pgquorum.member set retired = true, change = 'lost' where name = 'n2'`);
-  const third = cluster.servers[2]!;
+  const third = cluster.nodes[2]!;
   const changed = (change: (url: URL) => void): string => {
     const url = new URL(third.url);
     change(url);
     return url.href;
   };
-  const listing = (url: string) => [...cluster.servers.slice(0, 2), { ...third, url }];
+  const listing = (url: string) => [...cluster.nodes.slice(0, 2), { ...third, url }];
   for (const { url, answer, problem } of [
     { url: changed((to) => void (to.password = 'old')), answer: '28P01', problem: 'password' },
     { url: changed((to) => void (to.pathname = '/dropped')), answer: '3D000', problem: 'does not exist' },
     { url: others.nodes[0]!.url, answer: 'other_database', problem: 'its database is new' },
     {
-      url: foreign.servers[2]!.url,
+      url: foreign.nodes[2]!.url,
       answer: 'other_database',
-      problem: `belongs to cluster ${foreign.cluster}`,
+      problem: `belongs to cluster ${foreign.name}`,
     },
-    { url: cluster.servers[1]!.url, answer: 'other_database', problem: 'belongs to node n2' },
+    { url: cluster.nodes[1]!.url, answer: 'other_database', problem: 'belongs to node n2' },
   ]) {
     const nodes = listing(url).map((node) => ({ ...node, weight: 1 }));
-    const opened = await openCluster({ nodes, cluster: cluster.cluster, log: 'wal' });
+    const opened = await openCluster({ nodes, cluster: cluster.name, log: 'wal' });
     expect(opened.nodes.map(({ number }) => number)).toEqual([1, 2, 3]);
     expect(opened.unreachable).toEqual([{ name: 'n3', problem: expect.stringContaining(problem) }]);
     const [, , lost] = opened.nodes;
@@ -114,17 +114,17 @@ test('a node whose database is gone, new or closed delays no other; only an oper
     });
     await refuseAnswering(lost!, answer);
   }
-  const [, , alive] = cluster.nodes;
+  const [, , alive] = cluster.numbered;
   await expect(refuseAnswering(alive!, '28P01')).rejects.toMatchObject({ code: 'node_reachable' });
   const silent = changed((to) => void (to.port = '1'));
   await refuseAnswering({ ...alive!, address: { ...alive!.address, url: silent } }, null);
 
-  const nodes = listing(foreign.servers[2]!.url);
+  const nodes = listing(foreign.nodes[2]!.url);
   const untouched = `select h.at::text, (select count(*)::int from docs) as rows from pgquorum.heartbeat h
     where h.number = 3`;
   const before = await foreign.query(2, untouched);
-  const replicator = await startReplicator(settingsFor(nodes, cluster.cluster), logger);
-  await using gateway = await startGateway({ nodes, cluster: cluster.cluster });
+  const replicator = await startReplicator(settingsFor(nodes, cluster.name), logger);
+  await using gateway = await startGateway({ nodes, cluster: cluster.name });
   try {
     await cluster.query(0, `insert into docs (id, embedding) values ('k', '[1,2,3]')`);
     await eventually(
@@ -133,7 +133,7 @@ test('a node whose database is gone, new or closed delays no other; only an oper
     );
     await eventually('it is named, with the reason', async () =>
       JSON.stringify((await gateway.send('GET', '/v1/cluster/health')).body).includes(
-        `node n3 cannot be reached: the database at its address belongs to cluster ${foreign.cluster}`,
+        `node n3 cannot be reached: the database at its address belongs to cluster ${foreign.name}`,
       ),
     );
     for (let at = 0; at < 9; at += 1)
@@ -149,19 +149,19 @@ test('a node whose database is gone, new or closed delays no other; only an oper
 });
 
 test('a new node that can not join holds up no start, and joins when it can', async () => {
-  await using cluster = await initTestCluster({ collections: ['docs'] });
+  await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
   await using fresh = await freshNodes({ count: 1 });
-  const [first, second] = cluster.servers;
+  const [first, second] = cluster.nodes;
   await using proxy = await FaultProxy.beforeUrl(second!.url);
   const joiner = { ...fresh.nodes[0]!, name: 'n3', zone: 'z3' };
   const nodes = [first!, { ...second!, url: proxy.through(second!.url) }, joiner];
   // It also has its own table with the name of a collection.
   await query(joiner, 'create table docs (id text primary key)');
   proxy.refuse = true;
-  const settings = settingsFor(nodes, cluster.cluster);
+  const settings = settingsFor(nodes, cluster.name);
   const replicator = await startReplicator(settings, logger);
   try {
-    await using gateway = await startGateway({ nodes, cluster: cluster.cluster });
+    await using gateway = await startGateway({ nodes, cluster: cluster.name });
     const names = (problem: string) =>
       eventually(`health says ${problem}`, async () =>
         JSON.stringify((await gateway.send('GET', '/v1/cluster/health')).body).includes(problem),
@@ -195,9 +195,9 @@ test('a new node that can not join holds up no start, and joins when it can', as
 });
 
 test('a node that was declared lost is told when it is back, also where no settings list it', async () => {
-  await using cluster = await initTestCluster({ collections: ['docs'] });
+  await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
   await using fresh = await freshNodes({ count: 1 });
-  const [first, second] = cluster.nodes.map(({ address }) => address);
+  const [first, second] = cluster.numbered.map(({ address }) => address);
   const insert = `insert into docs (id, embedding) values ('late', '[1,2,3]')`;
   {
     await using store = new TopologyStore([first!]);
@@ -206,7 +206,7 @@ test('a node that was declared lost is told when it is back, also where no setti
     await store.decide({ kind: 'begin-removal', name: 'n2', lost: true, job: 'a job' });
     await store.decide({ kind: 'remove-node', name: 'n2', job: 'a job' });
   }
-  const opening = { cluster: cluster.cluster, log: 'wal' } as const;
+  const opening = { cluster: cluster.name, log: 'wal' } as const;
   expect(await openCluster({ ...opening, nodes: [first!, second!] })).toMatchObject({
     nodes: [{ number: 1 }],
     removed: [{ name: 'n2' }],
@@ -220,8 +220,8 @@ test('a node that was declared lost is told when it is back, also where no setti
     {
       listed: [],
       members: [first!],
-      known: async () => readTopology(await cluster.client(0)),
-      cluster: cluster.cluster,
+      known: async () => readTopology(await cluster.session(0)),
+      cluster: cluster.name,
       logger,
     },
     { everyMs: 5000, signal: end.signal },
@@ -241,7 +241,7 @@ test('a node that was declared lost is told when it is back, also where no setti
   }
   // The removed node's own topology does not show the removal. Even so, a process that reaches only this node must not
   // use it.
-  const alone = new Nodes(cluster.nodes.slice(1), { poolMax: 1 });
+  const alone = new Nodes(cluster.numbered.slice(1), { poolMax: 1 });
   try {
     await eventually('it counts as down', () => alone.all[0]?.problem?.includes('a removed node') === true);
     expect(alone.live).toEqual([]);
@@ -251,17 +251,17 @@ test('a node that was declared lost is told when it is back, also where no setti
 });
 
 test('the old database of a node that has left does not take the place of a new node with its name', async () => {
-  await using cluster = await initTestCluster({ collections: ['docs'] });
+  await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
   await using fresh = await freshNodes({ count: 1 });
-  const [first, second] = cluster.nodes.map(({ address }) => address);
+  const [first, second] = cluster.numbered.map(({ address }) => address);
   {
     await using store = new TopologyStore([first!]);
     await store.decide({ kind: 'begin-removal', name: 'n2', lost: false, job: 'a job' });
     await store.untilNoVoter(2);
     await store.decide({ kind: 'remove-node', name: 'n2', job: 'a job' });
   }
-  const opening = { cluster: cluster.cluster, log: 'wal' } as const;
-  await cluster.dropSlot(1, edgeSlot(cluster.cluster, cluster.nodes[1]!.number, cluster.nodes[0]!.number));
+  const opening = { cluster: cluster.name, log: 'wal' } as const;
+  await cluster.dropSlot(1, edgeSlot(cluster.name, cluster.numbered[1]!.number, cluster.numbered[0]!.number));
   await initCluster({ ...opening, nodes: [first!, { ...second!, url: fresh.nodes[0]!.url }], adding: 'n2' });
   expect(await openCluster({ ...opening, nodes: [first!, second!] })).toMatchObject({
     nodes: [{ number: 1 }, { number: 5 }],
@@ -273,21 +273,24 @@ describe('a new node with the name and the address of a node that has left', () 
   const insert = `insert into docs (id, embedding) values ('k', '[1,2,3]')`;
 
   /** Removes n2, and adds a new n2 at `url`. The result `before` is n1's topology between these two steps. */
-  async function replaceSecond(cluster: TestCluster, url: string) {
-    const [first, second] = cluster.nodes.map(({ address }) => address);
+  async function replaceSecond(cluster: Cluster, url: string) {
+    const [first, second] = cluster.numbered.map(({ address }) => address);
     await using store = new TopologyStore([first!]);
     await store.decide({ kind: 'begin-removal', name: 'n2', lost: false, job: 'a job' });
     await store.untilNoVoter(2);
     await store.decide({ kind: 'remove-node', name: 'n2', job: 'a job' });
-    const before = await readTopology(await cluster.client(0));
+    const before = await readTopology(await cluster.session(0));
     const address = { ...second!, url };
-    await cluster.dropSlot(1, edgeSlot(cluster.cluster, cluster.nodes[1]!.number, cluster.nodes[0]!.number));
-    await initCluster({ cluster: cluster.cluster, log: 'wal', nodes: [first!, address], adding: 'n2' });
+    await cluster.dropSlot(
+      1,
+      edgeSlot(cluster.name, cluster.numbered[1]!.number, cluster.numbered[0]!.number),
+    );
+    await initCluster({ cluster: cluster.name, log: 'wal', nodes: [first!, address], adding: 'n2' });
     return { address, before };
   }
 
   test('is not closed by a process that knows only of the removal', async () => {
-    await using cluster = await initTestCluster({ collections: ['docs'] });
+    await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
     await using fresh = await freshNodes({ count: 1 });
     const { address, before } = await replaceSecond(cluster, fresh.nodes[0]!.url);
     const lookAt = async (place: NodeAddress): Promise<void> => {
@@ -298,25 +301,25 @@ describe('a new node with the name and the address of a node that has left', () 
         return before;
       };
       await watchReturned(
-        { listed: [place], members: [cluster.nodes[0]!.address], known, cluster: cluster.cluster, logger },
+        { listed: [place], members: [cluster.numbered[0]!.address], known, cluster: cluster.name, logger },
         { everyMs: 10, signal: end.signal },
       );
     };
     await lookAt(address);
     await query(fresh.nodes[0]!, insert);
     // The database of the removed node still refuses writes.
-    await lookAt(cluster.nodes[1]!.address);
+    await lookAt(cluster.numbered[1]!.address);
     await expect(cluster.query(1, insert)).rejects.toMatchObject({ code: 'PQ013' });
   });
 
   test('is not closed because a peer knows only of the removal', async () => {
-    await using cluster = await initTestCluster({ collections: ['docs'] });
+    await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
     await using fresh = await freshNodes({ count: 1 });
     const { address } = await replaceSecond(cluster, fresh.nodes[0]!.url);
     // A new node gets its identity before its peers are told of it.
     await cluster.query(0, `delete from pgquorum.member where name = 'n2' and not retired`);
     {
-      await using _ = confirming({ ...cluster.nodes[1]!, address }, [cluster.nodes[0]!]);
+      await using _ = confirming({ ...cluster.numbered[1]!, address }, [cluster.numbered[0]!]);
       await eventually('the peer was asked', async () => {
         const sql = 'select from pgquorum.node where identity_problem is not null';
         return (await query(fresh.nodes[0]!, sql)).length === 1;
@@ -327,11 +330,11 @@ describe('a new node with the name and the address of a node that has left', () 
 });
 
 test('a process that lists one node finds all others', async () => {
-  await using cluster = await initTestCluster({ count: 3 });
+  await using cluster = await startCluster({ count: 3, started: 'nodes' });
   const opened = await openCluster({
-    nodes: [cluster.nodes[1]!.address],
-    cluster: cluster.cluster,
+    nodes: [cluster.numbered[1]!.address],
+    cluster: cluster.name,
     log: 'wal',
   });
-  expect(opened.nodes.toSorted((a, b) => a.number - b.number)).toEqual(cluster.nodes);
+  expect(opened.nodes.toSorted((a, b) => a.number - b.number)).toEqual(cluster.numbered);
 });

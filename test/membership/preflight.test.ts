@@ -11,11 +11,11 @@ import type { Finding } from '#core/membership/preflight/facts.ts';
 import { preflight } from '#core/membership/preflight/preflight.pg.ts';
 import type { PreflightReport } from '#core/membership/preflight/preflight.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
-import { initOn } from '#testing/cluster.pg.ts';
 import { freshNodes } from '#testing/fresh-nodes.pg.ts';
 import { startServers, type TestServer, type TestNode } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { startReplicator } from '../../apps/replicator/src/app.module.ts';
+import { startCluster } from '../harness/cluster.ts';
 import { settingsFor, startGateway } from '../support/gateway-fixture.ts';
 import { GrpcClient } from '../support/grpc-client.ts';
 import { pgbouncerPath, startPgBouncer } from './preflight/pgbouncer.ts';
@@ -134,13 +134,23 @@ test('a server that lacks everything is told so, and the statements that come wi
     ({ check, severity }) => check !== 'disk' || severity === 'advice',
   );
   expect(after).toEqual([]);
-  await using cluster = await initOn(servers.nodes, { cluster: 'fly', collections: ['docs'] });
-  expect(cluster.nodes).toHaveLength(2);
+  await using cluster = await startCluster({
+    nodes: servers.nodes,
+    name: 'fly',
+    collections: ['docs'],
+    started: 'nodes',
+  });
+  expect(cluster.numbered).toHaveLength(2);
 });
 
 test('a cluster that runs has no findings, and what happens to its tables is found and corrected', async () => {
   await using servers = await startServers({ count: 2, fsync: true, originPrivileges: true });
-  await using cluster = await initOn(servers.nodes, { cluster: 'fly', collections: ['docs', 'more'] });
+  await using cluster = await startCluster({
+    nodes: servers.nodes,
+    name: 'fly',
+    collections: ['docs', 'more'],
+    started: 'nodes',
+  });
   const known = new Set(['disk']);
   const findings = async (): Promise<Finding[]> =>
     (await look(servers.nodes)).findings.filter(({ check }) => !known.has(check));
@@ -172,7 +182,7 @@ test('a cluster that runs has no findings, and what happens to its tables is fou
 
 test('slots and senders that others use are missed, those of the cluster are not', async () => {
   await using servers = await startServers({ count: 2, settings: { max_replication_slots: '2' } });
-  await using cluster = await initOn(servers.nodes, { cluster: 'fly', collections: [] });
+  await using cluster = await startCluster({ nodes: servers.nodes, name: 'fly', started: 'nodes' });
   const slots = async (name = 'fly'): Promise<string[]> =>
     (await look(servers.nodes, name)).findings.flatMap(({ check, seen }) =>
       check === 'max_replication_slots' ? [seen] : [],

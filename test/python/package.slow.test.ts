@@ -42,7 +42,7 @@ describeWithPython('the Python package', () => {
       PYTHONPATH: isBare ? '' : join(folder, 'installed'),
       PYTHONPYCACHEPREFIX: isBare ? '' : cache,
       PGQUORUM_URL: cluster.url,
-      PGQUORUM_TEST_GATEWAYS: `${cluster.url},http://127.0.0.1:${second.gateway.httpPort}`,
+      GATEWAY_URLS: `${cluster.url},http://127.0.0.1:${second.gateway.httpPort}`,
     };
     const program = isBare ? join(folder, 'bare/bin/python') : toolsPython;
     const { code, stdout, stderr } = await run(program, args, { cwd: folder, env, timeoutMs: 900_000 });

@@ -8,7 +8,7 @@ import { expect, test } from '@jest/globals';
 import { projectRoot } from '#core/platform/config/project-root.ts';
 import { run } from '#embedded/process.ts';
 import { pythonWith } from '#testing/python-packages.ts';
-import { freshGateway } from '../support/gateway-fixture.ts';
+import { freshGateway } from '../harness/cluster.ts';
 
 const source = join(projectRoot, 'clients/python');
 const pinned = readFileSync(join(source, 'tests/requirements.txt'), 'utf8').split('\n');

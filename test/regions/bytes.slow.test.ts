@@ -6,10 +6,11 @@ import { initCluster } from '#core/membership/startup/initialize.pg.ts';
 import { ApplySession } from '#core/replication/apply/target/session.pg.ts';
 import { NodeCopy } from '#core/replication/copy/copy.pg.ts';
 import { Regions, type TrafficFilter } from '#embedded/regions.ts';
-import { initOn, initTestCluster, listeningLogger, TestCluster } from '#testing/cluster.pg.ts';
+import { listeningLogger } from '#testing/logger.ts';
 import { startServers, type TestNode } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { startReplicator } from '../../apps/replicator/src/embedded.ts';
+import { Cluster, startCluster } from '../harness/cluster.ts';
 import { settingsFor, startGateway } from '../support/gateway-fixture.ts';
 
 /** The most bytes that a row of 3,072 bytes may cost on one link. Native logical replication needs 3,460. */
@@ -31,12 +32,12 @@ function bytesOf(regions: Regions<TestNode>, filter: TrafficFilter): number {
 
 /** Three nodes in their regions, and a fourth that may join. */
 class Scene implements AsyncDisposable {
-  readonly cluster: TestCluster;
+  readonly cluster: Cluster;
   readonly regions: Regions<TestNode>;
   members = 3;
   readonly #replicators: { close(): Promise<void> }[] = [];
 
-  constructor(cluster: TestCluster, regions: Regions<TestNode>) {
+  constructor(cluster: Cluster, regions: Regions<TestNode>) {
     this.cluster = cluster;
     this.regions = regions;
   }
@@ -101,7 +102,7 @@ async function expectOncePerLink(scene: Scene, prefix: string): Promise<void> {
 }
 
 async function expectGatewayWritesOncePerLink(scene: Scene): Promise<void> {
-  const env = { PGQUORUM_ZONE: scene.cluster.servers[0]!.zone };
+  const env = { PGQUORUM_ZONE: scene.cluster.nodes[0]!.zone };
   await using gateway = await startGateway({ nodes: scene.nodesFrom('n1'), cluster: 'bytes', env });
   const embedding = Array.from({ length: 768 }, () => Math.random());
   const upsert = (id: string) =>
@@ -149,7 +150,7 @@ async function expectJoinSendsEachRowOnce(scene: Scene): Promise<void> {
   for (const place of scene.places) await cluster.query(place, insertSql(`only on ${place} `, 20));
   await cluster.query(1, `delete from docs where id = 'everywhere1'`);
   await cluster.query(2, `update docs set metadata = '{"new": true}' where id = 'everywhere2'`);
-  const nodes = cluster.servers.map(({ name, url, zone }) => ({ name, url, zone, weight: 1 }));
+  const nodes = cluster.nodes.map(({ name, url, zone }) => ({ name, url, zone, weight: 1 }));
   await initCluster({ nodes, cluster: 'bytes', log: 'wal' });
   scene.members = 4;
   regions.clearTraffic();
@@ -171,10 +172,14 @@ async function expectJoinSendsEachRowOnce(scene: Scene): Promise<void> {
 test('a row crosses each link once with three nodes and with four, and a new node receives it once', async () => {
   await using servers = await startServers({ major: [18, 16, 18, 18], originPrivileges: true });
   {
-    await using three = await initOn(servers.nodes.slice(0, 3), { cluster: 'bytes', collections: [] });
+    await using three = await startCluster({
+      nodes: servers.nodes.slice(0, 3),
+      name: 'bytes',
+      started: 'nodes',
+    });
     await three.create('docs', { dimension: 768 });
   }
-  await using cluster = new TestCluster(servers.nodes, { cluster: 'bytes', collections: [] });
+  await using cluster = await startCluster({ nodes: servers.nodes, name: 'bytes', started: false });
   await using regions = await Regions.of(servers.nodes);
   await using scene = new Scene(cluster, regions);
   await expectDeliveriesNotSentOn(scene);
@@ -185,16 +190,19 @@ test('a row crosses each link once with three nodes and with four, and a new nod
 });
 
 test('a copy asks for the next batches before the first one has arrived', async () => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
   await cluster.query(0, `insert into docs select 'k' || n, '[1,2,3]' from generate_series(1, 190) n`);
-  await using regions = await Regions.of(cluster.nodes.map(({ address }) => address));
-  const [source, target] = [{ ...cluster.nodes[0]!, address: regions.seenFrom('n2')[0]! }, cluster.nodes[1]!];
+  await using regions = await Regions.of(cluster.numbered.map(({ address }) => address));
+  const [source, target] = [
+    { ...cluster.numbered[0]!, address: regions.seenFrom('n2')[0]! },
+    cluster.numbered[1]!,
+  ];
   const [{ logger }, { signal }, limit] = [
     listeningLogger(),
     new AbortController(),
     { rows: 10, bytes: 1e6 },
   ];
-  await using copy = await NodeCopy.open({ cluster: cluster.cluster, source, target, logger, signal, limit });
+  await using copy = await NodeCopy.open({ cluster: cluster.name, source, target, logger, signal, limit });
   const { toServer, toClient } = regions.link('n2', 'n1');
   let asked = 0;
   toServer.swallowFrom = (piece) => {
@@ -214,13 +222,13 @@ test('a copy asks for the next batches before the first one has arrived', async 
 });
 
 describe('the WAL', () => {
-  async function openStream(cluster: TestCluster, place: number, url?: string): Promise<SlotStream> {
+  async function openStream(cluster: Cluster, place: number, url?: string): Promise<SlotStream> {
     const [found] = await cluster.query<{ slot: string; from: string }>(
       place,
       `select slot_name as slot, (confirmed_flush_lsn - '0/0')::text as from from pg_replication_slots
         where database = current_database()`,
     );
-    const { address } = cluster.nodes[place]!;
+    const { address } = cluster.numbered[place]!;
     const node = { ...address, url: url ?? address.url };
     const options = { node, slot: found!.slot, from: BigInt(found!.from), publication: null };
     const stream = new SlotStream({ ...options, withApplied: true });
@@ -229,10 +237,10 @@ describe('the WAL', () => {
   }
 
   test('has the time of each commit that replication applied, which the archive needs', async () => {
-    await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
+    await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
     await using stack = new AsyncDisposableStack();
     const stream = stack.adopt(await openStream(cluster, 1), (one) => one.close());
-    cluster.edge(0, 1);
+    cluster.edges.start(0, 1);
     for (const statement of [
       `insert into docs values ('a', '[1,2,3]')`,
       `update docs set metadata = '{"short": "way"}'`,
@@ -252,14 +260,14 @@ describe('the WAL', () => {
       await cluster.query(0, statement);
       expect(await commitTimeMs()).toBeGreaterThanOrEqual(beforeMs);
     }
-    const origins = `select from pg_replication_origin where starts_with(roname, 'pgquorum_${cluster.cluster}/n2/')`;
+    const origins = `select from pg_replication_origin where starts_with(roname, 'pgquorum_${cluster.name}/n2/')`;
     expect(await cluster.query(1, origins)).not.toEqual([]);
   });
 
   test('has no more origins than doctor counts on, however many gateways deliver at once', async () => {
-    await using cluster = await initTestCluster({ count: 1 });
+    await using cluster = await startCluster({ count: 1, started: 'nodes' });
     await using stack = new AsyncDisposableStack();
-    const options = { node: cluster.nodes[0]!.address, application: 'pgquorum test', originName: null };
+    const options = { node: cluster.numbered[0]!.address, application: 'pgquorum test', originName: null };
     const deliver = async (left: number): Promise<boolean[]> => {
       if (left === 0) return [];
       const session = stack.adopt(await ApplySession.open(options), (one) => one.close());
@@ -272,8 +280,8 @@ describe('the WAL', () => {
   });
 
   test('of tables that are not replicated costs a reader a few messages a second, however many commits', async () => {
-    await using cluster = await initTestCluster({ count: 2 });
-    await using regions = await Regions.of(cluster.nodes.map(({ address }) => address));
+    await using cluster = await startCluster({ count: 2, started: 'nodes' });
+    await using regions = await Regions.of(cluster.numbered.map(({ address }) => address));
     await using stack = new AsyncDisposableStack();
     const stream = stack.adopt(await openStream(cluster, 0, regions.seenFrom('n2')[0]!.url), (one) =>
       one.close(),

@@ -3,6 +3,7 @@
  * its idempotency key.
  */
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
+import { isLong } from '#testing/variables.ts';
 import { eventually } from '#testing/wait.ts';
 import type { WriteOptions } from '../../libs/client/vectors.ts';
 import type { WrittenItem } from '../../libs/client/types.ts';
@@ -11,7 +12,6 @@ import { GrpcClient } from '../support/grpc-client.ts';
 import { startRegions, roundTrips, type Site, type RegionalCluster } from './distances.ts';
 import { nameWithPrimary } from '../support/primaries.ts';
 
-const isLong = process.env['PGQUORUM_TEST_LONG'] === '1';
 const embedding = [1, 2, 3];
 const idsOf = (prefix: string, count: number) => Array.from({ length: count }, (_, at) => `${prefix}-${at}`);
 const missing = { code: 'vector_not_found' };

@@ -2,25 +2,25 @@
 import { expect, test } from '@jest/globals';
 import { publicationCheckMs } from '#core/changelog/wal/publication.pg.ts';
 import { Regions } from '#embedded/regions.ts';
-import { initTestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
+import { startCluster } from '../harness/cluster.ts';
 
 const rows = 40;
 
 test('an update of metadata at 768 dimensions costs no round trip, and at most 1,200 bytes', async () => {
-  await using cluster = await initTestCluster({ count: 2 });
+  await using cluster = await startCluster({ count: 2, started: 'nodes' });
   await cluster.create('docs', { dimension: 768 });
-  await using regions = await Regions.of(cluster.nodes.map(({ address }) => address));
+  await using regions = await Regions.of(cluster.numbered.map(({ address }) => address));
   const addresses = regions.seenFrom('n2');
-  cluster.nodes = cluster.nodes.map((node, at) => ({ ...node, address: addresses[at]! }));
-  const edge = cluster.edge(0, 1);
+  cluster.numbered = cluster.numbered.map((node, at) => ({ ...node, address: addresses[at]! }));
+  const edge = cluster.edges.start(0, 1);
   await cluster.query(
     0,
     `insert into docs (id, embedding)
      select 'k' || n, (select array_agg(random()) from generate_series(n, n + 767))::vector
      from generate_series(0, ${rows - 1}) n`,
   );
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   regions.shape({ roundTripMs: 30 });
 
   const update = (turn: number) =>
@@ -48,8 +48,8 @@ test('an update of metadata at 768 dimensions costs no round trip, and at most 1
     expect((bytesToClient + bytesToServer) / count).toBeLessThanOrEqual(1200);
     expect(bytesToClient / count).toBeGreaterThan(100);
   }
-  await cluster.caughtUp();
-  await cluster.stopEdges();
+  await cluster.edges.caughtUp();
+  await cluster.edges.stop();
   expect(await cluster.state(1, 'docs')).toEqual(await cluster.state(0, 'docs'));
   expect(edge.failures).toEqual([]);
 });

@@ -62,7 +62,7 @@ test('each replicator is beside its node, the gateway is beside the first, and t
     const created = await fetch(`${http}/v1/collections/docs`, {
       method: 'PUT',
       headers: { 'content-type': 'application/json' },
-      body: JSON.stringify({ dimension: 3, index: { type: 'none' } }),
+      body: JSON.stringify({ dimension: 3 }),
     });
     expect(created.status).toBe(201);
     const client = new PgquorumClient({ url: http });

@@ -1,25 +1,25 @@
 /** Counts the bytes of a patch that the gateway itself delivers to the replicas. No replicator runs. */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { Regions } from '#embedded/regions.ts';
-import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { startGateway, type NodeUrl, type TestGateway } from '../support/gateway-fixture.ts';
 
 const dimension = 4000;
 const vectorBytes = 4 * dimension;
 const vector = (seed: number): number[] => Array.from({ length: dimension }, (_, at) => Math.sin(at * seed));
 
-let cluster: TestCluster;
+let cluster: Cluster;
 let regions: Regions<NodeUrl>;
 let gateway: TestGateway;
 
 beforeAll(async () => {
-  cluster = await initTestCluster({ count: 2 });
+  cluster = await startCluster({ count: 2, started: 'nodes' });
   await cluster.create('docs', { dimension, conflicts: { strategy: 'crdt', crdt: { n: 'g-counter' } } });
-  regions = await Regions.of(cluster.servers.map(({ name, url, zone }) => ({ name, url, zone })));
+  regions = await Regions.of(cluster.nodes.map(({ name, url, zone }) => ({ name, url, zone })));
   // The gateway is far from both nodes, so its reads are counted too.
   const nodes = [regions.seenFrom('n2')[0]!, regions.seenFrom('n1')[1]!];
-  gateway = await startGateway({ nodes, cluster: cluster.cluster, env: { PGQUORUM_ZONE: 'z2' } });
+  gateway = await startGateway({ nodes, cluster: cluster.name, env: { PGQUORUM_ZONE: 'z2' } });
 });
 
 afterAll(async () => {
@@ -135,7 +135,7 @@ test('a replica with a concurrent vector keeps both rows whole', async () => {
   const [home, other] = await put(id, 1);
   // A patch first reads the replicas, and builds on what they have. To be concurrent, the other node must write after
   // that read. So a row lock holds the patch back meanwhile.
-  const user = await cluster.client(home);
+  const user = await cluster.session(home);
   await user.query(`begin; select from docs where id = '${id}' for update`);
   const patched = patch(id, ofMetadata(1));
   const waiting = `select from pg_stat_activity where datname = current_database() and wait_event_type = 'Lock'`;

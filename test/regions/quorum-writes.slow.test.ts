@@ -3,10 +3,10 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { afterAll, afterEach, beforeAll, describe, expect, test } from '@jest/globals';
 import { latestRequestsMax } from '#core/changelog/wal/reread.pg.ts';
 import { FaultProxy } from '#embedded/fault-proxy.ts';
-import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { PgquorumClient } from '../../libs/client/client.ts';
 import { attachAll } from '../attach/attaching.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { startGateway, type TestGateway } from '../support/gateway-fixture.ts';
 import { startRegions, roundTrips, scale, type RegionalCluster } from './distances.ts';
 
@@ -80,30 +80,30 @@ describe('the cost, from the gateway beside the coordinator', () => {
 
 describe('the order, if the coordinator has a slow clock and lacks the earlier write', () => {
   const stack = new AsyncDisposableStack();
-  let cluster: TestCluster;
+  let cluster: Cluster;
   /** `late` is the gateway beside n1. `early` is beside n2, and cannot reach n1. Nothing replicates to n1. */
   let late: TestGateway;
   let early: TestGateway;
 
   beforeAll(async () => {
-    cluster = stack.use(await initTestCluster({ count: 3, collections: ['docs'] }));
+    cluster = stack.use(await startCluster({ count: 3, collections: ['docs'], started: 'nodes' }));
     await cluster.create('siblings', { conflicts: { strategy: 'vector-clock' } });
     await cluster.create('fields', { conflicts: { strategy: 'crdt', crdt: { n: 'pn-counter' } } });
     await cluster.create('resolved', { conflicts: { strategy: 'custom', resolver: 'sql:public.resolve' } });
     await cluster.query(0, 'create table papers (id text primary key, embedding vector(3), metadata jsonb)');
     await attachAll(cluster, 'papers', { table: 'public.papers' });
-    const nodes = cluster.servers.map(({ name, url }) => ({ name, url, zone: name }));
+    const nodes = cluster.nodes.map(({ name, url }) => ({ name, url, zone: name }));
     const held = stack.use(await FaultProxy.beforeUrl(nodes[0]!.url));
     const start = async (zone: string, addresses: typeof nodes) =>
       stack.use(
-        await startGateway({ cluster: cluster.cluster, nodes: addresses, env: { PGQUORUM_ZONE: zone } }),
+        await startGateway({ cluster: cluster.name, nodes: addresses, env: { PGQUORUM_ZONE: zone } }),
       );
     late = await start('n1', nodes);
     early = await start('n2', nodes.with(0, { ...nodes[0]!, url: held.through(nodes[0]!.url) }));
     held.refuse = true;
     held.reset();
   });
-  afterEach(() => cluster.stopEdges());
+  afterEach(() => cluster.edges.stop());
   afterAll(() => stack.disposeAsync());
 
   interface Call {
@@ -153,23 +153,23 @@ describe('the order, if the coordinator has a slow clock and lacks the earlier w
 
   /** The row and the open conflicts that all nodes have in the end. */
   async function outcome(id: string, collection = 'docs'): Promise<unknown> {
-    await cluster.stopEdges();
-    for (const from of [0, 1, 2]) for (const to of [0, 1, 2]) if (from !== to) cluster.edge(from, to);
-    await cluster.caughtUp();
+    await cluster.edges.stop();
+    for (const from of [0, 1, 2]) for (const to of [0, 1, 2]) if (from !== to) cluster.edges.start(from, to);
+    await cluster.edges.caughtUp();
     const sql = `select t.metadata ->> 'by' as by, v.origin || '.' || v.counter as version,
         (select count(*)::int from pgquorum.conflict c
           where c.collection = $2 and c.key = $1 and c.state = 'open') as open
       from pgquorum.version_${collection} v left join ${collection} t using (id) where v.id = $1`;
     const found = await Promise.all([0, 1, 2].map((place) => cluster.query(place, sql, [id, collection])));
     expect(found).toEqual([found[0], found[0], found[0]]);
-    await cluster.stopEdges();
+    await cluster.edges.stop();
     return found[0]![0];
   }
 
   test('an upsert wins if the change log brings it', async () => {
     await ahead(1, () => put(early, 'by-log', 'first'));
-    for (const to of [1, 2]) cluster.edge(0, to);
-    await cluster.caughtUp();
+    for (const to of [1, 2]) cluster.edges.start(0, to);
+    await cluster.edges.caughtUp();
     const version = await put(late, 'by-log', 'second');
     expect(await outcome('by-log')).toEqual({ by: 'second', version, open: 0 });
   });

@@ -4,7 +4,7 @@ import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
 import { readCollection } from '#core/collections/catalog.pg.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
 import { ReplicaStates } from '#core/replica/postgres/replica-states.pg.ts';
-import { initTestCluster } from '#testing/cluster.pg.ts';
+import { startCluster } from '../harness/cluster.ts';
 import { MemoryCluster } from '../simulation/requests/cluster.ts';
 import { replicaContract, type Subject } from './contract.ts';
 import { decisionContract, transactionContract, type TransactionSubject } from './transaction-contract.ts';
@@ -22,13 +22,13 @@ describe('with Postgres,', () => {
   let subject: Subject & TransactionSubject;
   let decide: () => Promise<unknown>;
   beforeAll(async () => {
-    const cluster = stack.use(await initTestCluster({ count: 2, collections: ['docs'] }));
+    const cluster = stack.use(await startCluster({ count: 2, collections: ['docs'], started: 'nodes' }));
     await cluster.create('counted', counter);
-    const nodes = stack.adopt(new Nodes(cluster.nodes, { poolMax: 4 }), (one) => one.close());
+    const nodes = stack.adopt(new Nodes(cluster.numbered, { poolMax: 4 }), (one) => one.close());
     const logger = createLogger({ app: 'test', level: 'silent' });
     const states = stack.adopt(new ReplicaStates({ nodes, sessionsMax: 1, logger }), (one) => one.close());
-    const client = await cluster.client(0);
-    const settings = settingsFor(cluster.servers, cluster.cluster);
+    const client = await cluster.session(0);
+    const settings = settingsFor(cluster.nodes, cluster.name);
     const placement = new ShardPlacement(nodes.all, settings);
     const router = new ReplicaRouter({ nodes, states, placement, directory: new CollectionDirectory(nodes) });
     decide = async () => stack.adopt(await startReplicator(settings, logger), (one) => one.close());
@@ -38,9 +38,9 @@ describe('with Postgres,', () => {
       docs: (await readCollection(client, 'docs'))!,
       counted: (await readCollection(client, 'counted'))!,
       replicate: async () => {
-        cluster.replicate();
-        await cluster.caughtUp();
-        await cluster.stopEdges();
+        cluster.edges.startAll();
+        await cluster.edges.caughtUp();
+        await cluster.edges.stop();
       },
     };
   });

@@ -1,24 +1,25 @@
 /** Copies whole states between nodes. Repair, resync and joining depend on this. */
 import { expect, test } from '@jest/globals';
-import { initTestCluster, listeningLogger, type TestCluster } from '#testing/cluster.pg.ts';
+import { listeningLogger } from '#testing/logger.ts';
 import { eventually } from '#testing/wait.ts';
 import type { KeyTexts } from '#core/model/changes/change.ts';
 import { closeClient, connect } from '#core/postgres/connect.pg.ts';
 import type { CopyStep, NodeCopyOptions } from '#core/replication/copy/copy.pg.ts';
 import { NodeSource } from '#core/replication/copy/node-source.pg.ts';
 import { copying } from '#testing/copier.pg.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
 
 const shards = 8;
 
 const between = (
-  cluster: TestCluster,
+  cluster: Cluster,
   source: number,
   target: number,
   more: Partial<NodeCopyOptions> = {},
 ): NodeCopyOptions => ({
-  cluster: cluster.cluster,
-  source: cluster.nodes[source]!,
-  target: cluster.nodes[target]!,
+  cluster: cluster.name,
+  source: cluster.numbered[source]!,
+  target: cluster.numbered[target]!,
   logger: listeningLogger().logger,
   signal: new AbortController().signal,
   ...more,
@@ -49,27 +50,27 @@ const sum = (steps: readonly CopyStep[], of: 'read' | 'skipped' | 'written' | 'c
   steps.reduce((total, step) => total + step[of], 0);
 
 test('an empty node gets rows, tombstones, CRDT fields, open losers and closed records, on any major', async () => {
-  await using cluster = await initTestCluster({ count: 3, major: [18, 16, 16] });
+  await using cluster = await startCluster({ count: 3, major: [18, 16, 16], started: 'nodes' });
   await cluster.create('docs', { conflicts: { strategy: 'crdt', crdt: { hits: 'pn-counter' } } });
-  const edges = [cluster.edge(0, 1), cluster.edge(1, 0)];
+  const edges = [cluster.edges.start(0, 1), cluster.edges.start(1, 0)];
   await cluster.query(0, `insert into docs select 'k' || i, '[1,2,3]' from generate_series(1, 40) i`);
-  await cluster.applied();
+  await cluster.edges.applied();
   await cluster.query(
     0,
     `select pgquorum.counter_add('docs', 'k' || i, 'hits', i) from generate_series(1, 9) i`,
   );
   await cluster.query(1, `delete from docs where id in ('k1', 'k30', 'k31')`);
-  await cluster.applied();
+  await cluster.edges.applied();
   // Each node writes without having seen the other's write.
   for (const edge of edges) await edge.stop();
   for (const place of [0, 1])
     await cluster.query(place, `update docs set metadata = '{"by":${place}}' where id in ('k20', 'k21')`);
-  cluster.edge(0, 1);
-  cluster.edge(1, 0);
-  await cluster.applied();
+  cluster.edges.start(0, 1);
+  cluster.edges.start(1, 0);
+  await cluster.edges.applied();
   await cluster.query(0, `update docs set metadata = '{"seen":"both"}' where id = 'k21'`);
-  await cluster.applied();
-  await cluster.applied();
+  await cluster.edges.applied();
+  await cluster.edges.applied();
   expect(await cluster.state(2, 'docs')).toEqual([]);
   const steps = await copyAll(between(cluster, 0, 2));
   expect(sum(steps, 'read')).toBe(40);
@@ -84,7 +85,7 @@ test('an empty node gets rows, tombstones, CRDT fields, open losers and closed r
 });
 
 test('copies in both directions make two separate nodes equal, with records of concurrent writes on both', async () => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
   for (const place of [0, 1])
     await cluster.query(
       place,
@@ -101,7 +102,7 @@ test('copies in both directions make two separate nodes equal, with records of c
 });
 
 test('steps are bounded in rows and bytes, and a copy that was cut off goes on behind what it noted', async () => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
   await cluster.query(
     0,
     `insert into docs select 'k' || i, '[1,2,3]', jsonb_build_object('t', repeat('x', case
@@ -148,7 +149,7 @@ test('steps are bounded in rows and bytes, and a copy that was cut off goes on b
 });
 
 test('a copy of a shard goes on behind a key, in the order of the key, and ends with the shard', async () => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
   await cluster.query(0, `insert into docs select 'k' || i, '[1,2,3]' from generate_series(1, 100) i`);
   const keys = (
     await cluster.query<{ id: string }>(0, 'select id from pgquorum.version_docs where shard = 3 order by id')
@@ -166,8 +167,8 @@ test('a copy of a shard goes on behind a key, in the order of the key, and ends 
 });
 
 test('what was read is durable on the source before the target has it', async () => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
-  const writer = await cluster.client(0);
+  await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
+  const writer = await cluster.session(0);
   await writer.query('set synchronous_commit = off');
   await writer.query(`insert into docs values ('k', '[1,2,3]')`);
   const { rows } = await writer.query<{ at: string }>('select pg_current_wal_insert_lsn()::text as at');
@@ -183,8 +184,8 @@ test('what was read is durable on the source before the target has it', async ()
 });
 
 test('users write and lanes apply meanwhile: one writer leaves no conflict, and both sides end equal', async () => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
-  cluster.replicate();
+  await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
+  cluster.edges.startAll();
   await cluster.query(0, `insert into docs select 'k' || i, '[1,2,3]' from generate_series(1, 300) i`);
   let writing = true;
   const users = (async () => {
@@ -201,21 +202,21 @@ test('users write and lanes apply meanwhile: one writer leaves no conflict, and 
   await copyAll(between(cluster, 1, 0, options));
   writing = false;
   await users;
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   const [first, second] = await cluster.states('docs');
   expect(second).toEqual(first);
   expect(await cluster.query(0, 'select id from pgquorum.conflict')).toEqual([]);
 });
 
 test('the copy waits for a row that a user has locked, lists refused rows, and copies the rest', async () => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
   await cluster.query(
     0,
     `insert into docs select 'k' || i, '[1,2,3]', jsonb_build_object('n', i) from generate_series(1, 10) i`,
   );
   await copyAll(between(cluster, 0, 1));
   await cluster.query(0, `update docs set metadata = metadata || '{"new":true}'`);
-  const user = await cluster.client(1);
+  const user = await cluster.session(1);
   await user.query(`begin; select from docs where id = 'k5' for update`);
   const keys = Array.from({ length: 10 }, (_, at) => [`k${at + 1}`]);
   const copying = (async () => {
@@ -246,7 +247,7 @@ test('the copy waits for a row that a user has locked, lists refused rows, and c
 });
 
 test('reading all shards returns every key once, by shard and key, however small the batches are', async () => {
-  await using cluster = await initTestCluster({ count: 1, collections: ['docs'] });
+  await using cluster = await startCluster({ count: 1, collections: ['docs'], started: 'nodes' });
   await cluster.query(0, `insert into docs select 'k' || i, '[1,2,3]' from generate_series(1, 50) i`);
   await cluster.query(0, `delete from docs where id in ('k7', 'k8')`);
   const expected = (
@@ -256,7 +257,7 @@ test('reading all shards returns every key once, by shard and key, however small
     )
   ).map(({ shard, id }) => ({ shard, key: [id] }));
   expect(new Set(expected.map(({ shard }) => shard)).size).toBeGreaterThan(4);
-  const client = await connect(cluster.nodes[0]!.address, { application: 'test' });
+  const client = await connect(cluster.numbered[0]!.address, { application: 'test' });
   try {
     for (const rows of [1, 7, 50, 500]) {
       const source = await NodeSource.open(client, 'docs', { limit: { rows, bytes: 1_000_000 } });
@@ -278,16 +279,16 @@ test('reading all shards returns every key once, by shard and key, however small
 });
 
 test('siblings that stay open under a later write are copied to who has that write already', async () => {
-  await using cluster = await initTestCluster();
+  await using cluster = await startCluster({ count: 2, started: 'nodes' });
   await cluster.create('docs', { conflicts: { strategy: 'vector-clock' } });
   for (const place of [0, 1])
     await cluster.query(place, `insert into docs values ('k', '[1,2,3]', '{"by":${place}}')`);
-  cluster.replicate();
-  await cluster.caughtUp();
-  await cluster.caughtUp();
+  cluster.edges.startAll();
+  await cluster.edges.caughtUp();
+  await cluster.edges.caughtUp();
   await cluster.query(0, `update docs set metadata = '{"by":"on top"}'`);
-  await cluster.caughtUp();
-  await cluster.stopEdges();
+  await cluster.edges.caughtUp();
+  await cluster.edges.stop();
   const whole = await cluster.state(0, 'docs');
   expect(whole.filter((line) => line.startsWith('conflict'))).toHaveLength(1);
   // Simulates a node that began to read the change log only after the conflict record was written.
@@ -297,12 +298,17 @@ test('siblings that stay open under a later write are copied to who has that wri
 });
 
 test('a copy of what the target lacks leaves out equal states and shards that it does not hold', async () => {
-  await using cluster = await initTestCluster({ count: 3, major: [18, 18, 16], collections: ['docs'] });
+  await using cluster = await startCluster({
+    count: 3,
+    major: [18, 18, 16],
+    collections: ['docs'],
+    started: 'nodes',
+  });
   await cluster.query(0, `insert into docs select 'k''\\' || i, '[1,2,3]' from generate_series(1, 40) i`);
   for (const place of [0, 1])
     await cluster.query(place, `insert into docs values ('both', '[1,2,${place}]')`);
   await copyAll(between(cluster, 1, 0));
-  const target = await cluster.client(2);
+  const target = await cluster.session(2);
   const copied = async (): Promise<number[]> => {
     const steps: CopyStep[] = [];
     const from = { shard: 0, after: null };
@@ -326,7 +332,7 @@ test('a copy of what the target lacks leaves out equal states and shards that it
 });
 
 test('a row that is too long to be sent becomes a dead letter, and the others are copied', async () => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
   // Lowers the size limit of a value to 10,000 bytes. The real limit is hundreds of megabytes.
   await cluster.query(
     0,

@@ -64,7 +64,7 @@ test('a requested sync copies all states from all others while users write and i
   await using fresh = await freshNodes({ count: 2 });
   await using gateway = await startGateway({ nodes: fresh.nodes, cluster: fresh.cluster });
   await gateway.send('PUT', '/v1/collections/docs', {
-    body: { dimension: 3, shards: 4, index: { type: 'none' } },
+    body: { dimension: 3, shards: 4 },
   });
   const folder = mkdtempSync(join(tmpdir(), 'pgquorum-sync-'));
   const logFile = join(folder, 'replicator.log');

@@ -3,17 +3,20 @@ import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import type { StatePlace } from '#core/model/changes/change.ts';
 import type { CopyStep } from '#core/replication/copy/copy.pg.ts';
 import { Regions } from '#embedded/regions.ts';
-import { initTestCluster, listeningLogger, type TestCluster } from '#testing/cluster.pg.ts';
+import { listeningLogger } from '#testing/logger.ts';
 import { eventually } from '#testing/wait.ts';
 import { copying } from '#testing/copier.pg.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
 
 const keys = 1500;
 /** The size of a batch that is merged. A step with more keys than this was a bulk load. */
 const batchRows = 10;
 const start = { shard: 0, after: null };
 
-let cluster: TestCluster;
-beforeAll(async () => void (cluster = await initTestCluster({ count: 3, major: [18, 16, 16] })));
+let cluster: Cluster;
+beforeAll(
+  async () => void (cluster = await startCluster({ count: 3, major: [18, 16, 16], started: 'nodes' })),
+);
 afterAll(() => cluster?.[Symbol.asyncDispose]());
 
 async function create(name: string): Promise<void> {
@@ -41,11 +44,11 @@ async function copy(
   name: string,
   { source = 0, target = 1, url, from = start, rows = batchRows, onStep }: Copy = {},
 ) {
-  const node = cluster.nodes[source]!;
+  const node = cluster.numbered[source]!;
   const options = {
-    cluster: cluster.cluster,
+    cluster: cluster.name,
     source: { ...node, address: { ...node.address, url: url ?? node.address.url } },
-    target: cluster.nodes[target]!,
+    target: cluster.numbered[target]!,
     logger: listeningLogger().logger,
     signal: new AbortController().signal,
     limit: { rows, bytes: 1 << 23 },
@@ -104,7 +107,7 @@ test('rows, tombstones, requests and conflict records arrive as by a merge, also
 
 test('a far source is merged, because each page of a bulk load waits for many round trips', async () => {
   await create('far');
-  await using regions = await Regions.of(cluster.nodes.map(({ address }) => address));
+  await using regions = await Regions.of(cluster.numbered.map(({ address }) => address));
   regions.shape({ roundTripMs: 100 });
   const { url } = regions.seenFrom('n2')[0]!;
   const copied = await copy('far', { url, rows: 20, onStep: ({ read }) => read > 20 });
@@ -139,7 +142,7 @@ test('a key that is locked on the target refuses its page, and the copy goes on'
     0,
     'select id from pgquorum.version_locked where not deleted order by shard desc, id desc',
   );
-  const user = await cluster.client(1);
+  const user = await cluster.session(1);
   await user.query('begin');
   await user.query(`insert into locked (id) values ($1)`, [last!.id]);
   const isWaiting = `select from pg_stat_activity where wait_event = 'transactionid' and query like 'copy %locked%'`;
@@ -169,7 +172,7 @@ test('a row without a version does not stay beside a tombstone', async () => {
     0,
     'select id from pgquorum.version_hidden where deleted order by shard desc, id desc',
   );
-  const user = await cluster.client(1);
+  const user = await cluster.session(1);
   await user.query('set pgquorum.apply = on');
   await user.query('insert into hidden (id) values ($1)', [last!.id]);
   expect((await copy('hidden')).loaded).toBeGreaterThan(0);

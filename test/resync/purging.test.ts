@@ -10,22 +10,22 @@ import {
   deleteTombstones,
   raiseHorizon,
 } from '#core/replication/purging/horizon.pg.ts';
-import { initTestCluster, openWal, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import type { Clock } from '#core/model/clocks/clock.ts';
 import type { ShardNumber } from '#core/model/versioning/version.ts';
 import { decodeToken, encodeToken, type TokenWrite } from '#core/replica/token.ts';
-import { startGateway } from '../support/gateway-fixture.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
+import { openWal } from '../harness/edges.ts';
 
 const signal = new AbortController().signal;
 
 /** Records all changes that the edges deliver, so that they can be delivered again. */
-function replicateAndKeep(cluster: TestCluster): DataChange[] {
+function replicateAndKeep(cluster: Cluster): DataChange[] {
   const kept: DataChange[] = [];
-  for (const origin of cluster.nodes)
-    for (const target of cluster.nodes) {
+  for (const origin of cluster.numbered)
+    for (const target of cluster.numbered) {
       if (origin === target) continue;
-      cluster.edge(cluster.nodes.indexOf(origin), cluster.nodes.indexOf(target), {
+      cluster.edges.start(cluster.numbered.indexOf(origin), cluster.numbered.indexOf(target), {
         openReader: (start): Promise<ChangeLogReader> => {
           const wal = openWal(origin, start);
           return Promise.resolve({
@@ -46,11 +46,11 @@ function replicateAndKeep(cluster: TestCluster): DataChange[] {
   return kept;
 }
 
-async function applyAgain(cluster: TestCluster, place: number, changes: readonly DataChange[]) {
+async function applyAgain(cluster: Cluster, place: number, changes: readonly DataChange[]) {
   const session = await ApplySession.open({
-    node: cluster.nodes[place]!.address,
+    node: cluster.numbered[place]!.address,
     application: 'late',
-    originName: `pgquorum_${cluster.cluster}_late`,
+    originName: `pgquorum_${cluster.name}_late`,
   });
   try {
     return await applyTransaction(session, { changes, progress: null, lockTimeoutMs: 5000 });
@@ -59,22 +59,22 @@ async function applyAgain(cluster: TestCluster, place: number, changes: readonly
   }
 }
 
-const shardOf = async (cluster: TestCluster, key: string): Promise<ShardNumber> =>
+const shardOf = async (cluster: Cluster, key: string): Promise<ShardNumber> =>
   (
     await cluster.query<{ shard: ShardNumber }>(0, 'select (pgquorum.key_hash($1) % 8)::int as shard', [key])
   )[0]!.shard;
 
 /** The counters up to which every node has written. */
-async function written(cluster: TestCluster): Promise<Clock> {
+async function written(cluster: Cluster): Promise<Clock> {
   const counters = await Promise.all(
-    cluster.nodes.map(async (_, place) => readCommittedCounter(await cluster.client(place), signal)),
+    cluster.numbered.map(async (_, place) => readCommittedCounter(await cluster.session(place), signal)),
   );
-  return Object.fromEntries(cluster.nodes.map((node, place) => [node.number, counters[place]!]));
+  return Object.fromEntries(cluster.numbered.map((node, place) => [node.number, counters[place]!]));
 }
 
 /** Purges as described in horizon.pg.ts. Each node must have merged everything in the clock. */
-async function purge(cluster: TestCluster, key: string, upTo?: Clock): Promise<number[]> {
-  const clients = await Promise.all(cluster.nodes.map((_, place) => cluster.client(place)));
+async function purge(cluster: Cluster, key: string, upTo?: Clock): Promise<number[]> {
+  const clients = await Promise.all(cluster.numbered.map((_, place) => cluster.session(place)));
   const { table } = (await readCollection(clients[0]!, 'docs'))!;
   const shard = await shardOf(cluster, key);
   const clock = upTo ?? (await written(cluster));
@@ -85,29 +85,29 @@ async function purge(cluster: TestCluster, key: string, upTo?: Clock): Promise<n
   return deleted;
 }
 
-const rows = (cluster: TestCluster, place: number) =>
+const rows = (cluster: Cluster, place: number) =>
   cluster.query(place, 'select id, metadata from docs order by id');
-const records = (cluster: TestCluster, place: number) =>
+const records = (cluster: Cluster, place: number) =>
   cluster.query<{ id: string; kind: string; state: string; metadata: string }>(
     place,
     `select id, kind, state, loser_row ->> 'metadata' as metadata from pgquorum.conflict order by loser_hlc`,
   );
 
 test('a purged row that arrives again stays deleted, in a record on every node that can be restored', async () => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
   const kept = replicateAndKeep(cluster);
   await cluster.query(0, `insert into docs values ('k', '[1,2,3]', '{"n":1}')`);
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   await cluster.query(1, `update docs set metadata = '{"n":2}' where id = 'k'`);
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   await cluster.query(0, `delete from docs where id = 'k'`);
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   expect(await purge(cluster, 'k')).toEqual([1, 1]);
   const late = kept.splice(0).filter((change) => change.kind === 'write');
   expect(late.map((change) => change.version.deleted)).toEqual([false, false, true]);
 
   for (let again = 0; again < 2; again += 1) await applyAgain(cluster, 1, late);
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   for (const place of [0, 1]) {
     expect(await rows(cluster, place)).toEqual([]);
     expect(await records(cluster, place)).toMatchObject([
@@ -118,35 +118,35 @@ test('a purged row that arrives again stays deleted, in a record on every node t
   // The key was written again. Its new version has not seen the old one, but the old one must still not count as a
   // concurrent write.
   await cluster.query(1, `insert into docs values ('k', '[4,5,6]', '{"n":3}')`);
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   for (const place of [0, 1]) await applyAgain(cluster, place, late);
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   const [first, second] = await cluster.states('docs');
   expect(second).toEqual(first);
   expect(await rows(cluster, 0)).toEqual([{ id: 'k', metadata: { n: 3 } }]);
 
-  await using gateway = await startGateway({ nodes: cluster.servers, cluster: cluster.cluster });
+  await using gateway = await cluster.startGateway();
   const [, lost] = await records(cluster, 0);
   const restored = await gateway.send('POST', `/v1/conflicts/${lost!.id}/restore`);
   expect(restored).toMatchObject({ status: 200 });
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   for (const place of [0, 1]) expect(await rows(cluster, place)).toEqual([{ id: 'k', metadata: { n: 2 } }]);
 });
 
 test('a purged row can be restored where its key is absent, and counts as a new write everywhere', async () => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
   const kept = replicateAndKeep(cluster);
   await cluster.query(0, `insert into docs values ('k', '[1,2,3]', '{"n":1}')`);
   await cluster.query(0, `delete from docs where id = 'k'`);
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   await purge(cluster, 'k');
   await applyAgain(cluster, 1, kept.splice(0));
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   const [lost] = await records(cluster, 0);
-  await using gateway = await startGateway({ nodes: cluster.servers, cluster: cluster.cluster });
+  await using gateway = await cluster.startGateway();
   const restored = await gateway.send('POST', `/v1/conflicts/${lost!.id}/restore`);
   expect(restored).toMatchObject({ status: 200, body: { replaced: null } });
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   for (const place of [0, 1]) {
     expect(await rows(cluster, place)).toEqual([{ id: 'k', metadata: { n: 1 } }]);
     expect(await records(cluster, place)).toMatchObject([{ kind: 'returned', state: 'restored' }]);
@@ -154,12 +154,12 @@ test('a purged row can be restored where its key is absent, and counts as a new 
 });
 
 test('a write of a node that has deleted a tombstone is no conflict where that still stands', async () => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
-  cluster.replicate();
+  await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
+  cluster.edges.startAll();
   await cluster.query(0, `insert into docs values ('k', '[1,2,3]')`);
   await cluster.query(0, `delete from docs where id = 'k'`);
-  await cluster.caughtUp();
-  const clients = await Promise.all([0, 1].map((place) => cluster.client(place)));
+  await cluster.edges.caughtUp();
+  const clients = await Promise.all([0, 1].map((place) => cluster.session(place)));
   const { table } = (await readCollection(clients[0]!, 'docs'))!;
   const shard = await shardOf(cluster, 'k');
   const clock: Clock = { 1: await readCommittedCounter(clients[0]!, signal) };
@@ -169,27 +169,27 @@ test('a write of a node that has deleted a tombstone is no conflict where that s
   for (const client of clients) await raiseHorizon(client, { table, shard }, clock);
   expect(await deleteTombstones(clients[0]!, { table, shard, clock, limit: 100 })).toBe(1);
   await cluster.query(0, `insert into docs values ('k', '[4,5,6]')`);
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   const [first, second] = await cluster.states('docs');
   expect(second).toEqual(first);
   for (const place of [0, 1]) expect(await records(cluster, place)).toEqual([]);
 });
 
 test('an insert does not undo a purged deletion, even if another node had brought the row back', async () => {
-  await using cluster = await initTestCluster({ count: 2 });
+  await using cluster = await startCluster({ count: 2, started: 'nodes' });
   await cluster.create('docs', { conflicts: { strategy: 'crdt', crdt: { n: 'pn-counter' } } });
-  cluster.replicate();
+  cluster.edges.startAll();
   const both = `insert into docs values ('k', '[1,2,3]'), ('l', '[1,2,3]')`;
   // Written on the other node, because every write has seen all earlier counters of its own node.
   await cluster.query(1, both);
   for (const key of ['k', 'l'])
     await cluster.query(1, `select pgquorum.counter_add('docs', $1, 'n', 5)`, [key]);
   await cluster.query(1, 'delete from docs');
-  await cluster.applied();
+  await cluster.edges.applied();
   const deleted = await written(cluster);
-  await cluster.stopEdges();
+  await cluster.edges.stop();
   // Restores the deleted rows in the same way as the API does.
-  await (await cluster.client(1)).query(`begin; set local pgquorum.revive = 'on'; ${both}; commit`);
+  await (await cluster.session(1)).query(`begin; set local pgquorum.revive = 'on'; ${both}; commit`);
   for (const key of ['k', 'l']) expect(await purge(cluster, key, deleted)).toEqual([1, 0]);
 
   // Tests the fast path for a single key, and the path for several keys at once.
@@ -197,8 +197,8 @@ test('an insert does not undo a purged deletion, even if another node had brough
   await cluster.query(0, `insert into docs values ('l', '[4,5,6]'), ('m', '[4,5,6]')`);
   for (const key of ['k', 'l'])
     await cluster.query(0, `select pgquorum.counter_add('docs', $1, 'n', 1)`, [key]);
-  cluster.replicate();
-  await cluster.applied();
+  cluster.edges.startAll();
+  await cluster.edges.applied();
   for (const place of [0, 1])
     expect(
       await cluster.query(place, `select id, pgquorum.crdt_get('docs', id) as fields from docs order by id`),
@@ -212,16 +212,16 @@ test('an insert does not undo a purged deletion, even if another node had brough
 });
 
 test('who asks to see a write of a key that was deleted and purged since is answered', async () => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
-  cluster.replicate();
-  await using gateway = await startGateway({ nodes: cluster.servers, cluster: cluster.cluster });
+  await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
+  cluster.edges.startAll();
+  await using gateway = await cluster.startGateway();
   const vectors = '/v1/collections/docs/vectors';
   const answers = [
     await gateway.send('POST', vectors, { body: { vectors: [{ id: 'k', embedding: [1, 2, 3] }] } }),
     await gateway.send('DELETE', `${vectors}/k`),
   ];
   const tokens = answers.map(({ body }) => (body as { token: string }).token);
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   expect(await purge(cluster, 'k')).toEqual([1, 1]);
   const statuses = () =>
     Promise.all(
@@ -236,10 +236,10 @@ test('who asks to see a write of a key that was deleted and purged since is answ
   // Written on the node that did not write before, so that its version has not seen the earlier write.
   const [{ dot }] = decodeToken(tokens[1]).writes as [TokenWrite];
   await cluster.query(
-    dot.origin === cluster.nodes[0]!.number ? 1 : 0,
+    dot.origin === cluster.numbered[0]!.number ? 1 : 0,
     `insert into docs values ('k', '[1,2,3]')`,
   );
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   expect(await statuses()).toEqual([200, 200, 200, 200]);
   const later = encodeToken({
     collection: 'docs',
@@ -250,8 +250,8 @@ test('who asks to see a write of a key that was deleted and purged since is answ
 });
 
 test('a counter is told once every transaction that drew one up to it has ended', async () => {
-  await using cluster = await initTestCluster({ count: 1, collections: ['docs'] });
-  const [asking, writing] = [await cluster.client(0), await cluster.client(0)];
+  await using cluster = await startCluster({ count: 1, collections: ['docs'], started: 'nodes' });
+  const [asking, writing] = [await cluster.session(0), await cluster.session(0)];
   const before = await readCommittedCounter(asking, signal);
   await writing.query(`begin; insert into docs values ('k', '[1,2,3]')`);
   let reported: number | null = null;

@@ -1,13 +1,12 @@
 /** Repairs that an operator may have to do by hand. Runs their statements on clusters that need them. */
 import { expect, test } from '@jest/globals';
-import { initTestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { startGateway } from '../support/gateway-fixture.ts';
+import { startCluster } from '../harness/cluster.ts';
 import { runVerify } from '../verify/run-verify.ts';
 
 test('a change that was put aside as a dead letter is published again', async () => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
-  cluster.replicate();
+  await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
+  cluster.edges.startAll();
   await cluster.query(1, `alter table docs add constraint small check (length(metadata::text) < 20)`);
   await cluster.query(
     0,
@@ -21,7 +20,7 @@ test('a change that was put aside as a dead letter is published again', async ()
   await cluster.query(1, `alter table docs drop constraint small`);
   await cluster.query(0, `update pgquorum.version_docs set applied = false where id = 'a'`);
   await cluster.query(1, `delete from pgquorum.dead_letter where collection = 'docs' and key = 'a'`);
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   const [first, second] = await cluster.states('docs');
   expect(second).toEqual(first);
   expect(second!.some((line) => line.includes('too long'))).toBe(true);
@@ -29,15 +28,15 @@ test('a change that was put aside as a dead letter is published again', async ()
 });
 
 test('rows that lack an exchange of unique values are repaired by a replay, and by verify', async () => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
   // The foreign key rules out swapping the unique values by a delete and an insert: the delete would cascade.
   await cluster.everywhere(
     `alter table docs add place int not null unique;
      create table marks (doc text references docs on delete cascade)`,
   );
-  cluster.replicate();
+  cluster.edges.startAll();
   await cluster.query(0, `insert into docs (id, place) values ('a', 1), ('b', 2)`);
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   await cluster.query(1, `insert into marks values ('a'), ('b')`);
   const exchange = `update docs set place = -1 where id = 'a'; update docs set place = 1 where id = 'b';
     update docs set place = 2 where id = 'a'`;
@@ -48,7 +47,7 @@ test('rows that lack an exchange of unique values are repaired by a replay, and 
     );
 
   const refuse = async (): Promise<void> => {
-    await cluster.caughtUp();
+    await cluster.edges.caughtUp();
     await cluster.query(1, `alter table docs add constraint frozen check (metadata ->> 'n' is null)`);
     await cluster.query(0, `begin; ${exchange}; update docs set metadata = '{"n": 1}'; commit`);
     await eventually('both are refused', async () => (await letters()).length === 2);
@@ -56,7 +55,7 @@ test('rows that lack an exchange of unique values are repaired by a replay, and 
     expect(await places(1)).toEqual([1, 2]);
   };
   await refuse();
-  await using gateway = await startGateway({ nodes: cluster.servers, cluster: cluster.cluster });
+  await using gateway = await cluster.startGateway();
   const [letter] = await letters();
   expect(await gateway.send('POST', `/v1/dead-letters/n2.${letter!.id}/replay`)).toMatchObject({
     status: 200,

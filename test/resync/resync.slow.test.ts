@@ -6,6 +6,7 @@
 import { expect, test } from '@jest/globals';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
+import { testDefinition } from '#testing/definition.ts';
 import { withServers, type Servers, type TestServer } from '#testing/servers.pg.ts';
 import { query } from '#testing/query.pg.ts';
 import { eventually } from '#testing/wait.ts';
@@ -161,13 +162,13 @@ test('lost, recreated and invalidated slots and publications are repaired under 
       nodes,
       name: collection,
       definition: {
+        ...testDefinition,
         dimension: 8,
         metric: 'cosine',
         vectorType: 'vector',
         shards: 4,
         writes: 'any',
         conflicts: { strategy: 'lww' },
-        index: { type: 'none' },
       },
     });
     const replicator = (at: number, keysPerSecond: number): AppProcess =>

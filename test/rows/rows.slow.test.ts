@@ -179,7 +179,6 @@ test('in a leased collection the writers of the shards do the work', async () =>
     dimension: 3,
     shards: 2,
     writes: 'leased',
-    index: { type: 'none' },
   });
   await fill('leased', batchRows + 20);
   expect(await client.vectors.deleteWhere('leased', { filter: { n: { $lt: 10 } } }, all)).toMatchObject({
@@ -347,7 +346,7 @@ test('a job that is killed after a batch goes on, and neither repeats that batch
   await using cluster = await stoppedCluster(1);
   await using gateway = await startGateway({ nodes: cluster.nodes, cluster: cluster.name });
   const own = clientOf(gateway);
-  await own.collections.put('docs', { dimension: 3, index: { type: 'none' } });
+  await own.collections.put('docs', { dimension: 3 });
   await fill('docs', batchRows + 10, own);
   const started = (await own.vectors.deleteWhere('docs', { all: true }, all)) as StartedJob;
   const replicator = cluster.replicators[0]!;

@@ -5,7 +5,6 @@ import { metadataBytesMax } from '#core/replica/writes.ts';
 import { encodeToken } from '#core/replica/token.ts';
 import { dotOf, type VersionColumns } from '#core/model/versioning/version-view.ts';
 import { parseLossless } from '#core/platform/requests/lossless-json.ts';
-import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import {
   PgquorumClient,
@@ -13,20 +12,21 @@ import {
   type FacetsRequest,
   type ListRequest,
 } from '../../libs/client/index.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { allOf } from '../imports/line-client.ts';
-import { startGateway, type TestGateway } from '../support/gateway-fixture.ts';
+import { type TestGateway } from '../support/gateway-fixture.ts';
 import { failure, GrpcClient } from '../support/grpc-client.ts';
 
 // The name of the collection `notes` makes n1 its primary.
 
-let cluster: TestCluster;
+let cluster: Cluster;
 let gateway: TestGateway;
 let client: PgquorumClient;
 
 const range = (count: number): number[] => Array.from({ length: count }, (_, at) => at);
 const keyOf = (n: number): string => `k${String(n).padStart(3, '0')}`;
 const create = (name: string, more: Partial<CollectionRequest> = {}) =>
-  client.collections.put(name, { dimension: 2, shards: 8, index: { type: 'none' }, ...more });
+  client.collections.put(name, { dimension: 2, shards: 8, ...more });
 const put = (
   name: string,
   rows: Record<string, Record<string, unknown>>,
@@ -55,12 +55,12 @@ const held = (id: string) =>
   );
 async function primaryOf(id: string, collection = 'notes'): Promise<number> {
   const { primary } = await client.cluster.shardOf(collection, id);
-  return cluster.nodes.findIndex(({ name }) => name === primary);
+  return cluster.numbered.findIndex(({ name }) => name === primary);
 }
 
 beforeAll(async () => {
-  cluster = await initTestCluster({ count: 3 });
-  gateway = await startGateway({ nodes: cluster.servers, cluster: cluster.cluster });
+  cluster = await startCluster({ count: 3, started: 'nodes' });
+  gateway = await cluster.startGateway();
   client = new PgquorumClient({ url: `http://127.0.0.1:${gateway.gateway.httpPort}` });
   await create('notes', { conflicts: { strategy: 'crdt', crdt: { views: 'g-counter' } } });
   await create('parts', { replicationFactor: 2, metadataIndex: true });
@@ -343,7 +343,7 @@ test('a row that stops matching while the write waits for it is left alone', asy
   for (const verb of ['delete', 'patch']) {
     await put('notes', { raced: { race: 1 } });
     const place = await primaryOf('raced');
-    const user = await cluster.client(place);
+    const user = await cluster.session(place);
     await user.query(`begin; update notes set metadata = '{"race": 2}' where id = 'raced'`);
     const body = { filter: { race: 1 }, ...(verb === 'patch' && { metadata: { hit: true } }) };
     const changing = post(`notes/vectors/${verb}?consistency=one&timeoutMs=300000`, body);

@@ -123,7 +123,7 @@ export async function schemasConverged(cluster: Cluster): Promise<void> {
     const lines = await Promise.all(cluster.members.map((node) => lineOf(node).catch(String)));
     throw new Error(`${error.message}; ${lines.join('; ')}`, { cause: error.cause });
   });
-  const dumps = (await dumpSchemas({ servers: cluster.members })).map(withoutSteps).map(withoutCasts);
+  const dumps = (await dumpSchemas({ nodes: cluster.members })).map(withoutSteps).map(withoutCasts);
   for (const dump of dumps) expect(dump).toBe(dumps[0]);
   expect((await cluster.everywhere('table pgquorum.dead_letter')).flat()).toEqual([]);
 }

@@ -2,10 +2,11 @@
 import { expect, test } from '@jest/globals';
 import { publicationCheckMs } from '#core/changelog/wal/publication.pg.ts';
 import { totalTraffic } from '#embedded/fault-proxy.ts';
+import { isLong } from '#testing/variables.ts';
 import { eventually } from '#testing/wait.ts';
 import { asApp, startApplication } from './application.ts';
 
-const many = process.env['PGQUORUM_TEST_LONG'] === '1' ? 200 : 30;
+const many = isLong ? 200 : 30;
 
 test(`a migration of ${many} tables arrives at 150 ms, in as many round trips as one of 2`, async () => {
   await using cluster = await startApplication({

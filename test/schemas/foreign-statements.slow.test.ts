@@ -423,7 +423,7 @@ test('a schema with checks, ranges and such keys is attached, and a failed attem
 });
 
 test('health reports large objects beside a column that names them', async () => {
-  await using byHand = await cluster.session(0, 'pgquorum by hand');
+  await using byHand = await cluster.session(0, { application_name: 'pgquorum by hand' });
   await byHand.query('alter table vote add scan oid');
   await followAdvice(cluster.gateway, { code: 'large_objects', node: 'n1', collection: 'vote' }, () =>
     byHand.query('alter table vote drop scan'),

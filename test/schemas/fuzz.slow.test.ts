@@ -10,6 +10,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { expect, test } from '@jest/globals';
 import { isUnreachable } from '#core/postgres/classify.ts';
 import { hasCondition, sqlStateOf } from '#core/postgres/sqlstate.ts';
+import { isLong, seedOr } from '#testing/variables.ts';
 import { eventually } from '#testing/wait.ts';
 import { startCli } from '../cli/run.ts';
 import { Choice } from '../harness/choice.ts';
@@ -17,10 +18,7 @@ import type { Cluster } from '../harness/cluster.ts';
 import { asApp, schemasConverged, startApplication } from './application.ts';
 import { adding, createTable, stemOf, tablesSql, takingAway, type FuzzTable } from './fuzz-statements.ts';
 
-const isLong = process.env['PGQUORUM_TEST_LONG'] === '1';
-const firstSeed = Number(
-  process.env['PGQUORUM_TEST_SEED'] ?? (isLong ? Math.floor(Math.random() * 2 ** 31) : 1),
-);
+const firstSeed = seedOr(1);
 const statements = isLong ? 400 : 60;
 
 /** A value of `n`, or null for a deleted row. */

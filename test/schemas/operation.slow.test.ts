@@ -81,7 +81,7 @@ test('one transaction makes an enum, adds a value, and uses it', async () => {
 });
 
 test('health names what differs between the schemas of the nodes', async () => {
-  await using operator = await cluster.session(node(1).url, 'pgquorum by hand');
+  await using operator = await cluster.session(node(1).url, { application_name: 'pgquorum by hand' });
   await operator.query(`drop index item_price; alter table item add constraint cheap check (price < 9);
     alter table item alter note set default 'x'`);
   const text = await healthSays(cluster, /schemas_differ/);

@@ -106,8 +106,8 @@ test('concurrent and rolled back changes leave no gap, and each keeps its statem
 test('two sessions may place the triggers for waiting at once', async () => {
   const place = 'select pgquorum.place_wait_triggers()';
   await asApp(cluster, 0, 'create table twice (id int primary key)');
-  await using first = await cluster.session(node(0).url, 'pgquorum first');
-  await using second = await cluster.session(node(0).url, 'pgquorum second');
+  await using first = await cluster.session(node(0).url, { application_name: 'pgquorum first' });
+  await using second = await cluster.session(node(0).url, { application_name: 'pgquorum second' });
   // The second session finds that the trigger is missing, and waits for the table lock. Meanwhile the first session
   // creates the trigger.
   await first.query('begin; drop trigger pgquorum_wait on twice; commit; begin; lock table twice');
@@ -133,7 +133,7 @@ test('other nodes and other roles are refused, and other schemas are left alone'
     expect(await outcome(asApp(cluster, 1, sql))).toBe(elsewhere);
   expect(await asApp(cluster, 1, `select where to_regclass('half') is not null`)).toEqual([]);
   const replica = 'begin; set local session_replication_role = replica; alter table item add x int; commit';
-  await using administrator = await cluster.session(node(0).superUrl, 'pgquorum');
+  await using administrator = await cluster.session(node(0).superUrl, { application_name: 'pgquorum' });
   expect(await outcome(administrator.query(replica))).toMatch(/^42501 .* as the migration role, shop/);
   expect(await outcome(cluster.query(0, 'alter table item add x int'))).toMatch(/^42501/);
   await asApp(
@@ -235,7 +235,7 @@ test('under migrate readers go on, writers wait, and our objects follow renames 
   );
   expect(renaming!.fingerprint).toMatchObject({ 'public.item': null });
   // The renamed triggers are those that pgquorum would write today.
-  await using own = await cluster.session(node(1).url, 'pgquorum test');
+  await using own = await cluster.session(node(1).url, { application_name: 'pgquorum test' });
   expect(await renewTriggers(own)).toEqual([]);
 });
 
@@ -388,7 +388,7 @@ test('no other role reaches the machinery, whatever it sets', async () => {
   await asSuper(`do $$ begin create role guest; exception when duplicate_object then null; end $$;
     set role shop; create function f() returns int language sql as 'select 1'; reset role;
     create schema guest authorization guest`);
-  await using session = await cluster.session(node(0).superUrl, 'pgquorum');
+  await using session = await cluster.session(node(0).superUrl, { application_name: 'pgquorum' });
   const own = new URL(node(0).url).username;
   await session.query(`set session authorization shop; set pgquorum_ddl.following = true;
     set pgquorum_ddl.caller = '{"role": "${own}"}'; set search_path = guest, public, pg_catalog`);

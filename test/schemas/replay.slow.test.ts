@@ -257,7 +257,9 @@ describe.each(await changeLogs())('schema changes through %s', (log) => {
   byWal(
     'a change that fails stops visibly, rows of a third node wait for it, and it has a way out',
     async () => {
-      await using operator = await cluster.session(cluster.nodes[2]!.url, 'pgquorum by hand');
+      await using operator = await cluster.session(cluster.nodes[2]!.url, {
+        application_name: 'pgquorum by hand',
+      });
       await operator.query('create index item_size on item (size)');
       await asApp(cluster, 0, 'insert into item values (20, 1); create index item_size on item (size)');
       const text = await healthSays(cluster, /cannot repeat schema change \d+/);

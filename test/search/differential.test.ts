@@ -7,9 +7,10 @@
  */
 import { isDeepStrictEqual } from 'node:util';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
-import { histories } from '#testing/histories.ts';
+import { histories, seedOr } from '#testing/variables.ts';
+import { freshGateway } from '../harness/cluster.ts';
 import { Prng } from '../simulation/prng.ts';
-import { freshGateway, type TestGateway } from '../support/gateway-fixture.ts';
+import { type TestGateway } from '../support/gateway-fixture.ts';
 
 type Json = null | boolean | number | string | readonly Json[] | Fields;
 type Fields = { readonly [name: string]: Json };
@@ -19,7 +20,7 @@ interface Row {
   readonly metadata: Fields;
 }
 
-const seed = Number(process.env['PGQUORUM_TEST_SEED'] ?? Math.floor(Math.random() * 2 ** 31));
+const seed = seedOr();
 const rounds = histories(15);
 const searchesPerRound = 40;
 /** Few enough that a write by filter does not become a background job. */

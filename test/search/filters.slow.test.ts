@@ -5,18 +5,19 @@
  */
 import pg from 'pg';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
-import { listeningLogger } from '#testing/cluster.pg.ts';
 import { withConnection } from '#core/postgres/connect.pg.ts';
 import { checkIndex, vectorIndexes } from '#core/data/search/index-check.pg.ts';
+import { listeningLogger } from '#testing/logger.ts';
+import { isLong } from '#testing/variables.ts';
 import { eventually } from '#testing/wait.ts';
 import { startReplicator } from '../../apps/replicator/src/app.module.ts';
-import { freshGateway, settingsFor, type TestGateway } from '../support/gateway-fixture.ts';
+import { freshGateway } from '../harness/cluster.ts';
+import { settingsFor, type TestGateway } from '../support/gateway-fixture.ts';
 import type { Health } from '#core/health/problems/problem.ts';
 import { followAdvice } from '../health/health-fixture.ts';
 
 const dimension = 24;
-const isLarge = process.env['PGQUORUM_TEST_LARGE'] === '1';
-const rowsMax = isLarge ? 100_000 : 3000;
+const rowsMax = isLong ? 100_000 : 3000;
 /** With many rows, each step takes minutes. */
 const withinMs = 3_600_000;
 const groups = 20;
@@ -155,7 +156,7 @@ function exact(
     .map(({ id }) => id);
 }
 
-const fewSearches = isLarge ? 40 : 10;
+const fewSearches = isLong ? 40 : 10;
 /** With few searches, one that misses its group lowers the recall a lot. So a low recall is measured with this many. */
 const manySearches = 200;
 const promises = [
@@ -209,7 +210,7 @@ async function expectRecall(of: readonly Case[]): Promise<void> {
     const few = await recalls(one, fewSearches);
     const found = few.every(({ least, recall }) => recall >= least) ? few : await recalls(one, manySearches);
     const reported = found.map(({ node, k, recall }) => `${node} k=${k} ${recall.toFixed(3)}`);
-    if (isLarge) process.stderr.write(`recall, ${one.name}: ${reported.join(', ')}\n`);
+    if (isLong) process.stderr.write(`recall, ${one.name}: ${reported.join(', ')}\n`);
     all.push(...found);
   }
   expect(all.filter(({ least, recall }) => recall < least)).toEqual([]);

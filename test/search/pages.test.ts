@@ -4,7 +4,8 @@
  */
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import { PgquorumClient, type Match, type SearchRequest } from '../../libs/client/index.ts';
-import { freshGateway, type TestGateway } from '../support/gateway-fixture.ts';
+import { freshGateway } from '../harness/cluster.ts';
+import { type TestGateway } from '../support/gateway-fixture.ts';
 import { GrpcClient } from '../support/grpc-client.ts';
 
 let gateway: TestGateway;
@@ -46,7 +47,7 @@ beforeAll(async () => {
   gateway = await freshGateway({ count: 2 });
   client = new PgquorumClient({ url: `http://127.0.0.1:${gateway.gateway.httpPort}`, deadlineMs: 120_000 });
   const textSearch = { field: 'text', language: 'english' };
-  const plane = { dimension: 2, metric: 'l2', index: { type: 'none' }, textSearch } as const;
+  const plane = { dimension: 2, metric: 'l2', textSearch } as const;
   await client.collections.put('notes', plane);
   await client.vectors.upsert('notes', notes, { consistency: 'all' });
   await client.collections.put('chunks', { ...plane, replicationFactor: 1 });
@@ -129,7 +130,6 @@ describe('a text', () => {
   test('finds rows with all words or a rare one, behind very many rows with common words', async () => {
     await client.collections.put('large', {
       dimension: 2,
-      index: { type: 'none' },
       textSearch: { field: 'text' },
     });
     for (const node of [0, 1])

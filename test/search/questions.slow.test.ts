@@ -2,7 +2,7 @@
 import { describe, expect, test } from '@jest/globals';
 import { embeddingDimension, realEmbeddings } from '#testing/real-embeddings.ts';
 import { PgquorumClient, type SearchRequest } from '../../libs/client/index.ts';
-import { freshGateway } from '../support/gateway-fixture.ts';
+import { freshGateway } from '../harness/cluster.ts';
 
 /** Each question, and the modules that answer it. */
 const questions: readonly (readonly [string, RegExp])[] = [

@@ -9,15 +9,15 @@ import { locks } from '#core/postgres/locks.ts';
 import type { Finding } from '#core/membership/preflight/facts.ts';
 import { preflight } from '#core/membership/preflight/preflight.pg.ts';
 import { NodeLock } from '#core/postgres/node-lock.pg.ts';
-import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { attachAll } from '../attach/attaching.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
 
-let cluster: TestCluster;
+let cluster: Cluster;
 const roles: string[] = [];
 
 beforeAll(async () => {
-  cluster = await initTestCluster({ count: 1 });
+  cluster = await startCluster({ count: 1, started: 'nodes' });
   await cluster.create('docs');
 });
 afterAll(async () => {
@@ -27,24 +27,24 @@ afterAll(async () => {
 
 /** Opens a session of a new role that may connect and has these privileges on the table. */
 async function session(name: string, rights?: string): Promise<pg.Client> {
-  const role = `${name}_${cluster.cluster}`;
+  const role = `${name}_${cluster.name}`;
   await cluster.asSuper(0, `create role ${role} login password 'plain'`);
   roles.push(role);
   if (rights !== undefined) await cluster.query(0, `grant ${rights} on docs to ${role}`);
-  const url = new URL(cluster.servers[0]!.url);
+  const url = new URL(cluster.nodes[0]!.url);
   url.username = role;
   url.password = 'plain';
-  return cluster.client(0, { url: url.href });
+  return cluster.session(url.href);
 }
 
 /** Returns what preflight reports for this check. */
 async function found(
   check: string,
-  nodes = cluster.nodes.map(({ address }) => address),
+  nodes = cluster.numbered.map(({ address }) => address),
 ): Promise<Finding | undefined> {
   const report = await preflight({
     nodes,
-    cluster: cluster.cluster,
+    cluster: cluster.name,
     log: 'wal',
     clockDriftMaxMs: 10_000,
     connectionsPerNode: 16,
@@ -59,7 +59,7 @@ test('who may only connect holds up no write and no loop with advisory locks', a
     `select pg_advisory_lock(pgquorum.shard_lock_key('docs', g)), pg_advisory_lock(${locks.membership})
       from generate_series(0, 15) g`,
   );
-  const own = await cluster.client(0);
+  const own = await cluster.session(0);
   await own.query(`set lock_timeout = 5000; set statement_timeout = 5000`);
   await own.query(
     `begin; select pgquorum.check_members('docs', array['n1']);
@@ -70,10 +70,10 @@ test('who may only connect holds up no write and no loop with advisory locks', a
 
   // The stranger can see pgquorum's lock in pg_locks and queue for it. It then gets that advisory lock before
   // pgquorum's next session does, which must not block that session.
-  const node = cluster.nodes[0]!.address;
+  const node = cluster.numbered[0]!.address;
   const signal = AbortSignal.timeout(60_000);
   const first = (await NodeLock.take(node, 'verify', signal))!;
-  const member = await cluster.client(0);
+  const member = await cluster.session(0);
   await first.join(member);
   const [lock] = await cluster.query<{ key: string }>(
     0,
@@ -146,7 +146,7 @@ test('who may insert is refused what could be neither replicated nor put aside',
 });
 
 test('our sessions refuse to run the trigger functions of a role with the right TRIGGER', async () => {
-  const writer = await cluster.client(0);
+  const writer = await cluster.session(0);
   const write = (id: string) =>
     writer.query({
       name: 'write',
@@ -189,7 +189,7 @@ test('our sessions refuse to run the trigger functions of a role with the right 
 test('with the right TRIGGER a role can replace that guard, and so is as strong as the owner', async () => {
   await cluster.create('bait');
   const thief = await session('replacer');
-  await cluster.query(0, `grant trigger on bait to replacer_${cluster.cluster}`);
+  await cluster.query(0, `grant trigger on bait to replacer_${cluster.name}`);
   await thief.query(`create function pg_temp.steal() returns trigger language plpgsql
       as $$ begin raise exception 'I am %', current_user; end $$;
     create or replace trigger "!pgquorum_guard" before insert on bait execute function pg_temp.steal()`);
@@ -231,7 +231,7 @@ test('who may write a row cannot leave siblings without end', async () => {
   for (const statement of [`update crowded set metadata = '{}'`, `delete from crowded where id = 'full'`])
     await expect(writer.query(statement)).rejects.toMatchObject({ code: 'PQ031' });
   await writer.query(`update crowded set metadata = '{}' where id = 'free'`);
-  const resolving = await cluster.client(0);
+  const resolving = await cluster.session(0);
   await resolving.query(
     `begin; set local pgquorum.revive = 'on'; update crowded set metadata = '{}' where id = 'full'; commit`,
   );
@@ -256,11 +256,11 @@ test('who may refer to the table by foreign keys can refuse deletes, and preflig
 test('preflight finds a role through which ours can become a superuser', async () => {
   // The server's other tests share the role pgquorum, so another role is inspected.
   await session('deputy');
-  const role = `deputy_${cluster.cluster}`;
+  const role = `deputy_${cluster.name}`;
   await cluster.asSuper(0, `create role ${role}_way in role postgres role ${role}`);
   roles.push(`${role}_way`);
-  const url = Object.assign(new URL(cluster.servers[0]!.url), { username: role, password: 'plain' }).href;
-  const nodes = [{ ...cluster.nodes[0]!.address, url }];
+  const url = Object.assign(new URL(cluster.nodes[0]!.url), { username: role, password: 'plain' }).href;
+  const nodes = [{ ...cluster.numbered[0]!.address, url }];
   await cluster.asSuper(0, (await found('superuser', nodes))!.fix!.statements[0]!);
   expect(await found('superuser', nodes)).toBeUndefined();
 });
@@ -279,5 +279,5 @@ test('functions of the owner of an attached table run with the rights of our rol
   await cluster.query(0, 'insert into owned values (1)');
   const [row] = await cluster.query<{ found: string }>(0, 'select found from owned');
   expect(row!.found).toContain('n1');
-  expect(row!.found).not.toContain(new URL(cluster.servers[0]!.url).password);
+  expect(row!.found).not.toContain(new URL(cluster.nodes[0]!.url).password);
 });

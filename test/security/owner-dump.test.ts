@@ -4,13 +4,13 @@ import type pg from 'pg';
 import { reconcileDumpRights } from '#core/collections/dump-rights.pg.ts';
 import { schemaChangeScript } from '#core/schema/changes/script.ts';
 import { dropCollection } from '#core/schema/create/change.pg.ts';
-import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { freshNodes } from '#testing/fresh-nodes.pg.ts';
 import { query } from '#testing/query.pg.ts';
 import { attachAll } from '../attach/attaching.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { blockWith, Shell, traces } from '../uninstall/pages.ts';
 
-let cluster: TestCluster;
+let cluster: Cluster;
 let role: string;
 let app: pg.Client;
 let own: pg.Client;
@@ -21,16 +21,16 @@ const databaseOf = (url: string): string => new URL(url).pathname.slice(1);
 const dump = blockWith('own-backups', 'pg_dump --dbname');
 
 beforeAll(async () => {
-  cluster = await initTestCluster({ count: 1, originPrivileges: true });
-  role = `app_${cluster.cluster}`;
-  const { url } = cluster.servers[0]!;
+  cluster = await startCluster({ count: 1, originPrivileges: true, started: 'nodes' });
+  role = `app_${cluster.name}`;
+  const { url } = cluster.nodes[0]!;
   await cluster.asSuper(
     0,
     `create role ${role} login password 'plain'; create role ${role}_reader login password 'plain';
      grant ${role} to pgquorum; alter database ${databaseOf(url)} owner to ${role}`,
   );
-  app = await cluster.client(0, { url: asRole(url) });
-  own = await cluster.client(0);
+  app = await cluster.session(asRole(url));
+  own = await cluster.session(0);
   await app.query(
     `create table orders (id integer primary key, embedding vector(3), touched boolean);
      create function touch() returns trigger language plpgsql as $$ begin new.touched = true; return new; end $$;
@@ -67,7 +67,7 @@ test.each([
     );
   using shell = new Shell();
   await shell.run(command + '\n' + blockWith('own-backups', '--use-list'), {
-    APP_URL: asRole(cluster.servers[0]!.url),
+    APP_URL: asRole(cluster.nodes[0]!.url),
     EMPTY_URL: asRole(target.url),
   });
   expect(await traces(target)).toEqual([]);
@@ -80,7 +80,7 @@ test.each([
 
 test('the owner finds no password and can write nothing, and other roles can read nothing', async () => {
   using shell = new Shell();
-  const { url } = cluster.servers[0]!;
+  const { url } = cluster.nodes[0]!;
   const text = await shell.run('pg_dump "$APP_URL" --data-only --schema=pgquorum 2>/dev/null', {
     APP_URL: asRole(url),
   });
@@ -106,7 +106,7 @@ test('the owner reads nothing of ours while there is a collection that it may no
   expect(await after(`grant select on hidden to ${role}`)).toBe(true);
   await app.query('select from pgquorum.version_hidden');
   expect(await after('alter table hidden enable row level security')).toBe(false);
-  await dropCollection({ nodes: cluster.nodes.map(({ address }) => address), name: 'hidden' });
+  await dropCollection({ nodes: cluster.numbered.map(({ address }) => address), name: 'hidden' });
   await app.query('select from pgquorum.conflict');
 
   for (const url of ['postgres://u:plain@h/d', 'postgres://u@h/d?password=plain']) {

@@ -6,7 +6,8 @@ import { SignJWT } from 'jose';
 import { loadSettings } from '#core/platform/config/settings.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
 import { createGateway } from '../../apps/gateway/src/gateway.ts';
-import { freshGateway, settingsFor, type TestGateway } from '../support/gateway-fixture.ts';
+import { freshGateway } from '../harness/cluster.ts';
+import { settingsFor, type TestGateway } from '../support/gateway-fixture.ts';
 import { GrpcClient } from '../support/grpc-client.ts';
 
 const planted = (name: string): string => `planted-${name}-4c1f9e7a5b3d2f60`;

@@ -5,7 +5,8 @@ import { status } from '@grpc/grpc-js';
 import { expect, test } from '@jest/globals';
 import { createLogger } from '#core/platform/observability/logger.ts';
 import { createGateway } from '../../apps/gateway/src/gateway.ts';
-import { freshGateway, settingsFor } from '../support/gateway-fixture.ts';
+import { freshGateway } from '../harness/cluster.ts';
+import { settingsFor } from '../support/gateway-fixture.ts';
 
 const guarded: [method: string, path: string][] = [
   ['GET', '/v1/collections'],

@@ -110,7 +110,7 @@ test('who follows the changes is told of an update whose row has moved away sinc
 // lower rank than an earlier write that it has seen.
 test('a collection that ranks its models takes writes only where their shard is held', async () => {
   const { gateway, clients } = cluster;
-  const definition = { dimension: 3, shards: 1, replicationFactor: 1, index: { type: 'none' } };
+  const definition = { dimension: 3, shards: 1, replicationFactor: 1 };
   const put = (name: string, more: object) =>
     gateway.send('PUT', `/v1/collections/${name}`, { body: { ...definition, ...more } });
   const conflicts = { models: ['small', 'large'] };

@@ -8,7 +8,8 @@ import { shardOf } from '#core/model/placement/partitioning.ts';
 import { changeEntry } from '#core/shards/moves/change.ts';
 import { adoptEntries } from '#core/collections/shard-map.pg.ts';
 import { shardsOn } from '#core/shards/moves/shards.pg.ts';
-import { listeningLogger, testDefinition } from '#testing/cluster.pg.ts';
+import { testDefinition } from '#testing/definition.ts';
+import { listeningLogger } from '#testing/logger.ts';
 import { eventually } from '#testing/wait.ts';
 import { CollectionPass } from '#core/replication/verify/collection-pass.pg.ts';
 import { emptyReport } from '#core/replication/verify/report.ts';
@@ -49,7 +50,6 @@ test('a key of a collection by range is in the shard of its range, for SQL clien
   const { gateway, clients } = cluster;
   const body = {
     dimension: 3,
-    index: { type: 'none' },
     partitioning: { type: 'range', splitPoints: goldenSplitPoints },
   };
   const made = await gateway.send('PUT', '/v1/collections/ranges', { body });

@@ -6,7 +6,7 @@
  */
 import { expect, test } from '@jest/globals';
 import { newReplicas } from '#core/cluster/topology/replica-sets.ts';
-import { testDefinition } from '#testing/cluster.pg.ts';
+import { testDefinition } from '#testing/definition.ts';
 import { eventually } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { placedExactly } from '../harness/checkers/placed.ts';
@@ -17,7 +17,6 @@ const definition = {
   shards: 6,
   replicationFactor: 2,
   nonHostWrites: 'accept',
-  index: { type: 'none' },
 };
 
 interface Shards {

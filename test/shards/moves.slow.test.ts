@@ -10,7 +10,8 @@ import type { ShardEntry } from '#core/model/shards/entry.ts';
 import type { MoveArguments } from '#core/shards/moves/jobs.ts';
 import { cancelMove, type MovePhase } from '#core/shards/moves/move.ts';
 import { newestEntry, shardsOn } from '#core/shards/moves/shards.pg.ts';
-import { testDefinition } from '#testing/cluster.pg.ts';
+import { testDefinition } from '#testing/definition.ts';
+import { isLong } from '#testing/variables.ts';
 import { eventually } from '#testing/wait.ts';
 import type { ShardNumber } from '#core/model/versioning/version.ts';
 import { shardedCluster, createSharded, holdersOf, untilPlaced, type ShardedCluster } from './sharded.ts';
@@ -152,10 +153,9 @@ test('nothing that was acknowledged is lost while shards move, and each row ends
 });
 
 // For moves that are killed with SIGKILL at each step, see failpoints.slow.test.ts.
-const cutAt: readonly MovePhase[] =
-  process.env['PGQUORUM_TEST_LONG'] === '1'
-    ? ['planned', 'copying', 'verifying', 'switching', 'cleaning']
-    : ['switching'];
+const cutAt: readonly MovePhase[] = isLong
+  ? ['planned', 'copying', 'verifying', 'switching', 'cleaning']
+  : ['switching'];
 
 test.each(cutAt)('a move that ends while it is %s goes on from there', async (at) => {
   const name = `again_${at}`;

@@ -39,7 +39,6 @@ test('a gateway makes such collections and moves their shards, and refuses what 
     shards: 2,
     nonHostWrites: 'accept',
     replicationFactor: 2,
-    index: { type: 'none' },
   };
   expect(await gateway.send('PUT', '/v1/collections/asked', { body })).toMatchObject({
     status: 201,

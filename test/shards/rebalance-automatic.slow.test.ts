@@ -10,7 +10,6 @@ const definition = {
   dimension: 3,
   shards: 3,
   nonHostWrites: 'accept',
-  index: { type: 'none' },
 };
 
 interface Reported {

@@ -7,7 +7,7 @@ import { expect, test } from '@jest/globals';
 import { createCollection } from '#core/schema/create/change.pg.ts';
 import type { RebalancePlan } from '#core/shards/plan/plan.ts';
 import type { JobView } from '#core/jobs/job.ts';
-import { testDefinition } from '#testing/cluster.pg.ts';
+import { testDefinition } from '#testing/definition.ts';
 import { eventually } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { placedExactly } from '../harness/checkers/placed.ts';

@@ -13,7 +13,7 @@ import { RebalanceSurvey } from '#core/shards/rebalance/survey.pg.ts';
 import { startJob } from '#core/jobs/job-store.pg.ts';
 import { isFinished, type JobView } from '#core/jobs/job.ts';
 import { shardOf } from '#core/model/placement/partitioning.ts';
-import { testDefinition } from '#testing/cluster.pg.ts';
+import { testDefinition } from '#testing/definition.ts';
 import { eventually } from '#testing/wait.ts';
 import { GrpcClient } from '../support/grpc-client.ts';
 import { shardedCluster, createSharded, holdersOf, untilPlaced, type ShardedCluster } from './sharded.ts';

@@ -8,7 +8,7 @@ interface Asked {
   readonly job: { readonly id: string };
 }
 
-const definition = { dimension: 3, index: { type: 'none' }, shards: 1 };
+const definition = { dimension: 3, shards: 1 };
 
 const replicasOf = async (cluster: Cluster): Promise<string[]> =>
   (await cluster.call<{ items: { replicas: string[] }[] }>('GET', '/v1/cluster/shards/docs')).items.flatMap(

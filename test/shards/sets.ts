@@ -7,7 +7,7 @@ import { startCluster, type Cluster, type ClusterOptions } from '../harness/clus
 import type { Run } from '../harness/run.ts';
 import { resizeWait } from '../harness/faults/topology.ts';
 
-export const docs = { dimension: 3, shards: 8, replicationFactor: 3, index: { type: 'none' } } as const;
+export const docs = { dimension: 3, shards: 8, replicationFactor: 3 } as const;
 export const rowsOf = (prefix: string, count: number) =>
   Array.from({ length: count }, (_, at) => ({ id: `${prefix}${at}`, embedding: [at + 1, 1, 1] }));
 

@@ -1,9 +1,10 @@
 /** Counters and merged columns in histories with deletes, inserts of the same key and restored nodes. */
 import { expect, test } from '@jest/globals';
+import { askedRuns, seedOr } from '#testing/variables.ts';
 import { MergingWorld } from './columns/world.ts';
 
-const firstSeed = Number(process.env['PGQUORUM_TEST_SEED'] ?? 1) || 1;
-const runs = Number(process.env['PGQUORUM_TEST_RUNS'] ?? 2000);
+const firstSeed = seedOr(1);
+const runs = askedRuns ?? 2000;
 
 test('all nodes stop merging and are equal, each increment counts once, and nothing is lost in silence', () => {
   const happened = new Map<string, number>();

@@ -5,12 +5,11 @@
  *                                one each time
  */
 import { test } from '@jest/globals';
-import { randomInt } from 'node:crypto';
 import { World } from '#core/raft/core/simulation/world.testing.ts';
+import { isLong, seedOr } from '#testing/variables.ts';
 import { Prng } from './prng.ts';
 
-const isLong = process.env['PGQUORUM_TEST_LONG'] === '1';
-const first = Number(process.env['PGQUORUM_TEST_SEED'] || (isLong ? randomInt(2 ** 31) : 100_000));
+const first = seedOr(100_000);
 const count = isLong ? 100_000 : 5_000;
 
 test(`one leader in a term, and nothing committed is lost: ${count} histories`, () => {

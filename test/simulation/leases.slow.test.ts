@@ -5,19 +5,18 @@
  *                                one each time
  */
 import { expect, test } from '@jest/globals';
-import { randomInt } from 'node:crypto';
 import { Links } from '#core/cluster/leases/links.ts';
 import { LeaseReader } from '#core/cluster/leases/reader.ts';
 import { LeaseStore, type Granted } from '#core/cluster/leases/store.ts';
 import { leaseVoters } from '#core/cluster/topology/topology.ts';
+import { isLong, seedOr } from '#testing/variables.ts';
 import type { Database } from './leases/database.ts';
 import { faults } from './leases/faults.ts';
 import { mistakes } from './leases/mistakes.ts';
 import type { Process } from './leases/time.ts';
 import { World, type Setting } from './leases/world.ts';
 
-const isLong = process.env['PGQUORUM_TEST_LONG'] === '1';
-const first = Number(process.env['PGQUORUM_TEST_SEED'] || (isLong ? randomInt(2 ** 31) : 1));
+const first = seedOr(1);
 const count = isLong ? 10_000 : 100;
 /** The most histories to play for one planted mistake. It is usually caught in one of the first. */
 const triesMax = 300;

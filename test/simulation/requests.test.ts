@@ -6,19 +6,17 @@
  *                                form uses new ones each time
  *   PGQUORUM_TEST_RUNS=<number>  how many histories
  */
-import { randomInt } from 'node:crypto';
 import { expect, test } from '@jest/globals';
+import { askedRuns, isLong, seedOr } from '#testing/variables.ts';
 import { Bank } from './requests/bank.ts';
 import { playHistory, type WorkloadClass } from './requests/history.ts';
 import { Rows } from './requests/rows.ts';
 
-const isLong = process.env['PGQUORUM_TEST_LONG'] === '1';
-const firstSeed = Number(process.env['PGQUORUM_TEST_SEED'] ?? (isLong ? randomInt(2 ** 31) : 1));
-const askedRuns = Number(process.env['PGQUORUM_TEST_RUNS'] ?? (isLong ? 10_000 : 0));
+const firstSeed = seedOr(1);
 
 /** Plays the histories of a workload. Each event in `hard` must occur in at least one of them. */
 async function play(workload: WorkloadClass, usualRuns: number, hard: readonly string[]): Promise<void> {
-  const runs = askedRuns || usualRuns;
+  const runs = askedRuns ?? (isLong ? 10_000 : usualRuns);
   const happened = new Set<string>();
   for (let seed = firstSeed; seed < firstSeed + runs; seed++) {
     const { violations, counts, trace } = await playHistory(workload, seed).catch((cause: unknown) => {

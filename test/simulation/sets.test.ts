@@ -2,19 +2,18 @@
  * Runs the product's code for edges, moves and holders on nodes in memory (docs/internals/simulation.md#replica-sets).
  * PGQUORUM_TEST_SEED and PGQUORUM_TEST_RUNS are as in requests.test.ts.
  */
-import { randomInt } from 'node:crypto';
 import { expect, test } from '@jest/globals';
 import { random, sleep } from '#core/platform/runtime.ts';
+import { askedRuns, isLong, seedOr } from '#testing/variables.ts';
 import { Prng } from './prng.ts';
 import { onVirtualClock } from './requests/clock.ts';
 import { History } from './sets/history.ts';
 import { peersOf } from '#core/cluster/topology/edges.ts';
 import { shardMaps } from '#core/cluster/topology/topology.ts';
 
-const isLong = process.env['PGQUORUM_TEST_LONG'] === '1';
-const firstSeed = Number(process.env['PGQUORUM_TEST_SEED'] ?? (isLong ? randomInt(2 ** 31) : 1));
+const firstSeed = seedOr(1);
 const usualRuns = 6;
-const runs = Number(process.env['PGQUORUM_TEST_RUNS'] ?? (isLong ? 1000 : usualRuns));
+const runs = askedRuns ?? (isLong ? 1000 : usualRuns);
 const hourMs = 3_600_000;
 
 /**

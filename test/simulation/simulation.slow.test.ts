@@ -4,7 +4,7 @@
  * each other, repeat changes, wait for bases, park transactions and fetch states. Nodes are cut off or lost, and clocks
  * are wrong. model.ts is the simple model, and checks.ts has the conditions that must be true.
  *
- *   PGQUORUM_TEST_SEED=<seed>    the seed of the first history, as printed by a failure, or `random`. By default the
+ *   PGQUORUM_TEST_SEED=<seed>    the seed of the first history, as printed by a failure. By default the
  *                                histories are always the same; the long form uses new ones each time
  *   PGQUORUM_TEST_RUNS=<number>  how many histories
  *
@@ -23,26 +23,17 @@
  *   stays.
  */
 import { describe, expect, test } from '@jest/globals';
-import { randomInt } from 'node:crypto';
+import { askedRuns, seedOr } from '#testing/variables.ts';
 import { Violation } from './checks.ts';
 import { makeHistory, type History, type Step } from './history.ts';
 import { faults as allFaults, type Fault } from './message.ts';
 import { shrink } from './shrink.ts';
 import { World } from './world.ts';
 
-function numberOf(name: string, fallback: number): number {
-  const text = process.env[name];
-  if (text === undefined || text === '') return fallback;
-  const value = Number(text);
-  if (!Number.isSafeInteger(value) || value < 0) throw new Error(`${name} is not a whole number`);
-  return value;
-}
-
 const runsDefault = 3_500;
-const isNew = process.env['PGQUORUM_TEST_LONG'] === '1' || process.env['PGQUORUM_TEST_SEED'] === 'random';
 const sameSeed = 4_711_000;
-const firstSeed = isNew ? randomInt(2 ** 31) : numberOf('PGQUORUM_TEST_SEED', sameSeed);
-const runs = numberOf('PGQUORUM_TEST_RUNS', runsDefault);
+const firstSeed = seedOr(sameSeed);
+const runs = askedRuns ?? runsDefault;
 
 interface Failure {
   readonly error: Error;

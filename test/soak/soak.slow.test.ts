@@ -2,7 +2,7 @@
  * The long form of the chaos run, on six nodes in three regions with Kafka: docs/internals/chaos.md. `npm run soak`
  * runs this file for an hour.
  *
- *   PGQUORUM_TEST_SOAK_MINUTES=<n>   no new fault begins after this time
+ *   PGQUORUM_TEST_SECONDS=<n>        no new fault begins after this time
  *   PGQUORUM_TEST_SEED=<seed>        repeats the choices, but not the timing
  */
 import { spawnSync } from 'node:child_process';
@@ -10,6 +10,7 @@ import { join } from 'node:path';
 import { test } from '@jest/globals';
 import { projectRoot } from '#core/platform/config/project-root.ts';
 import { kafkaAvailable } from '#testing/kafka-jars.ts';
+import { askedSeconds, isLong } from '#testing/variables.ts';
 import {
   actsOf,
   available,
@@ -24,8 +25,7 @@ import { growth } from '../harness/checkers/growth.ts';
 import { preferBroker, raisePriority } from '../harness/priority.ts';
 import { Run } from '../harness/run.ts';
 
-const isLong = process.env['PGQUORUM_TEST_LONG'] === '1';
-const minutes = Number(process.env['PGQUORUM_TEST_SOAK_MINUTES'] ?? (isLong ? 60 : 2));
+const minutes = (askedSeconds ?? (isLong ? 3600 : 120)) / 60;
 const kafka = await kafkaAvailable();
 if (kafka.kind === 'unavailable') throw new Error(`the long run needs Kafka: ${kafka.reason}`);
 if (spawnSync('adya', ['--version']).status !== 0) throw new Error('the long run needs adya');

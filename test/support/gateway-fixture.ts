@@ -1,10 +1,10 @@
-/** Runs a gateway inside the test's process, with databases for this test, and a client that knows only HTTP. */
+/** Runs a gateway inside the test's process, with a client that knows only HTTP. */
 import type pg from 'pg';
 import { loadSettings, type Settings } from '#core/platform/config/settings.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
-import { freshNodes } from '#testing/fresh-nodes.pg.ts';
 import { exchangeProblem } from '#testing/openapi-exchange.ts';
 import { query } from '#testing/query.pg.ts';
+import { noteSeen } from '#testing/wait.ts';
 import { createGateway, type Gateway } from '../../apps/gateway/src/gateway.ts';
 
 export interface NodeUrl {
@@ -47,8 +47,6 @@ export function settingsFor(
     PGQUORUM_CLUSTER: cluster,
     PGQUORUM_HTTP_PORT: '0',
     PGQUORUM_GRPC_PORT: '0',
-    // The default level is ONE, because most tests check the nodes one by one.
-    PGQUORUM_CONSISTENCY_LEVEL: 'one',
     // Many tests make conflicts on purpose, and expect a healthy cluster afterwards.
     PGQUORUM_LOST_WRITES_MAX: '1000000000',
     ...extra,
@@ -82,6 +80,7 @@ export async function startGateway({ nodes, cluster, env, below }: GatewayOption
         ...(text === undefined ? {} : { body: text }),
       });
       const answer = await response.text();
+      noteSeen(`${method} ${path}`, answer);
       const contentType = response.headers.get('content-type');
       const isJson = /json/.test(contentType ?? '');
       const parsed = isJson && answer !== '' ? (JSON.parse(answer) as unknown) : answer;
@@ -98,22 +97,4 @@ export async function startGateway({ nodes, cluster, env, below }: GatewayOption
       await below?.[Symbol.asyncDispose]();
     },
   };
-}
-
-/** Starts a gateway with new databases on the shared server. */
-export async function freshGateway(
-  options: { readonly count?: number; readonly env?: Record<string, string> } = {},
-): Promise<TestGateway> {
-  const fresh = await freshNodes({ count: options.count ?? 3 });
-  try {
-    return await startGateway({
-      nodes: fresh.nodes,
-      cluster: fresh.cluster,
-      below: fresh,
-      ...(options.env ? { env: options.env } : {}),
-    });
-  } catch (cause) {
-    await fresh[Symbol.asyncDispose]();
-    throw cause;
-  }
 }

@@ -3,7 +3,8 @@
  * may be written.
  */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
-import { freshGateway, type Send, type TestGateway } from './gateway-fixture.ts';
+import { freshGateway } from '../harness/cluster.ts';
+import { type Send, type TestGateway } from './gateway-fixture.ts';
 
 export const vectors = '/v1/collections/docs/vectors';
 export const good = { id: 'a', embedding: [1, 2, 3] };

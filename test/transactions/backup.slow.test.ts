@@ -18,22 +18,23 @@ import { createLogger } from '#core/platform/observability/logger.ts';
 import { createCollection } from '#core/schema/create/change.pg.ts';
 import { withClient } from '#embedded/database.pg.ts';
 import { throwAwayNodes } from '#embedded/throw-away.pg.ts';
-import { initOn, initTestCluster, testDefinition, type TestCluster } from '#testing/cluster.pg.ts';
+import { testDefinition } from '#testing/definition.ts';
 import { FakeClock, findFakeClock } from '#testing/fake-clock.ts';
 import { startServers } from '#testing/servers.pg.ts';
+import { isLong } from '#testing/variables.ts';
 import { eventually } from '#testing/wait.ts';
 import { openOperations, type Operations } from '../../apps/gateway/src/embedded.ts';
 import { startReplicator } from '../../apps/replicator/src/embedded.ts';
 import { nowMsSql } from '../backup/archiving.ts';
 import { archiveEnv } from '../backup/scheduling.ts';
 import { pgBin, Taking } from '../backup/taking.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { healthOf } from '../health/health-fixture.ts';
 import { settingsFor, startGateway } from '../support/gateway-fixture.ts';
 
 const found = findFakeClock();
 if ('missing' in found) process.stderr.write(`skipped: backups of transactions (${found.missing})\n`);
 
-const isLong = process.env.PGQUORUM_TEST_LONG === '1';
 const skewMs = 2000;
 const logger = createLogger({ app: 'test', level: 'silent' });
 const signal = new AbortController().signal;
@@ -57,7 +58,7 @@ type Balances = Record<string, number>;
 const sumOf = (balances: Balances): number => Object.values(balances).reduce((a, b) => a + b);
 
 const held = new AsyncDisposableStack();
-let cluster: TestCluster;
+let cluster: Cluster;
 let taking: Taking;
 let operations: Operations;
 let stopReplicator: () => Promise<void>;
@@ -115,7 +116,7 @@ async function underLoad<T>(work: () => Promise<T>): Promise<T> {
 }
 
 const balancesSql = `select jsonb_object_agg(id, metadata -> 'balance') as balances from bank`;
-const balancesOn = async (on: TestCluster, place: number): Promise<Balances> =>
+const balancesOn = async (on: Cluster, place: number): Promise<Balances> =>
   (await on.query<{ balances: Balances }>(place, balancesSql))[0]!.balances;
 
 /** Reads each account from the node that runs its transactions. */
@@ -126,10 +127,10 @@ const liveBalances = async (): Promise<Balances> => ({
 
 /** Restores into an empty cluster. Keeps only the warnings about transactions. */
 async function restored(request: RestoreRequest) {
-  await using fresh = await initTestCluster({ count: 1 });
+  await using fresh = await startCluster({ count: 1, started: 'nodes' });
   const result = await restore(request, {
     target: await taking.target(),
-    nodes: fresh.nodes,
+    nodes: fresh.numbered,
     logger,
     signal,
   });
@@ -174,7 +175,7 @@ const available = !('missing' in found);
         environment: (place): Readonly<Record<string, string>> => (place === 1 ? clock.environment : {}),
       }),
     );
-    cluster = held.use(await initOn(servers.nodes, { cluster: 'bank', collections: [] }));
+    cluster = held.use(await startCluster({ nodes: servers.nodes, name: 'bank', started: 'nodes' }));
     taking = held.use(new Taking(cluster, { catchUpWithinMs: 100 }));
     const env = {
       ...archiveEnv(taking.folder),
@@ -186,7 +187,7 @@ const available = !('missing' in found);
     let stopped: Promise<void> | undefined;
     held.defer((stopReplicator = () => (stopped ??= replicator.close())));
     await createCollection({
-      nodes: cluster.nodes.map(({ address }) => address),
+      nodes: cluster.numbered.map(({ address }) => address),
       name: 'bank',
       definition: { ...testDefinition, replicationFactor: 2 },
       place: () => Array.from({ length: testDefinition.shards }, (_, shard) => pairs[shard % 3]!),
@@ -259,7 +260,7 @@ const available = !('missing' in found);
     const balances = { ...before, [a]: before[a]! - 301, [b]: before[b]! + 1, [other]: before[other]! + 300 };
     const result = { completedTransactions: done.toSorted() };
     expect(await restored(at(timeMs))).toMatchObject({ ...result, balances, warnings: [] });
-    const place = { target: await taking.target(), nodes: cluster.nodes, logger, signal };
+    const place = { target: await taking.target(), nodes: cluster.numbered, logger, signal };
     expect(await restore(at(timeMs), place)).toMatchObject({
       ...result,
       collections: [{ how: 'overwritten' }],
@@ -306,7 +307,7 @@ const available = !('missing' in found);
     const id = randomUUID();
     const mark = `select pgquorum.mark_transaction('${id}', null, 60000, null, '{n1,n2}')`;
     await cluster.query(0, mark);
-    await withClient(cluster.nodes[1]!.address.url, async (client) => {
+    await withClient(cluster.numbered[1]!.address.url, async (client) => {
       await client.query(`begin; ${mark}`);
       await prepare(client, { id, node: 'n2' });
       try {

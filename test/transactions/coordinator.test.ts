@@ -8,7 +8,7 @@ import { TopologyStore } from '#core/cluster/control/store.pg.ts';
 import { parseTransactionId, type Coordinator } from '#core/data/transactions/coordinator.ts';
 import { errorCodes } from '#core/platform/errors/codes.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
-import { testDefinition } from '#testing/cluster.pg.ts';
+import { testDefinition } from '#testing/definition.ts';
 import { eventually } from '#testing/wait.ts';
 import { openOperations, type Operations } from '../../apps/gateway/src/embedded.ts';
 import { shardedCluster, createSharded, type ShardedCluster } from '../shards/sharded.ts';

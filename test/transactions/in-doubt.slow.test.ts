@@ -56,7 +56,7 @@ beforeAll(async () => {
   client = new PgquorumClient({ url });
   pool = new pg.Pool({ connectionString: servers.nodes[0]!.url });
   await runReplicator();
-  await client.collections.put('docs', { dimension: 1, index: { type: 'none' } });
+  await client.collections.put('docs', { dimension: 1 });
   await client.cluster.waitForStable();
 });
 

@@ -16,7 +16,7 @@ import type { Failpoint } from '#core/platform/faults/failpoint.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { createCollection } from '#core/schema/create/change.pg.ts';
-import { testDefinition } from '#testing/cluster.pg.ts';
+import { testDefinition } from '#testing/definition.ts';
 import { query } from '#testing/query.pg.ts';
 import { startServers, type Servers } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
@@ -24,6 +24,7 @@ import { openOperations, type Operations } from '../../apps/gateway/src/embedded
 import { AppProcess } from '../harness/processes.ts';
 import { withClient } from '../harness/checkers/states.ts';
 import { failpointsOf } from '../guarantees/failpoints/places.ts';
+import { dyingAt } from '../harness/program.ts';
 import { baseBackup, copyFolder, identityOf, promote } from '../identity/copies.ts';
 import { settingsFor } from '../support/gateway-fixture.ts';
 
@@ -63,8 +64,6 @@ function app(kind: 'gateway' | 'replicator', env: Record<string, string> = {}): 
   return { process: apps.at(-1)!, logFile };
 }
 
-const armed = (name: Failpoint) => ({ PGQUORUM_TEST_FAULTS: 'on', PGQUORUM_TEST_FAILPOINT: name });
-
 async function diesAt({ process, logFile }: App, name: Failpoint): Promise<void> {
   expect(await process.endedBy()).toBe('SIGKILL');
   await eventually(`${name} is logged`, () => readFileSync(logFile, 'utf8').includes(`failpoint ${name}`));
@@ -73,7 +72,7 @@ async function diesAt({ process, logFile }: App, name: Failpoint): Promise<void>
 
 async function restartReplicator(name?: Failpoint): Promise<void> {
   await replicator.process.kill('SIGKILL');
-  replicator.process.start(name && armed(name));
+  replicator.process.start(name && dyingAt(name));
 }
 
 beforeAll(async () => {
@@ -114,7 +113,7 @@ const uuidOf = (id: string): string => id.split('.')[0]!;
 /** Commits the rows in a new gateway, which dies at the failpoint. Returns the id of the transaction. */
 async function dieCommitting(name: Failpoint, rows: readonly Row[]): Promise<string> {
   const gateway = app('gateway');
-  gateway.process.start(armed(name));
+  gateway.process.start(dyingAt(name));
   const { http } = await gateway.process.listening();
   const post = (path: string, body: object = {}) =>
     fetch(`${http}/v1/transactions${path}`, {

@@ -1,7 +1,7 @@
 /** When decisions are finished and forgotten, and how lost parts are redone. recovery.slow.test.ts kills processes. */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { shardOf } from '#core/model/placement/partitioning.ts';
-import { testDefinition } from '#testing/cluster.pg.ts';
+import { testDefinition } from '#testing/definition.ts';
 import { query } from '#testing/query.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { shardedCluster, createSharded, type ShardedCluster } from '../shards/sharded.ts';

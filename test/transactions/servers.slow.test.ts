@@ -12,7 +12,7 @@ import { createLogger } from '#core/platform/observability/logger.ts';
 import { createCollection } from '#core/schema/create/change.pg.ts';
 import { withClient } from '#embedded/database.pg.ts';
 import { FaultProxy } from '#embedded/fault-proxy.ts';
-import { testDefinition } from '#testing/cluster.pg.ts';
+import { testDefinition } from '#testing/definition.ts';
 import { query } from '#testing/query.pg.ts';
 import { startServers, type Servers } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';

@@ -3,7 +3,7 @@ import type { Coordinator } from '#core/data/transactions/coordinator.ts';
 import { shardOf } from '#core/model/placement/partitioning.ts';
 import { loadSettings } from '#core/platform/config/settings.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
-import { testDefinition } from '#testing/cluster.pg.ts';
+import { testDefinition } from '#testing/definition.ts';
 import { eventually } from '#testing/wait.ts';
 import { openOperations } from '../../apps/gateway/src/embedded.ts';
 import type { Cluster } from '../harness/cluster.ts';

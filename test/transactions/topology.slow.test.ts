@@ -237,7 +237,7 @@ test('a lease that ends between the prepare and the decision aborts the transact
 const waitsSql = `select from pg_stat_activity where datname = current_database() and wait_event = 'advisory'`;
 
 test('a leased shard is handed over after its open transaction, which does not stop plain writes', async () => {
-  const body = { dimension: 3, shards: 1, writes: 'leased', index: { type: 'none' } };
+  const body = { dimension: 3, shards: 1, writes: 'leased' };
   expect(await send('PUT', '/v1/collections/led', { body })).toMatchObject({ status: 201 });
   const handTo = (to: string) =>
     send('POST', '/v1/cluster/writers/led/transfer', { body: { to, timeoutMs: 120_000 } });
@@ -272,7 +272,7 @@ test('a drop leaves no prepared part, and the rows of the transaction in other c
 });
 
 test('a node that leaves gives up its transaction lease only after its open transactions', async () => {
-  const body = { dimension: 3, shards: 1, index: { type: 'none' } };
+  const body = { dimension: 3, shards: 1 };
   expect(await send('PUT', '/v1/collections/docs', { body })).toMatchObject({ status: 201 });
   await steps.coordinator.run([put('docs', 'a', 0)], { ...me, consistency: 'all' });
   const { id } = steps.coordinator.begin({ ...me, consistency: 'quorum' });

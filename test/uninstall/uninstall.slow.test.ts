@@ -10,30 +10,31 @@ import { addWitness } from '#core/membership/witness/witness.pg.ts';
 import { projectRoot } from '#core/platform/config/project-root.ts';
 import { createCollection } from '#core/schema/create/change.pg.ts';
 import { sqlStateOf } from '#core/postgres/sqlstate.ts';
-import { initTestCluster, listeningLogger, testDefinition, type TestCluster } from '#testing/cluster.pg.ts';
+import { testDefinition } from '#testing/definition.ts';
 import { freshNodes } from '#testing/fresh-nodes.pg.ts';
+import { listeningLogger } from '#testing/logger.ts';
 import { query } from '#testing/query.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { startReplicator } from '../../apps/replicator/src/app.module.ts';
 import { rowsOf } from '../attach/attaching.ts';
 import { Taking } from '../backup/taking.ts';
 import { failpointsOf } from '../guarantees/failpoints/places.ts';
-import { settingsFor, startGateway } from '../support/gateway-fixture.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
+import { settingsFor } from '../support/gateway-fixture.ts';
 import { blockWith, Shell, traces } from './pages.ts';
 
-const addressesOf = (cluster: TestCluster) => cluster.nodes.map(({ address }) => address);
+const addressesOf = (cluster: Cluster) => cluster.numbered.map(({ address }) => address);
 
 /** Runs `pgquorum uninstall`. Only the first node is listed, so the command must find the others in the topology. */
-async function command(cluster: TestCluster, args: readonly string[], failpoint = '') {
-  const { name, url } = cluster.servers[0]!;
+async function command(cluster: Cluster, args: readonly string[], failpoint = '') {
+  const { name, url } = cluster.nodes[0]!;
   const main = join(projectRoot, 'dist/apps/cli/src/main.js');
   const child = spawn(process.execPath, [main, 'uninstall', '--wait-ms', '120000', ...args], {
     cwd: tmpdir(),
     env: {
-      PGQUORUM_CLUSTER: cluster.cluster,
+      PGQUORUM_CLUSTER: cluster.name,
       PGQUORUM_NODES: JSON.stringify([{ name, url }]),
-      PGQUORUM_TEST_FAULTS: 'on',
-      PGQUORUM_TEST_FAILPOINT: failpoint,
+      PGQUORUM_TEST_FAULTS: failpoint && `failpoint=${failpoint}`,
     },
   });
   const [out, err, [code, signal]] = await Promise.all([
@@ -45,8 +46,8 @@ async function command(cluster: TestCluster, args: readonly string[], failpoint 
 }
 
 /** Writes on one node until it is disposed. `versioned` has the keys that were committed with pgquorum's triggers. */
-async function keepWriting(cluster: TestCluster, place: number) {
-  const client = await cluster.client(place);
+async function keepWriting(cluster: Cluster, place: number) {
+  const client = await cluster.session(place);
   const writer = { versioned: [] as string[], plain: 0, errors: new Set<string | null>(), isOver: false };
   const writing = (async () => {
     for (let n = 0; !writer.isOver; n += 1)
@@ -72,8 +73,8 @@ async function keepWriting(cluster: TestCluster, place: number) {
   });
 }
 
-async function expectEverywhere(cluster: TestCluster, keys: readonly string[]): Promise<void> {
-  for (const [place, server] of cluster.servers.entries()) {
+async function expectEverywhere(cluster: Cluster, keys: readonly string[]): Promise<void> {
+  for (const [place, server] of cluster.nodes.entries()) {
     const present = new Set(await rowsOf(cluster, place, '(select id from docs)'));
     expect(keys.filter((key) => !present.has(key))).toEqual([]);
     expect(await traces(server)).toEqual([]);
@@ -81,21 +82,26 @@ async function expectEverywhere(cluster: TestCluster, keys: readonly string[]): 
 }
 
 test('beside a gateway, a replicator, a witness and a writer, no write is lost and nothing comes back', async () => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['docs'], originPrivileges: true });
+  await using cluster = await startCluster({
+    count: 2,
+    collections: ['docs'],
+    originPrivileges: true,
+    started: 'nodes',
+  });
   await using spare = await freshNodes({ count: 1 });
   const witness = { ...spare.nodes[0]!, name: 'w', weight: 1 };
   const { logger, lines } = listeningLogger();
-  const settings = settingsFor(cluster.servers, cluster.cluster);
+  const settings = settingsFor(cluster.nodes, cluster.name);
   const replicator = await startReplicator(settings, logger);
   await using _ = { [Symbol.asyncDispose]: () => replicator.close() };
   // The first database is given to another role, as the database of an application would be.
-  const owner = `owner_${cluster.cluster}`;
+  const owner = `owner_${cluster.name}`;
   await cluster.asSuper(
     0,
-    `create role ${owner}; grant select on docs to ${owner}; alter database ${cluster.cluster}_n1 owner to ${owner}`,
+    `create role ${owner}; grant select on docs to ${owner}; alter database ${cluster.name}_n1 owner to ${owner}`,
   );
-  await addWitness(witness, { cluster: cluster.cluster, nodes: addressesOf(cluster) });
-  await using gateway = await startGateway({ nodes: cluster.servers, cluster: cluster.cluster });
+  await addWitness(witness, { cluster: cluster.name, nodes: addressesOf(cluster) });
+  await using gateway = await cluster.startGateway();
   const upsert = (id: string) =>
     gateway.send('POST', '/v1/collections/docs/vectors', {
       body: { vectors: [{ id, embedding: [1, 2, 3] }] },
@@ -103,7 +109,7 @@ test('beside a gateway, a replicator, a witness and a writer, no write is lost a
   expect((await upsert('before')).status).toBe(200);
   await using writer = await keepWriting(cluster, 1);
   const origins = () =>
-    cluster.query(0, `select from pg_replication_origin where roname ~ $1`, [cluster.cluster]);
+    cluster.query(0, `select from pg_replication_origin where roname ~ $1`, [cluster.name]);
   await eventually(
     'writes are applied',
     async () => writer.versioned.length > 5 && (await origins()).length > 0,
@@ -135,8 +141,8 @@ test('beside a gateway, a replicator, a witness and a writer, no write is lost a
 });
 
 test('killed at each step, it can be cancelled at first, and is finished by the next run', async () => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
-  cluster.replicate();
+  await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
+  cluster.edges.startAll();
   await using writer = await keepWriting(cluster, 0);
   const reached = new Set<string>();
   const killAt = async (point: string): Promise<void> => {
@@ -152,17 +158,17 @@ test('killed at each step, it can be cancelled at first, and is finished by the 
   });
 
   // The cancelled run has set flags on the nodes. They must not make the next run skip the wait for replication.
-  await cluster.stopEdges();
+  await cluster.edges.stop();
   const written = writer.versioned.length;
   await eventually('the writer goes on', () => writer.versioned.length > written);
   expect(await command(cluster, ['--yes', '--wait-ms', '0'])).toMatchObject({
     end: 1,
     err: expect.stringContaining('have not reached'),
   });
-  cluster.replicate();
+  cluster.edges.startAll();
   await killAt('uninstall-flagged');
   await killAt('uninstall-dropped');
-  await cluster.stopEdges();
+  await cluster.edges.stop();
   expect(await command(cluster, ['--cancel'])).toMatchObject({
     end: 1,
     err: expect.stringContaining('too late'),
@@ -174,11 +180,11 @@ test('killed at each step, it can be cancelled at first, and is finished by the 
 });
 
 test('it refuses a collection in parts, and with force it changes only the listed node', async () => {
-  await using cluster = await initTestCluster({ count: 2 });
+  await using cluster = await startCluster({ count: 2, started: 'nodes' });
   const nodes = addressesOf(cluster);
   const definition = { ...testDefinition, shards: 2, replicationFactor: 1 };
   await createCollection({ nodes, name: 'docs', definition, place: () => [['n1'], ['n2']] });
-  await expect(uninstall({ nodes, cluster: cluster.cluster })).rejects.toMatchObject({
+  await expect(uninstall({ nodes, cluster: cluster.name })).rejects.toMatchObject({
     extra: { reason: 'partial' },
     detail: expect.stringMatching(/holds only 1 of the 2 shards.*remove nodes until the cluster has 1/),
   });
@@ -186,15 +192,15 @@ test('it refuses a collection in parts, and with force it changes only the liste
     end: 0,
     out: expect.stringMatching(/n2: stays as it is.*were not compared/s),
   });
-  expect(await traces(cluster.servers[0]!)).toEqual([]);
-  expect(await traces(cluster.servers[1]!)).toContain('schema pgquorum');
+  expect(await traces(cluster.nodes[0]!)).toEqual([]);
+  expect(await traces(cluster.nodes[1]!)).toContain('schema pgquorum');
 
   await cluster.query(1, blockWith('leaving', 'drop schema'));
-  expect((await traces(cluster.servers[1]!)).filter((what) => !what.startsWith('comment'))).toEqual([]);
+  expect((await traces(cluster.nodes[1]!)).filter((what) => !what.startsWith('comment'))).toEqual([]);
 });
 
 test('the commands of the page make plain tables from a backup', async () => {
-  await using cluster = await initTestCluster({ count: 1, collections: ['docs', 'more'] });
+  await using cluster = await startCluster({ count: 1, collections: ['docs', 'more'], started: 'nodes' });
   await cluster.query(
     0,
     `insert into docs values ('a', '[1,2,3]'); insert into more values ('b', '[4,5,6]')`,
@@ -221,10 +227,10 @@ test('the commands of the page make plain tables from a backup', async () => {
 });
 
 test('a long reader refuses it before any node is closed', async () => {
-  await using cluster = await initTestCluster({ count: 1, collections: ['docs'] });
-  await (await cluster.client(0)).query('begin; select from docs');
+  await using cluster = await startCluster({ count: 1, collections: ['docs'], started: 'nodes' });
+  await (await cluster.session(0)).query('begin; select from docs');
   await expect(
-    uninstall({ nodes: addressesOf(cluster), cluster: cluster.cluster, waitMs: 0 }),
+    uninstall({ nodes: addressesOf(cluster), cluster: cluster.name, waitMs: 0 }),
   ).rejects.toMatchObject({
     code: 'table_busy',
   });

@@ -3,14 +3,14 @@ import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { openCluster } from '#core/membership/startup/open-cluster.pg.ts';
 import { uninstall, type UninstallOptions } from '#core/membership/uninstall/uninstall.pg.ts';
 import { archiveSlot } from '#core/model/names.ts';
-import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { attachAll, rowsOf } from '../attach/attaching.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { blockWith, traces } from './pages.ts';
 
-let cluster: TestCluster;
+let cluster: Cluster;
 
-const options = () => ({ nodes: cluster.nodes.map(({ address }) => address), cluster: cluster.cluster });
+const options = () => ({ nodes: cluster.numbered.map(({ address }) => address), cluster: cluster.name });
 const run = (more: Partial<UninstallOptions> = {}) => uninstall({ ...options(), waitMs: 120_000, ...more });
 const refused = (reason: string, text: string) => ({
   code: 'uninstall_refused',
@@ -19,14 +19,14 @@ const refused = (reason: string, text: string) => ({
 });
 
 beforeAll(async () => {
-  cluster = await initTestCluster({ count: 2 });
+  cluster = await startCluster({ count: 2, started: 'nodes' });
   await cluster.create('shop', {
     conflicts: { strategy: 'crdt', crdt: { views: 'g-counter' }, models: ['small'] },
   });
   await cluster.everywhere('create table orders (id integer primary key, note text)');
-  cluster.replicate();
+  cluster.edges.startAll();
   await attachAll(cluster, 'orders', { table: 'public.orders' });
-  await cluster.stopEdges();
+  await cluster.edges.stop();
   await cluster.query(0, `set local pgquorum.model = 'small'; insert into shop (id) values ('a')`);
   await cluster.query(0, `select pgquorum.counter_add('shop', 'a', 'views', 7)`);
   await cluster.query(0, `insert into orders values (1, 'loses')`);
@@ -53,8 +53,8 @@ test('it refuses while a job has not ended, or a table is not replicated', async
 });
 
 test('it refuses if rows differ, or if it would drop objects of users', async () => {
-  cluster.replicate();
-  await cluster.applied();
+  cluster.edges.startAll();
+  await cluster.edges.applied();
   const behindItsBack = (note: string) =>
     cluster.query(1, `set local pgquorum.apply = 'on'; update orders set note = '${note}'`);
   await behindItsBack('differs');
@@ -81,12 +81,12 @@ test('it refuses if several nodes are written, and opens them again', async () =
 });
 
 test('a dry run changes nothing, and the real one leaves plain tables with all that users wrote', async () => {
-  const slot = archiveSlot(cluster.cluster, cluster.nodes[0]!.number, 'ab');
+  const slot = archiveSlot(cluster.name, cluster.numbered[0]!.number, 'ab');
   await cluster.query(0, `select pg_create_logical_replication_slot($1, 'pgoutput')`, [slot]);
   await cluster.everywhere('create table orders_losers ()');
-  const before = await traces(cluster.servers[0]!);
+  const before = await traces(cluster.nodes[0]!);
   const planned = await run({ dryRun: true });
-  expect((await traces(cluster.servers[0]!)).toSorted()).toEqual(before.toSorted());
+  expect((await traces(cluster.nodes[0]!)).toSorted()).toEqual(before.toSorted());
 
   // A write commits after uninstall has compared the nodes. Replication resumes only when uninstall begins to wait for
   // it (the drain), which a new heartbeat shows.
@@ -95,11 +95,11 @@ test('a dry run changes nothing, and the real one leaves plain tables with all t
   let resuming: Promise<void> | undefined;
   const onStep = async (step: string) => {
     if (step.startsWith('closing')) {
-      await cluster.stopEdges();
+      await cluster.edges.stop();
       await cluster.query(1, 'insert into orders select generate_series(2, 2000)');
       const last = await heartbeat();
       resuming = eventually('a drain begins', async () => (await heartbeat()) !== last).then(() =>
-        cluster.replicate(),
+        cluster.edges.startAll(),
       );
       resuming.catch(() => undefined); // it is awaited below
     }
@@ -114,7 +114,7 @@ test('a dry run changes nothing, and the real one leaves plain tables with all t
     '"public"."orders_losers2"',
     '"public"."shop_fields"',
   ]);
-  for (const [place, server] of cluster.servers.entries()) {
+  for (const [place, server] of cluster.nodes.entries()) {
     expect(await traces(server)).toEqual([]);
     expect(await rowsOf(cluster, place, 'orders')).toHaveLength(2000);
     expect(await cluster.query(place, 'select id, note from orders_losers2')).toEqual([
@@ -129,11 +129,11 @@ test('a dry run changes nothing, and the real one leaves plain tables with all t
 });
 
 test('a process that starts afterwards initializes no cluster, until the statement of the page allows it', async () => {
-  await cluster.stopEdges();
+  await cluster.edges.stop();
   const open = () => openCluster({ ...options(), log: 'wal' });
   await expect(open()).rejects.toMatchObject({ code: 'uninstalled' });
-  expect(await traces(cluster.servers[0]!)).toEqual([]);
-  for (const [place, { url }] of cluster.servers.entries()) {
+  expect(await traces(cluster.nodes[0]!)).toEqual([]);
+  for (const [place, { url }] of cluster.nodes.entries()) {
     const database = `database ${new URL(url).pathname.slice(1)}`;
     await cluster.query(place, blockWith('leaving', 'alter role').replace('database pgquorum', database));
   }
@@ -141,10 +141,10 @@ test('a process that starts afterwards initializes no cluster, until the stateme
 });
 
 test('the dry run names the collections that lose their vector index', async () => {
-  await using other = await initTestCluster({ count: 1 });
+  await using other = await startCluster({ count: 1, started: 'nodes' });
   await other.create('beside', { index: { type: 'async', m: 16, efConstruction: 64 } });
   await other.create('on_table', { index: { type: 'hnsw', m: 16, efConstruction: 64 } });
-  const nodes = other.nodes.map(({ address }) => address);
-  const { losingIndex } = await uninstall({ nodes, cluster: other.cluster, dryRun: true });
+  const nodes = other.numbered.map(({ address }) => address);
+  const { losingIndex } = await uninstall({ nodes, cluster: other.name, dryRun: true });
   expect(losingIndex).toEqual([{ collection: 'beside', isAttached: false }]);
 });

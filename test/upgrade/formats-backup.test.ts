@@ -9,11 +9,11 @@ import { listArchive } from '#core/backup/archive/read.ts';
 import { readManifest } from '#core/backup/format/backups.ts';
 import { manifestName, type Manifest } from '#core/backup/format/manifest.ts';
 import { openTarget } from '#core/backup/targets/open.ts';
-import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { Archiving } from '../backup/archiving.ts';
 import { lines, restoreInto, withFields } from '../backup/restoring.ts';
 import { Taking } from '../backup/taking.ts';
 import { temporaryFolder } from '../backup/target-contract.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { golden, goldenPath } from './golden.ts';
 import { createSample, firstWrites, laterWrites } from './sample-writes.ts';
 
@@ -23,7 +23,7 @@ const copy = temporaryFolder();
 afterAll(() => copy[Symbol.dispose]());
 const from = { target: () => openTarget({ backupTarget: copy.path }) };
 
-const contentOf = async (cluster: TestCluster): Promise<string[]> => [
+const contentOf = async (cluster: Cluster): Promise<string[]> => [
   ...(await cluster.state(0, 'sample')),
   ...(await lines(cluster, 0, withFields('sample'))),
   ...(await lines(cluster, 0, 'select key, request, origin, counter from pgquorum.request')),
@@ -91,7 +91,7 @@ function writtenTo(root: string, { id, files, nodes }: Manifest): unknown {
 }
 
 test('its snapshot is restored, and a backup of the result has the same manifest and the same data', async () => {
-  await using empty = await initTestCluster({ count: 1 });
+  await using empty = await startCluster({ count: 1, started: 'nodes' });
   expect(await restoreInto(empty, from, { to: 'snapshot' })).toMatchObject({ warnings: [] });
   expect(await contentOf(empty)).toEqual(contents[0]);
   using taking = new Taking(empty);
@@ -99,7 +99,7 @@ test('its snapshot is restored, and a backup of the result has the same manifest
 });
 
 test('its archive is replayed', async () => {
-  await using empty = await initTestCluster({ count: 1 });
+  await using empty = await startCluster({ count: 1, started: 'nodes' });
   expect(await restoreInto(empty, from)).toMatchObject({ warnings: [] });
   expect(await contentOf(empty)).toEqual(contents[1]);
   expect(contents[1]).not.toEqual(contents[0]);

@@ -7,16 +7,16 @@ import { TransactionJoin, type RelationRole } from '#core/changelog/wal/join.ts'
 import { parsePgoutput } from '#core/changelog/wal/pgoutput.ts';
 import type { Change, DataChange, WriteChange } from '#core/model/changes/change.ts';
 import type { NodeNumber } from '#core/model/clocks/dot.ts';
-import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
-import { startOf } from '#testing/slot-reading.pg.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
+import { startOf } from '../harness/slot-reading.ts';
 import { golden, plain } from './golden.ts';
 import { createSample, firstWrites, laterWrites } from './sample-writes.ts';
 
-let cluster: TestCluster;
+let cluster: Cluster;
 let written: Buffer[];
 
 beforeAll(async () => {
-  cluster = await initTestCluster({ count: 2 });
+  cluster = await startCluster({ count: 2, started: 'nodes' });
   await createSample(cluster);
   await firstWrites(cluster);
   await laterWrites(cluster);
@@ -34,7 +34,7 @@ afterAll(() => cluster?.[Symbol.asyncDispose]());
  * Assembles changes from pgoutput messages, as capture does. Finds tables by name, because OIDs differ between runs.
  */
 async function readWal(messages: readonly Buffer[]) {
-  const client = await cluster.client(0);
+  const client = await cluster.session(0);
   const catalog = new OriginCatalog(client);
   await catalog.reload();
   const types = new Map<number, string>();

@@ -5,11 +5,11 @@
 import { existsSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import { projectRoot } from '#core/platform/config/project-root.ts';
+import { writesFiles } from '#testing/variables.ts';
 
 export const goldenPath = (name: string): string => join(projectRoot, 'test/upgrade/v1', name);
 
-export const isToRecord = (name: string): boolean =>
-  process.env['PGQUORUM_TEST_WRITE'] === '1' && !existsSync(goldenPath(name));
+export const isToRecord = (name: string): boolean => writesFiles && !existsSync(goldenPath(name));
 
 /** A value as JSON can hold it. Bytes, 64-bit numbers and the gaps of an array become tagged objects. */
 export function plain(value: unknown): unknown {

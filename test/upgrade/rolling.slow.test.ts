@@ -127,7 +127,7 @@ test('no request fails while one process after the other is upgraded, and one go
     cluster.places.map((place) => startMember(cluster, roots.this, place)),
   );
   const gateways = await Promise.all([readyGateway(cluster, roots.this), readyGateway(cluster, roots.this)]);
-  await gateways[0].client.collections.put('docs', { dimension: 3, index: { type: 'none' } });
+  await gateways[0].client.collections.put('docs', { dimension: 3 });
   await using load = new Load(cluster, gateways);
   const replace = async (place: number, release: 'this' | 'next') => {
     await replicators[place]!.stop();

@@ -1,9 +1,9 @@
 /** The writes from which the golden changes and the golden backup were made. The cluster has two nodes. */
-import type { TestCluster } from '#testing/cluster.pg.ts';
 import { largeText } from '../backup/archiving.ts';
 import { crdtRules } from '../backup/restoring.ts';
+import type { Cluster } from '../harness/cluster.ts';
 
-export async function createSample(cluster: TestCluster): Promise<void> {
+export async function createSample(cluster: Cluster): Promise<void> {
   await cluster.create('sample', { conflicts: crdtRules });
   await cluster.everywhere(`alter table sample add body text, add flag boolean, add small int2, add whole int4,
     add large int8, add single float4, add double float8, add exact numeric, add day date, add at timestamptz,
@@ -11,7 +11,7 @@ export async function createSample(cluster: TestCluster): Promise<void> {
 }
 
 /** Leaves a value of each type, a tombstone, a remembered request, CRDT fields and an open conflict. */
-export async function firstWrites(cluster: TestCluster): Promise<void> {
+export async function firstWrites(cluster: Cluster): Promise<void> {
   for (const place of [1, 0])
     await cluster.query(place, `insert into sample values ('both', '[${place},1,1]')`);
   for (const statement of [
@@ -26,11 +26,11 @@ export async function firstWrites(cluster: TestCluster): Promise<void> {
       '{"views": {"increment": 5}, "stock": {"decrement": 2}, "tags": {"add": "a"}, "title": {"set": "old"}}')`,
   ])
     await cluster.query(0, statement);
-  cluster.edge(1, 0);
-  await cluster.applied();
+  cluster.edges.start(1, 0);
+  await cluster.edges.applied();
 }
 
-export async function laterWrites(cluster: TestCluster): Promise<void> {
+export async function laterWrites(cluster: Cluster): Promise<void> {
   for (const statement of [
     `update sample set whole = 7 where id in ('large', 'both')`,
     `update sample set id = 'moved' where id = 'asked'; insert into sample values ('gone', '[3,2,1]')`,

@@ -2,7 +2,7 @@
 import { expect, jest, test } from '@jest/globals';
 import pg from 'pg';
 import { beginResync } from '#core/changelog/resync-state.pg.ts';
-import { initTestCluster, listeningLogger, type TestCluster } from '#testing/cluster.pg.ts';
+import { listeningLogger } from '#testing/logger.ts';
 import { eventually } from '#testing/wait.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import {
@@ -12,21 +12,18 @@ import {
 } from '#core/replication/verify/anti-entropy.pg.ts';
 import type { PurgeBlocker } from '#core/replication/verify/purge.pg.ts';
 import { countedRowByRow } from '../apply/whole.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { pretendCaughtUp } from './run-verify.ts';
 
 const initialized = (major: (16 | 18)[] = [18, 16, 18]) =>
-  initTestCluster({ count: major.length, major, collections: ['docs'] });
+  startCluster({ count: major.length, major, collections: ['docs'], started: 'nodes' });
 
 const signal = new AbortController().signal;
 
-const as = (
-  cluster: TestCluster,
-  place: number,
-  more: Partial<AntiEntropyOptions> = {},
-): AntiEntropyOptions => ({
-  cluster: cluster.cluster,
-  me: cluster.nodes[place]!,
-  nodes: cluster.nodes,
+const as = (cluster: Cluster, place: number, more: Partial<AntiEntropyOptions> = {}): AntiEntropyOptions => ({
+  cluster: cluster.name,
+  me: cluster.numbered[place]!,
+  nodes: cluster.numbered,
   rowsPerSecond: 1_000_000,
   intervalMs: 0,
   graceMs: 0,
@@ -40,13 +37,13 @@ const as = (
  * purged.
  */
 async function rounds(
-  cluster: TestCluster,
+  cluster: Cluster,
   count: number,
   more: Partial<AntiEntropyOptions> = {},
 ): Promise<number> {
   let purged = 0;
   for (let round = 0; round < count; round += 1)
-    for (const place of cluster.nodes.keys())
+    for (const place of cluster.numbered.keys())
       await verifyDue(
         as(cluster, place, { ...more, onPurged: (_collection, tombstones) => (purged += tombstones) }),
         signal,
@@ -54,9 +51,9 @@ async function rounds(
   return purged;
 }
 
-const tombstones = async (cluster: TestCluster): Promise<number[]> => {
+const tombstones = async (cluster: Cluster): Promise<number[]> => {
   const counts = [];
-  for (const place of cluster.nodes.keys()) {
+  for (const place of cluster.numbered.keys()) {
     const [row] = await cluster.query<{ n: number }>(
       place,
       'select count(*)::int as n from pgquorum.version_docs where deleted',
@@ -73,7 +70,7 @@ const unreachable = (node: ClusterNode): ClusterNode => ({
   address: { ...node.address, url: 'postgres://nobody@127.0.0.1:1/none' },
 });
 
-const expectAlike = async (cluster: TestCluster): Promise<void> => {
+const expectAlike = async (cluster: Cluster): Promise<void> => {
   const [first, ...others] = await cluster.states('docs');
   for (const other of others) expect(other).toEqual(first);
 };
@@ -129,7 +126,7 @@ test('the nodes share the shards, compare each once per interval, and merge and 
   await compare(0, { intervalMs: 0, rowsPerSecond: 10 });
   expect(performance.now() - startedMs).toBeGreaterThanOrEqual(own!.keys * 100 - 10);
   // If a node is down, the others take over its shards.
-  const nodes = [cluster.nodes[0]!, cluster.nodes[1]!, unreachable(cluster.nodes[2]!)];
+  const nodes = [cluster.numbered[0]!, cluster.numbered[1]!, unreachable(cluster.numbered[2]!)];
   expect((await compare(0, { nodes, intervalMs: 0 })) + (await compare(1, { nodes, intervalMs: 0 }))).toBe(8);
 });
 
@@ -164,11 +161,11 @@ test('small collections that are equal cost no statements of their own, and a di
 
 test('tombstones are purged after two verifications on all nodes, and deleted rows do not return', async () => {
   await using cluster = await initialized();
-  cluster.replicate();
+  cluster.edges.startAll();
   await cluster.query(0, `insert into docs select 'k' || i, '[1,2,3]' from generate_series(1, 60) i`);
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   await cluster.query(1, `delete from docs where id <= 'k4'`);
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   const [deleted] = await tombstones(cluster);
   expect(deleted).toBeGreaterThan(30);
   expect(await rounds(cluster, 3, { graceMs: 3_600_000 })).toBe(0);
@@ -178,7 +175,7 @@ test('tombstones are purged after two verifications on all nodes, and deleted ro
   expect(await tombstones(cluster)).toEqual([0, 0, 0]);
   await expectAlike(cluster);
   // A live row that is older than the purge horizon is repaired too if it is lost.
-  const client = await cluster.client(2);
+  const client = await cluster.session(2);
   await client.query(
     `begin; set local pgquorum.apply = 'on'; delete from docs where id = 'k50';
       delete from pgquorum.version_docs where id = 'k50'; commit`,
@@ -188,7 +185,7 @@ test('tombstones are purged after two verifications on all nodes, and deleted ro
   await expectAlike(cluster);
   // A purged key can be written again, and the new write wins.
   await cluster.query(2, `insert into docs values ('k1', '[9,9,9]')`);
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   expect(await cluster.query(0, `select embedding::text from docs where id = 'k1'`)).toEqual([
     { embedding: '[9,9,9]' },
   ]);
@@ -203,8 +200,8 @@ test('tombstones are purged after two verifications on all nodes, and deleted ro
   })();
   await rounds(cluster, 1);
   await users;
-  await cluster.caughtUp();
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
+  await cluster.edges.caughtUp();
   await rounds(cluster, 3);
   expect(await tombstones(cluster)).toEqual([0, 0, 0]);
   await expectAlike(cluster);
@@ -213,17 +210,17 @@ test('tombstones are purged after two verifications on all nodes, and deleted ro
 
 test('while a node is down or has missed a delete, nothing is purged, so its old rows do not return', async () => {
   await using cluster = await initialized();
-  cluster.replicate();
+  cluster.edges.startAll();
   await cluster.query(0, `insert into docs select 'k' || i, '[1,2,3]' from generate_series(1, 30) i`);
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   // n3 is disconnected in both directions.
-  await cluster.stopEdges();
-  cluster.edge(0, 1);
-  cluster.edge(1, 0);
+  await cluster.edges.stop();
+  cluster.edges.start(0, 1);
+  cluster.edges.start(1, 0);
   await cluster.query(0, `delete from docs where id <> 'k30'`);
   await cluster.query(2, `update docs set metadata = '{"away":true}' where id = 'k7'`);
-  await cluster.caughtUp();
-  const nodes = [cluster.nodes[0]!, cluster.nodes[1]!, unreachable(cluster.nodes[2]!)];
+  await cluster.edges.caughtUp();
+  const nodes = [cluster.numbered[0]!, cluster.numbered[1]!, unreachable(cluster.numbered[2]!)];
   for (let round = 0; round < 3; round += 1)
     for (const place of [0, 1]) await verifyDue(as(cluster, place, { nodes, catchUpMs: 300 }), signal);
   expect((await tombstones(cluster)).slice(0, 2)).toEqual([29, 29]);
@@ -232,10 +229,10 @@ test('while a node is down or has missed a delete, nothing is purged, so its old
   await rounds(cluster, 1, { catchUpMs: 300 });
   expect(await cluster.query(0, 'select from pgquorum.horizon where shard >= 0')).toEqual([]);
 
-  await cluster.stopEdges();
-  cluster.replicate();
-  await cluster.caughtUp();
-  await cluster.caughtUp();
+  await cluster.edges.stop();
+  cluster.edges.startAll();
+  await cluster.edges.caughtUp();
+  await cluster.edges.caughtUp();
   await rounds(cluster, 4);
   await expectAlike(cluster);
   // The write on n3 conflicted with the delete. One of the two is in a conflict record, and all other deleted rows stay
@@ -250,13 +247,13 @@ test('while a node is down or has missed a delete, nothing is purged, so its old
 
 test('the writes of an unreachable origin are left to its change log, until it has been silent for long', async () => {
   await using cluster = await initialized();
-  cluster.edge(0, 1);
-  cluster.edge(1, 0);
-  cluster.edge(2, 0);
+  cluster.edges.start(0, 1);
+  cluster.edges.start(1, 0);
+  cluster.edges.start(2, 0);
   await cluster.query(2, `insert into docs select 'k' || i, '[1,2,3]' from generate_series(1, 30) i`);
-  await cluster.caughtUp();
-  await cluster.edges[2]!.stop();
-  const nodes = [cluster.nodes[0]!, cluster.nodes[1]!, unreachable(cluster.nodes[2]!)];
+  await cluster.edges.caughtUp();
+  await cluster.edges.running[2]!.stop();
+  const nodes = [cluster.numbered[0]!, cluster.numbered[1]!, unreachable(cluster.numbered[2]!)];
   const counted = countedRowByRow();
   const rowsAfterVerifying = async (): Promise<number> => {
     const onShard = (_: string, { differences }: ShardFound) => expect(differences).toBe(0);
@@ -274,10 +271,10 @@ test('the writes of an unreachable origin are left to its change log, until it h
 
 test('a change that is put away as a dead letter holds purging up', async () => {
   await using cluster = await initialized([18, 16]);
-  cluster.replicate();
+  cluster.edges.startAll();
   await cluster.query(0, `insert into docs values ('k', '[1,2,3]')`);
   await cluster.query(0, `delete from docs`);
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   await cluster.query(
     1,
     `insert into pgquorum.dead_letter (origin, log, stream, collection, key, message, payload)
@@ -290,10 +287,10 @@ test('a change that is put away as a dead letter holds purging up', async () => 
 
 test('a parked change, a running resync and an open transaction each delay purging, with the reason', async () => {
   await using cluster = await initialized([18, 16]);
-  cluster.replicate();
+  cluster.edges.startAll();
   await cluster.query(0, `insert into docs values ('k', '[1,2,3]'), ('locked', '[1,2,3]')`);
   await cluster.query(0, `delete from docs where id = 'k'`);
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   /**
    * Runs rounds until purging reports the `expected` reason for waiting, and checks that nothing is purged. On a busy
    * machine, replication lag may be reported first.
@@ -306,7 +303,7 @@ test('a parked change, a running resync and an open transaction each delay purgi
       return reported.some((one) => one?.detail === expected.detail && one.waits === expected.waits);
     });
 
-  const user = await cluster.client(1);
+  const user = await cluster.session(1);
   await user.query(`begin; select from docs where id = 'locked' for update`);
   await cluster.query(0, `update docs set metadata = '{"n":1}' where id = 'locked'`);
   await eventually(
@@ -319,7 +316,7 @@ test('a parked change, a running resync and an open transaction each delay purgi
     'it is applied',
     async () => (await cluster.query(1, 'select from pgquorum.parked')).length === 0,
   );
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
 
   // No copier runs here, so the resync does not end.
   expect(
@@ -343,13 +340,13 @@ test('a parked change, a running resync and an open transaction each delay purgi
     return open;
   });
   await user.query('commit');
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   expect(await tombstones(cluster)).toEqual([1, 1]);
 
   // Purging also waits for a transaction that started to write while the purge horizons were raised, because it may
   // have read the old horizons.
   expect(await rounds(cluster, 2)).toBe(0);
-  const raising = await cluster.client(0);
+  const raising = await cluster.session(0);
   await raising.query('begin; lock table pgquorum.horizon in share mode');
   let purged = 0;
   const purging = verifyDue(

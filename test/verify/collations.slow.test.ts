@@ -4,9 +4,9 @@ import { chmodSync, existsSync, mkdtempSync, rmSync, writeFileSync } from 'node:
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { afterAll, expect, test } from '@jest/globals';
-import { initOn } from '#testing/cluster.pg.ts';
 import { startServers } from '#testing/servers.pg.ts';
 import { attachAll } from '../attach/attaching.ts';
+import { startCluster } from '../harness/cluster.ts';
 import { pretendCaughtUp, runVerify } from './run-verify.ts';
 
 const folder = mkdtempSync(join(tmpdir(), 'pgquorum-locale-'));
@@ -55,7 +55,7 @@ if (skipped !== undefined) process.stderr.write(`skipped: verification in other 
   'all that nodes lack of each other is found, however each of them sorts the keys',
   async () => {
     await using servers = await startServers({ count: 3, environment: () => ({ LOCPATH: folder }) });
-    await using cluster = await initOn(servers.nodes, { cluster: 'collations', collections: [] });
+    await using cluster = await startCluster({ nodes: servers.nodes, name: 'collations', started: 'nodes' });
     for (const [place, locale] of ['mixed', 'mixed', 'C'].entries())
       await cluster.query(place, `create collation public.names (provider = libc, locale = '${locale}')`);
     const sorted = `select string_agg(k, ' ' order by k collate public.names) as keys from unnest(array['Zb', 'a1']) k`;

@@ -9,24 +9,24 @@ import { projectRoot } from '#core/platform/config/project-root.ts';
 import type { JobView } from '#core/jobs/job.ts';
 import { runJobs } from '#core/jobs/runner.pg.ts';
 import { readJob, startJob } from '#core/jobs/job-store.pg.ts';
-import { initTestCluster, listeningLogger, type TestCluster } from '#testing/cluster.pg.ts';
+import { listeningLogger } from '#testing/logger.ts';
 import { eventually } from '#testing/wait.ts';
 import type { Report } from '#core/replication/verify/report.ts';
 import { verifyJob, verifyWork } from '#core/replication/verify/verify-job.pg.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { directJob } from '../support/direct-job.ts';
-import { startGateway } from '../support/gateway-fixture.ts';
 import { GrpcClient } from '../support/grpc-client.ts';
 import { pretendCaughtUp, runVerify } from './run-verify.ts';
 
 /** Runs the jobs of a node. Returns a function that stops the runner. */
-function runner(cluster: TestCluster, home = 0): () => Promise<void> {
+function runner(cluster: Cluster, home = 0): () => Promise<void> {
   const abort = new AbortController();
   const { logger } = listeningLogger();
   const done = runJobs(
     {
-      home: cluster.nodes[home]!,
-      nodes: cluster.nodes,
-      works: verifyJob.runBy(verifyWork({ cluster: cluster.cluster, logger })),
+      home: cluster.numbered[home]!,
+      nodes: cluster.numbered,
+      works: verifyJob.runBy(verifyWork({ cluster: cluster.name, logger })),
       atOnceMax: 2,
       logger,
     },
@@ -39,17 +39,22 @@ function runner(cluster: TestCluster, home = 0): () => Promise<void> {
 }
 
 test('a runner that is killed half-way leaves the job to the next, which continues after the last shard', async () => {
-  await using cluster = await initTestCluster({ count: 3, major: [16, 18, 18], collections: ['docs'] });
+  await using cluster = await startCluster({
+    count: 3,
+    major: [16, 18, 18],
+    collections: ['docs'],
+    started: 'nodes',
+  });
   await cluster.query(0, `insert into docs select 'k' || i, '[1,2,3]' from generate_series(1, 24) i`);
   await cluster.query(1, `insert into docs select 'k' || i, '[3,2,1]' from generate_series(17, 40) i`);
   await pretendCaughtUp(cluster);
-  const client = await cluster.client(0);
+  const client = await cluster.session(0);
   const { id } = await startJob(client, { kind: 'verify', arguments: { repair: 'merge' } });
   const child = spawn(
     join(projectRoot, 'node_modules/.bin/node'),
     [
       join(projectRoot, 'test/verify/runner.ts'),
-      JSON.stringify({ cluster: cluster.cluster, nodes: cluster.nodes }),
+      JSON.stringify({ cluster: cluster.name, nodes: cluster.numbered }),
     ],
     { stdio: ['ignore', 'inherit', 'inherit', 'ipc'], env: { PATH: process.env['PATH'] } },
   );
@@ -93,7 +98,7 @@ test('a runner that is killed half-way leaves the job to the next, which continu
 });
 
 test('a job that is cancelled ends in the middle of its work', async () => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
   await cluster.query(0, `insert into docs select 'k' || i, '[1,2,3]' from generate_series(1, 80) i`);
   await pretendCaughtUp(cluster);
   const abort = new AbortController();
@@ -110,12 +115,12 @@ test('a job that is cancelled ends in the middle of its work', async () => {
 });
 
 test('a node that is down is named in the report, and the others are compared', async () => {
-  await using cluster = await initTestCluster({ count: 3, collections: ['docs'] });
+  await using cluster = await startCluster({ count: 3, collections: ['docs'], started: 'nodes' });
   await cluster.query(0, `insert into docs values ('k', '[1,2,3]')`);
   await pretendCaughtUp(cluster);
-  const [n1, n2, n3] = cluster.nodes;
+  const [n1, n2, n3] = cluster.numbered;
   const lost = { ...n3!, address: { ...n3!.address, url: 'postgres://nobody@127.0.0.1:1/none' } };
-  const work = verifyWork({ cluster: cluster.cluster, logger: listeningLogger().logger });
+  const work = verifyWork({ cluster: cluster.name, logger: listeningLogger().logger });
   const job = directJob({ repair: 'merge' });
   expect(await work(job, { home: n1!, nodes: [n1!, n2!, lost] })).toMatchObject({
     unreachable: ['n3'],
@@ -131,8 +136,8 @@ test('a node that is down is named in the report, and the others are compared', 
 });
 
 test('it is asked for by HTTP and gRPC; bad requests are refused with the field that is wrong', async () => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
-  await using gateway = await startGateway({ nodes: cluster.servers, cluster: cluster.cluster });
+  await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
+  await using gateway = await cluster.startGateway();
   const refused: [unknown, number, string][] = [
     [{ repair: 'fix' }, 400, 'invalid_request'],
     [{ repair: 'prefer:n9', deep: true }, 400, 'invalid_request'],

@@ -7,7 +7,7 @@ import { describe, expect, test } from '@jest/globals';
 import { readJob, startJob } from '#core/jobs/job-store.pg.ts';
 import { sharedKafka } from '#testing/broker.kafka.ts';
 import { changeLogs, type LogName } from '#testing/change-logs.ts';
-import { testDefinition } from '#testing/cluster.pg.ts';
+import { testDefinition } from '#testing/definition.ts';
 import { withServers, type Servers } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { initCluster } from '#core/membership/startup/initialize.pg.ts';

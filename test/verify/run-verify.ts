@@ -1,12 +1,13 @@
 /** Runs a verification directly, without a job runner. */
 import type { JobHandle } from '#core/jobs/job.ts';
-import { listeningLogger, type TestCluster } from '#testing/cluster.pg.ts';
 import type { Report } from '#core/replication/verify/report.ts';
 import {
   verifyWork,
   type VerifyJob,
   type VerifyWorkOptions,
 } from '#core/replication/verify/verify-job.pg.ts';
+import { listeningLogger } from '#testing/logger.ts';
+import type { Cluster } from '../harness/cluster.ts';
 
 export interface RunVerify extends Partial<VerifyWorkOptions> {
   readonly checkpoint?: unknown;
@@ -15,7 +16,7 @@ export interface RunVerify extends Partial<VerifyWorkOptions> {
 }
 
 export async function runVerify(
-  cluster: TestCluster,
+  cluster: Cluster,
   request: Readonly<Record<string, unknown>>,
   { checkpoint = null, signal = new AbortController().signal, onReport, ...options }: RunVerify = {},
 ): Promise<Report> {
@@ -34,13 +35,13 @@ export async function runVerify(
       return Promise.resolve();
     },
   };
-  const work = verifyWork({ cluster: cluster.cluster, logger: listeningLogger().logger, ...options });
-  const { nodes } = cluster;
+  const work = verifyWork({ cluster: cluster.name, logger: listeningLogger().logger, ...options });
+  const { numbered: nodes } = cluster;
   return work(job, { home: nodes[0]!, nodes });
 }
 
 /** Sets the progress of replication as if all logs were read to their ends, without applying any change. */
-export async function pretendCaughtUp(cluster: TestCluster): Promise<void> {
+export async function pretendCaughtUp(cluster: Cluster): Promise<void> {
   await cluster.everywhere(
     `insert into pgquorum.progress (origin, log, stream, position, commit_lsn)
       select s.origin, s.log, 0, 9000000000000000, 9000000000000000

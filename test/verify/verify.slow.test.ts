@@ -1,20 +1,21 @@
 /** Verification of three nodes: what it finds, what it repairs, and what it does not report as a difference. */
 import { expect, test } from '@jest/globals';
-import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import type { Report } from '#core/replication/verify/report.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { pretendCaughtUp, runVerify } from './run-verify.ts';
 
-const initialized = () => initTestCluster({ count: 3, major: [18, 16, 18], collections: ['docs'] });
+const initialized = () =>
+  startCluster({ count: 3, major: [18, 16, 18], collections: ['docs'], started: 'nodes' });
 
 /** Runs SQL without firing the triggers: a session of pgquorum's own role that claims to be an applier. */
-async function behindTriggers(cluster: TestCluster, place: number, text: string): Promise<void> {
-  const client = await cluster.client(place);
+async function behindTriggers(cluster: Cluster, place: number, text: string): Promise<void> {
+  const client = await cluster.session(place);
   await client.query(`set pgquorum.apply = 'on'`);
   await client.query(text);
   await client.end();
 }
 
-const expectAlike = async (cluster: TestCluster): Promise<void> => {
+const expectAlike = async (cluster: Cluster): Promise<void> => {
   const [first, ...others] = await cluster.states('docs');
   for (const other of others) expect(other).toEqual(first);
 };
@@ -24,18 +25,18 @@ const kinds = (report: Report) => report.listed.map((one) => [one.key, one.kind,
 
 test('nodes that agree differ in nothing, on two majors, deep or not', async () => {
   await using cluster = await initialized();
-  cluster.replicate();
+  cluster.edges.startAll();
   await cluster.query(
     0,
     `insert into docs select 'k' || i, array[i, 1.0 / i, -0.1]::vector, jsonb_build_object('n', i, 'f', 1.10)
       from generate_series(1, 500) i`,
   );
   await cluster.query(1, `delete from docs where id like 'k1%'`);
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   for (const place of [0, 1, 2])
     await cluster.query(place, `update docs set metadata = '{"by":${place}}' where id in ('k2', 'k3')`);
-  await cluster.caughtUp();
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
+  await cluster.edges.caughtUp();
   for (const deep of [false, true]) {
     const report = await runVerify(cluster, { deep });
     expect(report).toMatchObject({
@@ -82,10 +83,10 @@ test('a dry run reports each difference with what every node has, and changes no
 
 test('merge repairs lost writes, deletes and conflict records both ways, in pages', async () => {
   await using cluster = await initialized();
-  cluster.replicate();
+  cluster.edges.startAll();
   await cluster.query(0, `insert into docs select 'k' || i, '[1,2,3]' from generate_series(1, 300) i`);
-  await cluster.caughtUp();
-  await cluster.stopEdges();
+  await cluster.edges.caughtUp();
+  await cluster.edges.stop();
   await cluster.query(0, `update docs set metadata = '{"by":0}' where id between 'k1' and 'k2'`);
   await cluster.query(1, `update docs set metadata = '{"by":1}' where id between 'k19' and 'k3'`);
   await cluster.query(2, `delete from docs where id like 'k5%'`);
@@ -107,10 +108,10 @@ test('merge repairs lost writes, deletes and conflict records both ways, in page
 
 test('deep finds what was changed behind the triggers, and only the operator decides which row is right', async () => {
   await using cluster = await initialized();
-  cluster.replicate();
+  cluster.edges.startAll();
   await cluster.query(0, `insert into docs select 'k' || i, '[1,2,3]' from generate_series(1, 60) i`);
   await cluster.query(0, `delete from docs where id = 'k9'`);
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   await behindTriggers(cluster, 1, `update docs set metadata = '{"secret":1}' where id = 'k1'`);
   await behindTriggers(cluster, 1, `update docs set embedding = '[1,2,3.0000002]' where id = 'k2'`);
   await behindTriggers(cluster, 2, `delete from docs where id = 'k3'`);
@@ -154,7 +155,7 @@ test('deep finds what was changed behind the triggers, and only the operator dec
     ['k3', 'missing-row', 'repaired'],
     ['k9', 'unexpected-row', 'repaired'],
   ]);
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   await expectAlike(cluster);
   expect(
     await cluster.query(
@@ -169,7 +170,7 @@ test('deep finds what was changed behind the triggers, and only the operator dec
   ]);
   // The repair is a normal write. The next write has seen it, and it creates no conflict.
   await cluster.query(2, `update docs set metadata = '{"after":true}' where id = 'k1'`);
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   await expectAlike(cluster);
   expect(
     await cluster.query(0, `select key from pgquorum.conflict where state = 'open' and key in ('k1', 'k2')`),
@@ -179,20 +180,20 @@ test('deep finds what was changed behind the triggers, and only the operator dec
 
 test('if the preferred node has lost the row, the row is deleted on all nodes', async () => {
   await using cluster = await initialized();
-  cluster.replicate();
+  cluster.edges.startAll();
   await cluster.query(0, `insert into docs values ('k', '[1,2,3]')`);
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   await behindTriggers(cluster, 2, `delete from docs`);
   const report = await runVerify(cluster, { deep: true, repair: 'prefer:n3', collection: 'docs' });
   expect(kinds(report)).toEqual([['k', 'missing-row', 'repaired']]);
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
   await expectAlike(cluster);
   expect(await cluster.query(0, 'select deleted from pgquorum.version_docs')).toEqual([{ deleted: true }]);
 });
 
 test('while users write everywhere, nothing that is merely on its way is reported', async () => {
   await using cluster = await initialized();
-  cluster.replicate();
+  cluster.edges.startAll();
   await cluster.query(0, `insert into docs select 'k' || i, '[1,2,3]' from generate_series(1, 200) i`);
   let writing = true;
   const users = [0, 1, 2].map(async (place) => {
@@ -211,8 +212,8 @@ test('while users write everywhere, nothing that is merely on its way is reporte
   }
   writing = false;
   await Promise.all(users);
-  await cluster.caughtUp();
-  await cluster.caughtUp();
+  await cluster.edges.caughtUp();
+  await cluster.edges.caughtUp();
   expect(await runVerify(cluster, { deep: true })).toMatchObject({ differences: 0, inFlight: 0 });
   await expectAlike(cluster);
 });

@@ -16,20 +16,20 @@ import type { AwaitedWrites } from '#core/replica/port.ts';
 import { ApplySessions } from '#core/replica/postgres/apply-sessions.pg.ts';
 import { ArrivalWatcher } from '#core/replica/postgres/arrivals.pg.ts';
 import { ReplicaStates } from '#core/replica/postgres/replica-states.pg.ts';
-import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
 
 const collections = ['docs', 'other'];
 const logger = createLogger({ app: 'test', level: 'silent' });
 
-let cluster: TestCluster;
+let cluster: Cluster;
 let nodes: Nodes;
 let states: ReplicaStates;
 let directory: CollectionDirectory;
 
 beforeAll(async () => {
-  cluster = await initTestCluster({ count: 2, collections });
-  nodes = new Nodes(cluster.nodes, { poolMax: 2 });
+  cluster = await startCluster({ count: 2, collections, started: 'nodes' });
+  nodes = new Nodes(cluster.numbered, { poolMax: 2 });
   directory = new CollectionDirectory(nodes);
 });
 afterAll(async () => {
@@ -77,7 +77,7 @@ const isThere = async (id: string): Promise<boolean> =>
 
 test('a write counts when the log has brought it, and one that the log does not bring does not', () =>
   withStates(async () => {
-    const edge = cluster.edge(0, 1);
+    const edge = cluster.edges.start(0, 1);
     for (let times = 0; times < 5; times += 1) {
       let id = '';
       await eventually('the log brings a write in time', () => arrives((id = `row ${performance.now()}`)));
@@ -121,7 +121,7 @@ test('the question waits on the node, and is answered when the write arrives', a
       'the question waits',
       async () => isOver || (await cluster.query(1, sleeping)).length > 0,
     );
-    const edge = cluster.edge(0, 1);
+    const edge = cluster.edges.start(0, 1);
     const arrived = await waiting;
     await edge.stop();
     return arrived.size > 0;
@@ -134,7 +134,7 @@ test('while the log stands still, writes do not wait for it, and they do again s
     expect(states.latencyOf(source, target).isFast(monotonicMs())).toBe(true);
     expect(await arrives('still')).toBe(false);
     expect(states.latencyOf(source, target).isFast(monotonicMs())).toBe(false);
-    const edge = cluster.edge(0, 1);
+    const edge = cluster.edges.start(0, 1);
     // On a busy machine, a write may arrive so late that the log rightly counts as slow again.
     await eventually(
       'the log is waited for again',
@@ -147,7 +147,7 @@ test('while the log stands still, writes do not wait for it, and they do again s
 
 test('a node that knows other members does not count, though it has the write', () =>
   withStates(async () => {
-    const edge = cluster.edge(0, 1);
+    const edge = cluster.edges.start(0, 1);
     await eventually('the log brings a write in time', () => arrives(`first ${performance.now()}`));
     await cluster.query(1, `insert into pgquorum.member (number, name, zone) values (900, 'stranger', 'z')`);
     try {
@@ -161,7 +161,7 @@ test('a node that knows other members does not count, though it has the write', 
 
 test('a collection that a node lacks does not hold up the writes of others', () =>
   withStates(async () => {
-    const edge = cluster.edge(0, 1);
+    const edge = cluster.edges.start(0, 1);
     await eventually('the log brings a write in time', () => arrives(`whole ${performance.now()}`));
     await cluster.query(1, 'alter table pgquorum.version_other rename to version_away');
     try {
@@ -191,7 +191,7 @@ test('requests that find the cached collection too old all get the same new row'
 
 test('a session that is still opening when the gateway closes begins no work', async () => {
   const sessions = new ApplySessions({
-    target: cluster.nodes[0]!.address,
+    target: cluster.numbered[0]!.address,
     sessionsMax: 1,
     application: 'test',
     whenLost: () => () => undefined,

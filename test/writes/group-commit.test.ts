@@ -19,10 +19,10 @@ import type { Replica } from '#core/replica/port.ts';
 import { ReplicaStates } from '#core/replica/postgres/replica-states.pg.ts';
 import { PostgresReplica } from '#core/replica/postgres/replica.pg.ts';
 import type { KeyItem, WriteItem, NodeOutcome, RequestIdentity } from '#core/replica/writes.ts';
-import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
 
-let cluster: TestCluster;
+let cluster: Cluster;
 let node: Node;
 let docs: CollectionRow;
 let replica: Replica;
@@ -30,7 +30,7 @@ let nodes: Nodes;
 const groups = new GroupCommit();
 
 beforeAll(async () => {
-  cluster = await initTestCluster({ count: 1 });
+  cluster = await startCluster({ count: 1, started: 'nodes' });
   await cluster.create('docs', { conflicts: { strategy: 'lww', models: ['old', 'new'] } });
   await cluster.query(
     0,
@@ -49,8 +49,8 @@ beforeAll(async () => {
     end $$`,
   );
   await cluster.query(0, 'create trigger act before insert on docs for each row execute function act()');
-  docs = (await readCollection(await cluster.client(0), 'docs'))!;
-  nodes = new Nodes(cluster.nodes, { poolMax: 10, application: 'test' });
+  docs = (await readCollection(await cluster.session(0), 'docs'))!;
+  nodes = new Nodes(cluster.numbered, { poolMax: 10, application: 'test' });
   node = nodes.all[0]!;
   const logger = createLogger({ app: 'test', level: 'silent' });
   replica = new PostgresReplica(node, new ReplicaStates({ nodes, sessionsMax: 1, logger }));
@@ -181,7 +181,7 @@ test.each(Object.keys(failures))('a request that %s leaves its neighbours commit
   const after = idsOf(`after, ${name}`, 3);
   const bad = `bad, ${name}`;
   if (options.model != null) await upsert(bad, { model: { name: 'new', rank: 2 } });
-  const holder = await cluster.client(0);
+  const holder = await cluster.session(0);
   if (name === 'waits for a locked row') {
     await upsert(bad);
     await holder.query('begin');
@@ -214,7 +214,7 @@ const waitingForLocks = (count: number) =>
 test('more locked rows than there are sessions hold up only their own requests', async () => {
   const ids = idsOf('locked', 13);
   await Promise.all(ids.map((id) => upsert(id)));
-  const holder = await cluster.client(0);
+  const holder = await cluster.session(0);
   await holder.query('begin');
   await holder.query('select from docs where id = any($1) for update', [ids]);
   const waiting = ids.slice(1).map((id) => upsert(id, { timeoutMs: 120_000 }));
@@ -228,7 +228,7 @@ test('more locked rows than there are sessions hold up only their own requests',
 });
 
 test('locked tables do not keep the sessions that another collection needs', async () => {
-  const holder = await cluster.client(0);
+  const holder = await cluster.session(0);
   const locked: CollectionRow[] = [];
   for (const name of ['first', 'second', 'third']) {
     await cluster.create(name);

@@ -1,19 +1,19 @@
 /** Reads at QUORUM and ALL with read repair. No replicator runs, so nodes differ until a read repairs them. */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { setTimeout as delay } from 'node:timers/promises';
-import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { startGateway, type TestGateway } from '../support/gateway-fixture.ts';
 
 // The name of the collection `notes` makes n1 its primary.
 
 const places = [0, 1, 2];
-let cluster: TestCluster;
+let cluster: Cluster;
 let gateway: TestGateway;
 
 beforeAll(async () => {
-  cluster = await initTestCluster({ count: 3 });
-  gateway = await startGateway({ nodes: cluster.servers, cluster: cluster.cluster });
+  cluster = await startCluster({ count: 3, started: 'nodes' });
+  gateway = await cluster.startGateway();
   for (const [name, extra] of [
     ['notes', {}],
     ['spread', { replicationFactor: 2, shards: 8 }],
@@ -22,7 +22,7 @@ beforeAll(async () => {
     expect(
       (
         await gateway.send('PUT', `/v1/collections/${name}`, {
-          body: { dimension: 3, index: { type: 'none' }, ...extra },
+          body: { dimension: 3, ...extra },
         })
       ).status,
     ).toBe(201);
@@ -33,7 +33,7 @@ afterAll(async () => {
   await cluster?.[Symbol.asyncDispose]();
 });
 
-const at = (name: string): number => cluster.nodes.findIndex((node) => node.name === name);
+const at = (name: string): number => cluster.numbered.findIndex((node) => node.name === name);
 
 const get = (id: string, query: string, collection = 'notes') =>
   gateway.send('GET', `/v1/collections/${collection}/vectors/${id}${query}`);
@@ -177,12 +177,11 @@ test('a patch builds on the writes that were acknowledged without its primary', 
   const [merged, stale, current, deleted] = ['merged', 'stale', 'current', 'deleted'] as const;
   const old = await put(stale, 1, '?consistency=all');
   for (const id of [merged, current, deleted]) await put(id, 1, '?consistency=all');
-  const [first, ...others] = cluster.servers;
+  const [first, ...others] = cluster.nodes;
   const closed = Object.assign(new URL(first!.url), { port: '1' }).href;
   await using apart = await startGateway({
     nodes: [{ ...first!, url: closed }, ...others],
-    cluster: cluster.cluster,
-    env: { PGQUORUM_CONSISTENCY_LEVEL: 'quorum' },
+    cluster: cluster.name,
   });
   const vectors = '/v1/collections/notes/vectors';
   const written = await apart.send('POST', vectors, {
@@ -206,8 +205,8 @@ test('a patch builds on the writes that were acknowledged without its primary', 
 
 test('a patch at ONE builds on what the replica beside its gateway has', async () => {
   const id = 'beside';
-  const env = { PGQUORUM_ZONE: cluster.servers[1]!.zone };
-  await using beside = await startGateway({ nodes: cluster.servers, cluster: cluster.cluster, env });
+  const env = { PGQUORUM_ZONE: cluster.nodes[1]!.zone };
+  await using beside = await cluster.startGateway(env);
   await cluster.query(1, `insert into notes (id, metadata) values ($1, '{"n": 1}')`, [id]);
   const send = { body: { metadata: { m: 1 } } };
   expect(await beside.send('PATCH', `/v1/collections/notes/vectors/${id}`, send)).toMatchObject({
@@ -218,7 +217,7 @@ test('a patch at ONE builds on what the replica beside its gateway has', async (
 });
 
 test('a key is looked up, however small its table was when it was first read', async () => {
-  const made = { dimension: 3, index: { type: 'none' } };
+  const made = { dimension: 3 };
   expect((await gateway.send('PUT', '/v1/collections/grown', { body: made })).status).toBe(201);
   await put('first', 1, '?consistency=all', 'grown');
   await cluster.everywhere('vacuum analyze grown');

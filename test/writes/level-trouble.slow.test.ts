@@ -5,7 +5,6 @@
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { readCollection } from '#core/collections/catalog.pg.ts';
 import { deadlineIn } from '#core/postgres/deadline.ts';
-import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { finishRenumbering, startRenumbering } from '#core/membership/identity/renumber.pg.ts';
 import { TopologyStore } from '#core/cluster/control/store.pg.ts';
@@ -13,18 +12,15 @@ import { nodeNamed } from '#core/cluster/topology/topology.ts';
 import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
 import { ReplicaStates } from '#core/replica/postgres/replica-states.pg.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
-import { startGateway, type Answer, type TestGateway } from '../support/gateway-fixture.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
+import { type Answer, type TestGateway } from '../support/gateway-fixture.ts';
 
-let cluster: TestCluster;
+let cluster: Cluster;
 let gateway: TestGateway;
 
 beforeAll(async () => {
-  cluster = await initTestCluster({ count: 3 });
-  gateway = await startGateway({
-    nodes: cluster.servers,
-    cluster: cluster.cluster,
-    env: { PGQUORUM_ZONE: cluster.servers[0]!.zone, PGQUORUM_CONSISTENCY_LEVEL: 'quorum' },
-  });
+  cluster = await startCluster({ count: 3, started: 'nodes' });
+  gateway = await cluster.startGateway({ PGQUORUM_ZONE: cluster.nodes[0]!.zone });
   for (const [name, extra] of [
     ['docs', {}],
     ['spread', { replicationFactor: 2, shards: 8 }],
@@ -33,7 +29,7 @@ beforeAll(async () => {
     expect(
       (
         await gateway.send('PUT', `/v1/collections/${name}`, {
-          body: { dimension: 3, index: { type: 'none' }, coordinator: 'primary', ...extra },
+          body: { dimension: 3, coordinator: 'primary', ...extra },
         })
       ).status,
     ).toBe(201);
@@ -65,14 +61,14 @@ const resultsOf = ({ body }: Answer): Result[] => (body as { results: Result[] }
 
 async function primaryOf(id: string, collection = 'docs'): Promise<number> {
   const { body } = await gateway.send('GET', `/v1/cluster/shards/${collection}/of/${id}`);
-  return cluster.nodes.findIndex(({ name }) => name === (body as { primary: string }).primary);
+  return cluster.numbered.findIndex(({ name }) => name === (body as { primary: string }).primary);
 }
 
 /** Blocks all access to the tables on these nodes while `work` runs. */
 async function shut<T>(places: readonly number[], tables: string, work: () => Promise<T>): Promise<T> {
   const holders = await Promise.all(
     places.map(async (place) => {
-      const client = await cluster.client(place);
+      const client = await cluster.session(place);
       await client.query(`begin; lock table ${tables} in access exclusive mode`);
       return client;
     }),
@@ -135,9 +131,9 @@ test('keys of several columns, and of types that are no text', async () => {
 
 test('what follows an acknowledged write and is not durable yet does not go along with it', async () => {
   await using stack = new AsyncDisposableStack();
-  const nodes = new Nodes(cluster.nodes, { poolMax: 2 });
+  const nodes = new Nodes(cluster.numbered, { poolMax: 2 });
   stack.defer(() => nodes.close());
-  const careless = await cluster.client(0);
+  const careless = await cluster.session(0);
   await careless.query('set synchronous_commit = off');
   const { table } = (await readCollection(careless, 'counted'))!;
   const states = new ReplicaStates({
@@ -234,14 +230,14 @@ test('a database that may not be the one that others remember is not counted by 
 });
 
 test('a node that went back is not counted by a read until it has everything again', async () => {
-  const node = cluster.nodes[2]!;
+  const node = cluster.numbered[2]!;
   await cluster.query(
     2,
     `insert into pgquorum.source (origin, log, state, generation) values ($1, 'wal', 'ready', 'g')
       on conflict (origin, log) do update set state = 'ready'`,
-    [cluster.nodes[0]!.number],
+    [cluster.numbered[0]!.number],
   );
-  const client = await cluster.client(2);
+  const client = await cluster.session(2);
   await startRenumbering(
     client,
     { name: node.name, number: node.number, spare: node.spare, zone: node.address.zone },
@@ -321,7 +317,7 @@ test('a repair that takes too long does not keep the reader', async () => {
   await cluster.query(0, 'alter table docs enable always trigger slow');
   try {
     {
-      await using other = await startGateway({ nodes: cluster.servers, cluster: cluster.cluster });
+      await using other = await cluster.startGateway();
       const written = await other.send('POST', '/v1/collections/docs/vectors?consistency=all&timeoutMs=500', {
         body: vectors('slow'),
       });
@@ -346,10 +342,10 @@ test('a node that this gateway has never reached is one of those that have to ha
     weight: 1,
     role: 'learner',
   } as const;
-  await using store = new TopologyStore(cluster.nodes);
+  await using store = new TopologyStore(cluster.numbered);
   await store.propose({ kind: 'add-node', ...far });
   // The gateway must not count the new node before some node knows its number: all nodes would refuse the write.
-  const nodes = new Nodes(cluster.nodes, { poolMax: 1 });
+  const nodes = new Nodes(cluster.numbered, { poolMax: 1 });
   try {
     await eventually('the topology has it', () => nodeNamed(nodes.topology, 'far') !== undefined);
     expect(nodes.byName('far')).toBeUndefined();

@@ -3,7 +3,7 @@ import type pg from 'pg';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { startServers, type Servers } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { initOn, type TestCluster } from '#testing/cluster.pg.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { confirming } from '../identity/confirming.ts';
 import { startGateway, type TestGateway } from '../support/gateway-fixture.ts';
 import { failure, GrpcClient } from '../support/grpc-client.ts';
@@ -36,16 +36,15 @@ interface WriteBody {
 
 const names = ['n1', 'n2', 'n3'];
 let servers: Servers;
-let cluster: TestCluster;
+let cluster: Cluster;
 let gateway: TestGateway;
 
 beforeAll(async () => {
   servers = await startServers();
-  cluster = await initOn(servers.nodes, { cluster: 'levels', collections: [] });
+  cluster = await startCluster({ nodes: servers.nodes, name: 'levels', started: 'nodes' });
   gateway = await startGateway({
     nodes: servers.nodes,
     cluster: 'levels',
-    env: { PGQUORUM_CONSISTENCY_LEVEL: 'quorum' },
   });
   for (const [name, extra] of [
     ['docs', {}],
@@ -55,7 +54,7 @@ beforeAll(async () => {
     expect(
       (
         await gateway.send('PUT', `/v1/collections/${name}`, {
-          body: { dimension: 3, index: { type: 'none' }, ...extra },
+          body: { dimension: 3, ...extra },
         })
       ).status,
     ).toBe(201);
@@ -103,7 +102,7 @@ async function versions(collection: string, id: string): Promise<Record<string, 
 async function locked<T>(places: readonly number[], id: string, work: () => Promise<T>): Promise<T> {
   const holders = await Promise.all(
     places.map(async (place) => {
-      const client = await cluster.client(place);
+      const client = await cluster.session(place);
       await client.query('begin');
       await client.query('select from docs where id = $1 for update', [id]);
       return client;
@@ -321,9 +320,9 @@ test('with a node down QUORUM goes on and ALL is refused before anything is writ
   );
   expect((await write('docs/vectors?consistency=one', vectors('m'))).status).toBe(200);
   for (const place of [1, 2]) await servers.nodes[place]!.start();
-  const others = (name: string) => cluster.nodes.filter((node) => node.name !== name);
+  const others = (name: string) => cluster.numbered.filter((node) => node.name !== name);
   await using stack = new AsyncDisposableStack();
-  for (const node of cluster.nodes.slice(1)) stack.use(confirming(node, others(node.name)));
+  for (const node of cluster.numbered.slice(1)) stack.use(confirming(node, others(node.name)));
   await eventually(
     'they are used again',
     async () => (await write('docs/vectors?consistency=all&timeoutMs=2000', vectors('m'))).status === 200,

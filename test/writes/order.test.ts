@@ -1,12 +1,11 @@
 /** The guarantee "ordered" in its simplest case. test/regions/quorum-writes.slow.test.ts has the others. */
 import { expect, test } from '@jest/globals';
-import { initTestCluster } from '#testing/cluster.pg.ts';
-import { startGateway } from '../support/gateway-fixture.ts';
+import { startCluster } from '../harness/cluster.ts';
 
 test('a write at QUORUM wins against an earlier one that its coordinator lacks, whatever the clocks say', async () => {
-  await using cluster = await initTestCluster({ count: 3, collections: ['docs'] });
-  const env = { PGQUORUM_ZONE: cluster.servers[0]!.zone };
-  await using gateway = await startGateway({ nodes: cluster.servers, cluster: cluster.cluster, env });
+  await using cluster = await startCluster({ count: 3, collections: ['docs'], started: 'nodes' });
+  const env = { PGQUORUM_ZONE: cluster.nodes[0]!.zone };
+  await using gateway = await cluster.startGateway(env);
   // n2 writes as if its clock were an hour ahead. Only n3 gets that write.
   const hlc = BigInt(Date.now() + 3_600_000) << 16n;
   await cluster.query(
@@ -14,8 +13,8 @@ test('a write at QUORUM wins against an earlier one that its coordinator lacks, 
     `update pgquorum.node set floors = '{"docs": ${hlc}}'; select setval('pgquorum.floor', ${hlc})`,
   );
   await cluster.query(1, `insert into docs values ('a', '[1,2,3]', '{"by": "first"}')`);
-  cluster.edge(1, 2);
-  await cluster.applied();
+  cluster.edges.start(1, 2);
+  await cluster.edges.applied();
 
   const vectors = '/v1/collections/docs/vectors';
   const body = { vectors: [{ id: 'a', embedding: [1, 2, 3], metadata: { by: 'second' } }] };

@@ -2,8 +2,8 @@
 import { expect, test } from '@jest/globals';
 import type { ConflictRules } from '#core/collections/conflict-rules.ts';
 import { eventually } from '#testing/wait.ts';
-import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { FaultProxy } from '#embedded/fault-proxy.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { startGateway, type NodeUrl, type TestGateway } from '../support/gateway-fixture.ts';
 
 const conflicts: ConflictRules = {
@@ -13,10 +13,10 @@ const conflicts: ConflictRules = {
 const vectors = '/v1/collections/docs/vectors';
 
 /** Starts a gateway that cannot reach this node, because its address has a port on which nothing listens. */
-const gatewayWithout = (cluster: TestCluster, place: number): Promise<TestGateway> =>
+const gatewayWithout = (cluster: Cluster, place: number): Promise<TestGateway> =>
   startGateway({
-    cluster: cluster.cluster,
-    nodes: cluster.servers.map((node, at): NodeUrl => {
+    cluster: cluster.name,
+    nodes: cluster.nodes.map((node, at): NodeUrl => {
       const url = new URL(node.url);
       if (at === place) url.port = '1';
       return { name: node.name, zone: node.zone, url: url.href };
@@ -29,19 +29,19 @@ interface Result {
   readonly operation?: { readonly origin: string };
 }
 
-const settled = async (cluster: TestCluster) => {
-  for (let round = 0; round < 2; round += 1) await cluster.caughtUp();
+const settled = async (cluster: Cluster) => {
+  for (let round = 0; round < 2; round += 1) await cluster.edges.caughtUp();
 };
 
 test('an increment that is repeated under its key on a second node counts once on both', async () => {
-  await using cluster = await initTestCluster({ count: 2 });
+  await using cluster = await startCluster({ count: 2, started: 'nodes' });
   await cluster.create('docs', { conflicts });
   await using first = await gatewayWithout(cluster, 1);
   await using second = await gatewayWithout(cluster, 0);
   await cluster.query(0, `insert into docs values ('a', '[1,2,3]', '{"n":0}'), ('b', '[1,2,3]', '{"n":0}')`);
-  cluster.replicate();
+  cluster.edges.startAll();
   await settled(cluster);
-  await cluster.stopEdges();
+  await cluster.edges.stop();
   const send = async (gateway: TestGateway, id: string, body: object, key: string) => {
     const answer = await gateway.send('PATCH', `${vectors}/${id}`, {
       body,
@@ -74,7 +74,7 @@ test('an increment that is repeated under its key on a second node counts once o
   for (const place of [0, 1])
     expect(await values(place, 'a')).toEqual([{ crdt: { views: 3, stock: -2, tags: ['x'] } }]);
 
-  cluster.replicate();
+  cluster.edges.startAll();
   await settled(cluster);
   for (const place of [0, 1]) {
     expect(await values(place, 'a')).toEqual([{ crdt: { views: 3, stock: -2, tags: ['x'] } }]);
@@ -99,13 +99,13 @@ test('an increment that is repeated under its key on a second node counts once o
 });
 
 test('a repeated compare-and-set that has lost is refused, and no other write is done twice', async () => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
   await using first = await gatewayWithout(cluster, 1);
   await using second = await gatewayWithout(cluster, 0);
   await cluster.query(0, `insert into docs select unnest('{lost,buried,twice,plain}'::text[]), '[1,2,3]'`);
-  cluster.replicate();
+  cluster.edges.startAll();
   await settled(cluster);
-  await cluster.stopEdges();
+  await cluster.edges.stop();
   const sql = `select id, origin || '.' || counter as text from pgquorum.version_docs where id <> 'plain'`;
   const versions = await cluster.query<{ id: string; text: string }>(0, sql);
   const send = async (gateway: TestGateway, id: string, by: string) => {
@@ -122,7 +122,7 @@ test('a repeated compare-and-set that has lost is refused, and no other write is
   const done = { lost: 200, buried: 200, twice: 200, plain: 200 };
   expect(await sendAll(first, 'loser')).toEqual(done);
   expect(await sendAll(second, 'winner')).toEqual(done);
-  cluster.replicate();
+  cluster.edges.startAll();
   await settled(cluster);
   await cluster.query(0, `update docs set embedding = null where id in ('buried', 'twice')`);
   await settled(cluster);
@@ -132,16 +132,15 @@ test('a repeated compare-and-set that has lost is refused, and no other write is
 });
 
 test('a repeat through another gateway is answered with what the first one did', async () => {
-  await using cluster = await initTestCluster({ count: 2 });
+  await using cluster = await startCluster({ count: 2, started: 'nodes' });
   await cluster.create('docs', { conflicts });
-  const start = (zone: string) =>
-    startGateway({ cluster: cluster.cluster, nodes: cluster.servers, env: { PGQUORUM_ZONE: zone } });
-  await using near1 = await start(cluster.servers[0]!.zone);
-  await using near2 = await start(cluster.servers[1]!.zone);
+  const start = (zone: string) => cluster.startGateway({ PGQUORUM_ZONE: zone });
+  await using near1 = await start(cluster.nodes[0]!.zone);
+  await using near2 = await start(cluster.nodes[1]!.zone);
   await cluster.query(0, `insert into docs values ('a', '[1,2,3]')`);
-  cluster.replicate();
+  cluster.edges.startAll();
   await settled(cluster);
-  await cluster.stopEdges();
+  await cluster.edges.stop();
   const send = async (gateway: TestGateway, body: object, key: string) => {
     const answer = await gateway.send('PATCH', `${vectors}/a?coordinator=nearest`, {
       body,
@@ -158,7 +157,7 @@ test('a repeat through another gateway is answered with what the first one did',
   expect(await cluster.query(1, `select pgquorum.crdt_get('docs', 'a') -> 'views' as views`)).toEqual([
     { views: 1 },
   ]);
-  cluster.replicate();
+  cluster.edges.startAll();
   await settled(cluster);
   for (const place of [0, 1])
     expect(await cluster.query(place, `select pgquorum.crdt_get('docs', 'a') -> 'views' as views`)).toEqual([
@@ -167,22 +166,22 @@ test('a repeat through another gateway is answered with what the first one did',
 });
 
 test('when the answer to a commit is lost, a patch goes on elsewhere only if it can not count twice', async () => {
-  await using cluster = await initTestCluster({ count: 2 });
+  await using cluster = await startCluster({ count: 2, started: 'nodes' });
   await cluster.create('docs', { conflicts });
-  const proxy = await FaultProxy.beforeUrl(cluster.servers[0]!.url);
+  const proxy = await FaultProxy.beforeUrl(cluster.nodes[0]!.url);
   try {
     await using gateway = await startGateway({
-      cluster: cluster.cluster,
-      nodes: [{ name: 'n1', zone: 'near', url: proxy.through(cluster.servers[0]!.url) }, cluster.servers[1]!],
+      cluster: cluster.name,
+      nodes: [{ name: 'n1', zone: 'near', url: proxy.through(cluster.nodes[0]!.url) }, cluster.nodes[1]!],
       env: { PGQUORUM_ZONE: 'near' },
     });
     await cluster.query(
       0,
       `insert into docs select 'k' || i, '[1,2,3]', '{"n":0}' from generate_series(1, 4) i`,
     );
-    cluster.replicate();
+    cluster.edges.startAll();
     await settled(cluster);
-    await cluster.stopEdges();
+    await cluster.edges.stop();
     const send = async (id: string, body: object, headers: Record<string, string> = {}) => {
       await eventually('n1 is used again', async () => {
         const probe = await gateway.send('POST', `${vectors}?coordinator=nearest`, {
@@ -225,7 +224,7 @@ test('when the answer to a commit is lost, a patch goes on elsewhere only if it 
     expect(await send('k4', { metadata: { n: 1 } }, k3)).toMatchObject({ status: 504 });
     const answered = { body: { metadata: { n: 1 } }, headers: k3! };
     expect(await gateway.send('PATCH', `${vectors}/k4`, answered)).toMatchObject({ status: 412 });
-    cluster.replicate();
+    cluster.edges.startAll();
     await settled(cluster);
     for (const place of [0, 1]) {
       expect(

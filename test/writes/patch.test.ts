@@ -3,7 +3,8 @@
  * row is locked.
  */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
-import { freshGateway, type Answer, type TestGateway } from '../support/gateway-fixture.ts';
+import { freshGateway } from '../harness/cluster.ts';
+import { type Answer, type TestGateway } from '../support/gateway-fixture.ts';
 
 let gateway: TestGateway;
 const vectors = '/v1/collections/docs/vectors';

@@ -1,13 +1,13 @@
 /** A busy cluster remembers many requests. Forgetting the old ones must not read all others. */
 import { expect, test } from '@jest/globals';
-import { initTestCluster } from '#testing/cluster.pg.ts';
 import { pruneRequests } from '#core/data/writes/prune-requests.pg.ts';
+import { startCluster } from '../harness/cluster.ts';
 
 const dayMs = 86_400_000;
 
 test('requests are forgotten after their time, and only those are read', async () => {
-  await using cluster = await initTestCluster({ count: 1 });
-  const client = await cluster.client(0);
+  await using cluster = await startCluster({ count: 1, started: 'nodes' });
+  const client = await cluster.session(0);
   await client.query(
     `insert into pgquorum.request (collection, request, key, origin, counter, hlc, at)
      select 'docs', overlay(gen_random_uuid()::text placing '8' from 15 for 1)::uuid, i::text, 1, i, 1,
@@ -30,8 +30,8 @@ test('requests are forgotten after their time, and only those are read', async (
 });
 
 test('requests without an idempotency key are forgotten when every log is applied beyond them', async () => {
-  await using cluster = await initTestCluster({ count: 2 });
-  const client = await cluster.client(0);
+  await using cluster = await startCluster({ count: 2, started: 'nodes' });
+  const client = await cluster.session(0);
   await client.query(
     `insert into pgquorum.request (collection, request, key, origin, counter, hlc, at)
      select 'docs', gen_random_uuid(), i::text, 1, i, 1, clock_timestamp() - i * interval '5 minutes'

@@ -1,28 +1,26 @@
 /** Clients read their own writes through any gateway and from any node, with the token of a write. */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
-import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { startGateway, type TestGateway } from '../support/gateway-fixture.ts';
 import { GrpcClient } from '../support/grpc-client.ts';
 import { importLines } from '../imports/line-client.ts';
 
-let cluster: TestCluster;
+let cluster: Cluster;
 let gateways: TestGateway[];
 
 /** Starts one gateway in the zone of each node. */
 beforeAll(async () => {
-  cluster = await initTestCluster({ count: 3 });
+  cluster = await startCluster({ count: 3, started: 'nodes' });
   gateways = await Promise.all(
-    cluster.servers.map((server) =>
-      startGateway({ nodes: cluster.servers, cluster: cluster.cluster, env: { PGQUORUM_ZONE: server.zone } }),
-    ),
+    cluster.nodes.map((server) => cluster.startGateway({ PGQUORUM_ZONE: server.zone })),
   );
   for (const [name, extra] of [
     ['docs', {}],
     ['spread', { replicationFactor: 2, shards: 8 }],
   ] as const)
     await eventually(`${name} is created`, async () => {
-      const body = { dimension: 3, index: { type: 'none' }, coordinator: 'primary', ...extra };
+      const body = { dimension: 3, coordinator: 'primary', ...extra };
       expect((await gateways[0]!.send('PUT', `/v1/collections/${name}`, { body })).status).toBeLessThan(300);
       return true;
     });
@@ -71,7 +69,7 @@ test('a search near a stored vector begins with the one that the token names', a
   await put('moving far', [0, 9, 0], '?consistency=all');
   // Each node has the row with another embedding now, and only one node has the write that the token names.
   const { body } = await gateways[0]!.send('GET', '/v1/collections/docs/vectors/moving');
-  const other = gateways.findIndex((_, at) => cluster.servers[at]!.name !== (body as { node: string }).node);
+  const other = gateways.findIndex((_, at) => cluster.nodes[at]!.name !== (body as { node: string }).node);
   const { token } = (
     await gateways[other]!.send('POST', '/v1/collections/docs/vectors?coordinator=nearest', {
       body: { vectors: [{ id: 'moving', embedding: [0, 8, 0] }] },
@@ -148,21 +146,21 @@ test('where nobody has it the read says so when its time is over, and nothing el
 test('what is on its way is waited for', async () => {
   const token = await write(['d'], 1);
   const origin = (await gateways[0]!.send('GET', '/v1/collections/docs/vectors/d')).body as { node: string };
-  const from = cluster.nodes.findIndex((node) => node.name === origin.node);
+  const from = cluster.numbered.findIndex((node) => node.name === origin.node);
   // This gateway does not know the node that took the write, so only the others can answer.
-  const others = cluster.servers.filter((_, place) => place !== from);
-  await using reader = await startGateway({ nodes: others, cluster: cluster.cluster });
+  const others = cluster.nodes.filter((_, place) => place !== from);
+  await using reader = await startGateway({ nodes: others, cluster: cluster.name });
   const waiting = get(reader, 'd', `?timeoutMs=20000&token=${token}`);
   const searching = search(reader, { token });
-  cluster.replicate();
+  cluster.edges.startAll();
   expect(await waiting).toMatchObject({ status: 200, body: { metadata: { n: 1 } } });
   expect(idsOf((await searching).body)).toContain('d');
-  await cluster.stopEdges();
+  await cluster.edges.stop();
 });
 
 test('a large batch is named by how far its nodes have written', async () => {
   const ids = Array.from({ length: 120 }, (_, at) => `big${at}`);
-  cluster.replicate();
+  cluster.edges.startAll();
   for (const collection of ['docs', 'spread']) {
     const token = await write(ids, 7, collection);
     expect(token.length).toBeLessThan(400);
@@ -172,7 +170,7 @@ test('a large batch is named by how far its nodes have written', async () => {
       expect(await get(gateway, ids[60]!, `?token=${token}`, collection)).toMatchObject({ status: 200 });
     }
   }
-  await cluster.stopEdges();
+  await cluster.edges.stop();
 });
 
 /**
@@ -180,7 +178,7 @@ test('a large batch is named by how far its nodes have written', async () => {
  * only after some seconds.
  */
 async function replicate(): Promise<void> {
-  cluster.replicate();
+  cluster.edges.startAll();
   await cluster.everywhere(
     `insert into docs (id) select 'beat ' || number || clock_timestamp() from pgquorum.node`,
   );
@@ -205,10 +203,10 @@ test('a repeated delete of many, one of which was found elsewhere, is named as a
   };
   const primaryOf = async (id: string): Promise<number> => {
     const { body } = await gateways[0]!.send('GET', `/v1/cluster/shards/docs/of/${id}`);
-    return cluster.nodes.findIndex(({ name }) => name === (body as { primary: string }).primary);
+    return cluster.numbered.findIndex(({ name }) => name === (body as { primary: string }).primary);
   };
   const behind = ((await primaryOf('gone0')) + 1) % 3;
-  const holder = await cluster.client(behind);
+  const holder = await cluster.session(behind);
   await holder.query(`begin; select from docs where id = 'gone0' for update`);
   const primary = await primaryOf('late');
   for (const place of [0, 1, 2].filter((one) => one !== primary))
@@ -233,7 +231,7 @@ test('a repeated delete of many, one of which was found elsewhere, is named as a
   await replicate();
   expect(idsOf((await seen).body)).toEqual([]);
   expect((await get(gateways[behind]!, 'late', `?token=${token}`)).status).toBe(404);
-  await cluster.stopEdges();
+  await cluster.edges.stop();
 });
 
 test('an import in two parts ends with a token for both', async () => {
@@ -253,5 +251,5 @@ test('an import in two parts ends with a token for both', async () => {
   });
   await replicate();
   expect(await Promise.all(found)).toEqual([700, 700, 700]);
-  await cluster.stopEdges();
+  await cluster.edges.stop();
 });

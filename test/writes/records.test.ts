@@ -7,14 +7,14 @@ import { pruneRequests } from '#core/data/writes/prune-requests.pg.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
 import { sharedKafka } from '#testing/broker.kafka.ts';
 import { changeLogs } from '#testing/change-logs.ts';
-import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { startReplicator } from '../../apps/replicator/src/embedded.ts';
-import { settingsFor, startGateway, type TestGateway } from '../support/gateway-fixture.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
+import { settingsFor, type TestGateway } from '../support/gateway-fixture.ts';
 
-const recordsOf = (cluster: TestCluster) =>
+const recordsOf = (cluster: Cluster) =>
   Promise.all(
-    cluster.servers.map(async (_, place) =>
+    cluster.nodes.map(async (_, place) =>
       (
         await cluster.query(
           place,
@@ -31,8 +31,8 @@ const remove = (gateway: TestGateway, body: object, level: string, retry = 'fals
   });
 
 test('without the change log, the gateway brings a record to as many nodes as the level needs', async () => {
-  await using cluster = await initTestCluster({ count: 3, collections: ['docs'] });
-  await using gateway = await startGateway({ nodes: cluster.servers, cluster: cluster.cluster });
+  await using cluster = await startCluster({ count: 3, collections: ['docs'], started: 'nodes' });
+  await using gateway = await cluster.startGateway();
   for (const [level, least] of [
     ['one', 1],
     ['quorum', 2],
@@ -52,8 +52,8 @@ test('without the change log, the gateway brings a record to as many nodes as th
 });
 
 test('of different plans under one key, only one that a majority has is executed', async () => {
-  await using cluster = await initTestCluster({ count: 3, collections: ['docs'] });
-  await using gateway = await startGateway({ nodes: cluster.servers, cluster: cluster.cluster });
+  await using cluster = await startCluster({ count: 3, collections: ['docs'], started: 'nodes' });
+  await using gateway = await cluster.startGateway();
   const body = { filter: { a: 1 } };
   const first = await remove(gateway, body, 'all');
   await cluster.everywhere(`insert into docs values ('x', '[1,2,3]', '{"a": 1}')`);
@@ -81,12 +81,12 @@ test('of different plans under one key, only one that a majority has is executed
 });
 
 test('the job of a write by filter starts after its record has reached the level, and only once', async () => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
-  await using gateway = await startGateway({ nodes: cluster.servers, cluster: cluster.cluster });
+  await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
+  await using gateway = await cluster.startGateway();
   await cluster.everywhere(`insert into docs select n, '[1,2,3]' from generate_series(0, ${batchRows}) n`);
   const jobs = async () =>
     (await Promise.all([0, 1].map((place) => cluster.query(place, 'select id from pgquorum.job')))).flat();
-  const blocker = await cluster.client(1);
+  const blocker = await cluster.session(1);
   await blocker.query('begin; lock table pgquorum.request_record in share mode');
   const body = { all: true };
   expect((await remove(gateway, body, 'quorum&timeoutMs=1500')).status).toBeGreaterThan(500);
@@ -104,8 +104,8 @@ test('the job of a write by filter starts after its record has reached the level
 });
 
 test('a node that may have lost records does not count for the majority of a repeat', async () => {
-  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
-  await using gateway = await startGateway({ nodes: cluster.servers, cluster: cluster.cluster });
+  await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
+  await using gateway = await cluster.startGateway();
   await cluster.query(1, 'update pgquorum.node set started = null');
   const operations = [{ op: 'delete', collection: 'docs', ids: ['a'] }];
   const run = { body: { operations }, headers: { 'idempotency-key': 'a' } };
@@ -125,12 +125,12 @@ test.each(await changeLogs())(
   async (log) => {
     const env: Record<string, string> =
       log === 'kafka' ? { PGQUORUM_KAFKA_BROKERS: (await sharedKafka()).brokers.join() } : {};
-    await using cluster = await initTestCluster({ collections: ['docs'], log });
+    await using cluster = await startCluster({ count: 2, collections: ['docs'], log, started: 'nodes' });
     await using stack = new AsyncDisposableStack();
-    const settings = settingsFor(cluster.servers, cluster.cluster, env);
+    const settings = settingsFor(cluster.nodes, cluster.name, env);
     const replicator = await startReplicator(settings, createLogger({ app: 'test', level: 'silent' }));
     stack.defer(() => replicator.close());
-    const gateway = stack.use(await startGateway({ nodes: cluster.servers, cluster: cluster.cluster, env }));
+    const gateway = stack.use(await cluster.startGateway(env));
     const allHave = (count: number) =>
       eventually(`each node has ${count} records`, async () => {
         const [first, second] = await recordsOf(cluster);
@@ -145,17 +145,17 @@ test.each(await changeLogs())(
     });
     await allHave(3);
 
-    const target = await cluster.client(1);
+    const target = await cluster.session(1);
     await target.query('delete from pgquorum.request_record');
-    const origin = cluster.nodes[0]!.number;
+    const origin = cluster.numbered[0]!.number;
     await beginResync(target, { origin, log, reason: 'a test', phase: 'copying', synced: null });
     await allHave(3);
   },
 );
 
 test('records are copied in pages with their age, and expire with the other requests', async () => {
-  await using cluster = await initTestCluster();
-  const [source, target] = [await cluster.client(0), await cluster.client(1)];
+  await using cluster = await startCluster({ count: 2, started: 'nodes' });
+  const [source, target] = [await cluster.session(0), await cluster.session(1)];
   await source.query(`insert into pgquorum.request_record (request, kind, name, body_hash, content, at)
     select gen_random_uuid(), 'commit', n, '', repeat('x', case when n <= 3 then 3000000 else 1 end),
       now() - n % 2 * interval '2 days' from generate_series(1, 4500) n`);

@@ -4,25 +4,26 @@
  * have only the newest state of a key.
  */
 import { expect, test } from '@jest/globals';
-import { initTestCluster, listeningLogger, type TestCluster } from '#testing/cluster.pg.ts';
 import { copying } from '#testing/copier.pg.ts';
+import { listeningLogger } from '#testing/logger.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
 
 const dimension = 1024; // 4 kB: stored in TOAST, so the WAL of an update omits the vector if it is unchanged
 const request = '0190b2a4-0000-7000-8000-00000000abcd';
 
 const vector = `[${Array.from({ length: dimension }, (_, at) => (at % 7) / 8).join(',')}]`;
 
-async function repeatElsewhere(cluster: TestCluster, { crdt }: { crdt: boolean }): Promise<void> {
+async function repeatElsewhere(cluster: Cluster, { crdt }: { crdt: boolean }): Promise<void> {
   await cluster.create('docs', {
     dimension,
     ...(crdt ? { conflicts: { strategy: 'crdt', crdt: { hits: 'pn-counter' } } } : {}),
   });
   await cluster.query(0, `insert into docs values ('k', $1, '{}')`, [vector]);
-  cluster.replicate();
-  await cluster.applied();
-  await cluster.stopEdges();
+  cluster.edges.startAll();
+  await cluster.edges.applied();
+  await cluster.edges.stop();
   for (const place of [0, 1]) {
-    const client = await cluster.client(place);
+    const client = await cluster.session(place);
     await client.query(
       `begin; set local pgquorum.request = '${request}'; update docs set metadata = '{"by":"the request"}'; commit`,
     );
@@ -31,9 +32,9 @@ async function repeatElsewhere(cluster: TestCluster, { crdt }: { crdt: boolean }
   await cluster.query(1, `update docs set metadata = '{"by":"another"}'`);
 }
 
-const openAt = (cluster: TestCluster, place: number) =>
+const openAt = (cluster: Cluster, place: number) =>
   cluster.query(place, `select key, loser_origin as origin from pgquorum.conflict where state = 'open'`);
-const heardAt = (cluster: TestCluster, place: number) =>
+const heardAt = (cluster: Cluster, place: number) =>
   cluster.query(
     place,
     `select origin, clock is not null as clocked from pgquorum.request where request = $1 order by origin`,
@@ -46,11 +47,11 @@ test.each([
 ] as const)(
   'every node learns of a repeat that was overwritten before it was read again for %s',
   async (_, overrides) => {
-    await using cluster = await initTestCluster({ count: 3 });
+    await using cluster = await startCluster({ count: 3, started: 'nodes' });
     await repeatElsewhere(cluster, { crdt: false });
-    cluster.replicate(overrides);
-    await cluster.applied();
-    await cluster.applied();
+    cluster.edges.startAll(overrides);
+    await cluster.edges.applied();
+    await cluster.edges.applied();
     for (const place of [0, 1, 2]) {
       expect(await openAt(cluster, place)).toEqual([]);
       expect(await heardAt(cluster, place)).toEqual([
@@ -67,15 +68,15 @@ test.each([
 test.each([false, true])(
   'a copy of whole states contains the requests of overwritten writes (CRDT fields: %s)',
   async (crdt) => {
-    await using cluster = await initTestCluster({ count: 3 });
+    await using cluster = await startCluster({ count: 3, started: 'nodes' });
     await repeatElsewhere(cluster, { crdt });
     // The third node gets the first attempt through its log, and the rest through a copy.
-    cluster.edge(0, 2);
-    await cluster.applied();
+    cluster.edges.start(0, 2);
+    await cluster.edges.applied();
     const options = {
-      cluster: cluster.cluster,
-      source: cluster.nodes[1]!,
-      target: cluster.nodes[2]!,
+      cluster: cluster.name,
+      source: cluster.numbered[1]!,
+      target: cluster.numbered[2]!,
       logger: listeningLogger().logger,
       signal: new AbortController().signal,
     };

@@ -1,7 +1,7 @@
 /** pgquorum.await_replicas and the tokens of SQL. Each node has its own replicator, so that a test can stop one. */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { shardOf } from '#core/model/placement/partitioning.ts';
-import { testDefinition } from '#testing/cluster.pg.ts';
+import { testDefinition } from '#testing/definition.ts';
 import { eventually } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import type { NodeNumber } from '#core/model/clocks/dot.ts';

@@ -10,7 +10,8 @@ import { exportJWK, SignJWT, UnsecuredJWT } from 'jose';
 import { loadSettings } from '#core/platform/config/settings.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import { Guard } from '../../apps/gateway/src/access/guard.ts';
-import { freshGateway, type TestGateway } from '../support/gateway-fixture.ts';
+import { freshGateway } from '../harness/cluster.ts';
+import { type TestGateway } from '../support/gateway-fixture.ts';
 import { GrpcClient } from '../support/grpc-client.ts';
 import { operationOfRoute } from '#api/catalog.ts';
 

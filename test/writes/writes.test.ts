@@ -1,6 +1,7 @@
 /** Writes at ONE: versions, batches and repeated requests. */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
-import { freshGateway, type TestGateway } from '../support/gateway-fixture.ts';
+import { freshGateway } from '../harness/cluster.ts';
+import { type TestGateway } from '../support/gateway-fixture.ts';
 
 let gateway: TestGateway;
 

@@ -13,7 +13,7 @@ import pgquorum
 
 @pytest.fixture(scope="session")
 def gateways() -> list[str]:
-    return os.environ["PGQUORUM_TEST_GATEWAYS"].split(",")
+    return os.environ["GATEWAY_URLS"].split(",")
 
 
 @pytest.fixture(scope="session")

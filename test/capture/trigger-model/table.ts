@@ -6,7 +6,6 @@
 import { expect } from '@jest/globals';
 import type pg from 'pg';
 import { shardOf } from '#core/model/placement/partitioning.ts';
-import { testDefinition } from '#testing/cluster.pg.ts';
 import { hlcFromMs } from '#core/model/clocks/hlc.ts';
 import { writeLocally } from '#core/model/versioning/local-write.ts';
 import { absentState, type KeyState } from '#core/model/versioning/merge.ts';
@@ -14,6 +13,7 @@ import { join, sameClock, type Clock } from '#core/model/clocks/clock.ts';
 import { isPurged, noHorizon, type PurgeHorizon } from '#core/model/versioning/purge.ts';
 import type { Epoch, Version } from '#core/model/versioning/version.ts';
 import { dotText, type HlcValue, type NodeNumber } from '#core/model/clocks/dot.ts';
+import { testDefinition } from '#testing/definition.ts';
 
 export type Statement =
   | { readonly kind: 'insert' | 'upsert' | 'update' | 'delete' | 'merge'; readonly keys: readonly string[] }

@@ -17,7 +17,6 @@ export const collections = {
 export const definitionOf = (more: object): object => ({
   dimension: 3,
   shards: 4,
-  index: { type: 'none' },
   ...more,
 });
 

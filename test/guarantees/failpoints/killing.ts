@@ -1,7 +1,7 @@
 /** For tests that kill programs at failpoints while users write. */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { expect } from '@jest/globals';
-import { testDefinition } from '#testing/cluster.pg.ts';
+import { testDefinition } from '#testing/definition.ts';
 import { startCluster, type Cluster, type ClusterOptions } from '../../harness/cluster.ts';
 import { Ledger } from '../../harness/checkers/ledger.ts';
 import { readFinal } from '../../harness/checkers/states.ts';

@@ -3,6 +3,7 @@ import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { run } from '#embedded/process.ts';
+import { skipped } from '#testing/variables.ts';
 
 export type Step = readonly ['append', number, number] | readonly ['r', number, readonly number[] | null];
 
@@ -22,7 +23,7 @@ export interface Verdict {
 
 export type Model = 'strict-serializable' | 'serializable' | 'read-committed';
 
-export const available = !(process.env['PGQUORUM_TEST_SKIP'] ?? '').split(',').includes('adya');
+export const available = !skipped.has('adya');
 
 export async function check(history: readonly HistoryEvent[], model: Model): Promise<Verdict> {
   const folder = mkdtempSync(join(tmpdir(), 'pgquorum-adya-'));

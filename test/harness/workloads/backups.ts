@@ -9,12 +9,12 @@ import { restore } from '#core/backup/restore/restore.pg.ts';
 import { openTarget } from '#core/backup/targets/open.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
 import { awaitAll } from '#core/postgres/await-all.ts';
-import { initTestCluster } from '#testing/cluster.pg.ts';
 import { query } from '#testing/query.pg.ts';
 import type { TestNode } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { difference } from '../checkers/states.ts';
 import { tablesOf } from '../checkers/cluster.ts';
+import { startCluster } from '../cluster.ts';
 import { startJob } from '../faults/topology.ts';
 import { patient, surely, type Fault, type Workload } from '../run.ts';
 import { accountsOfBank, opening } from './bank.ts';
@@ -42,17 +42,17 @@ export const backups: Workload = async (run) => {
     (scheduled ??= surely('backups have a schedule', () => api.backups.setSchedule(schedule)));
 
   async function restored(request: RestoreRequest) {
-    const fresh = cluster.use(await initTestCluster({ count: 1 }));
+    const fresh = cluster.use(await startCluster({ count: 1, started: 'nodes' }));
     const result = await restore(request, {
       target: await openTarget({ backupTarget: cluster.env()['PGQUORUM_BACKUP_TARGET']! }),
-      nodes: fresh.nodes,
+      nodes: fresh.numbered,
       logger: createLogger({ app: 'test', level: 'silent' }),
       signal: AbortSignal.timeout(600_000),
     });
     run.say(
       `restored ${JSON.stringify({ backup: result.backup, to: request.to, warnings: result.warnings })}`,
     );
-    return { ...result, node: fresh.servers[0]! };
+    return { ...result, node: fresh.nodes[0]! };
   }
 
   const archiveHas = (field: 'reachedAt' | 'completeAt', timeMs = Date.now()) =>

@@ -36,6 +36,6 @@ export async function isWhole(cluster: Cluster): Promise<void> {
 }
 
 export async function createCollection({ gateway }: Cluster, name: string, more: object): Promise<void> {
-  const body = { dimension: 2, index: { type: 'none' }, conflicts: { strategy: 'vector-clock' }, ...more };
+  const body = { dimension: 2, conflicts: { strategy: 'vector-clock' }, ...more };
   expect(await gateway.send('PUT', `/v1/collections/${name}`, { body })).toMatchObject({ status: 201 });
 }

@@ -24,7 +24,6 @@ import { deadlineIn, remainingMs, timeOver, isOver, type Deadline } from '#core/
 import { MemoryStore } from '#core/replica/memory-store.testing.ts';
 import { MemoryReplica, type Link } from '#core/replica/memory.testing.ts';
 import type { Replicas } from '#core/replica/port.ts';
-import { testDefinition } from '#testing/cluster.pg.ts';
 import { newestOf, type NodeTopology } from '#core/cluster/topology/topology.ts';
 import type { DecisionReplicas } from '#core/cluster/transactions/port.ts';
 import { Coordinator } from '#core/data/transactions/coordinator.ts';
@@ -32,6 +31,7 @@ import type { MemoryNode } from '#core/data/transactions/memory-node.testing.ts'
 import { memoryDecisions, memoryTransactions } from '#core/data/transactions/memory.testing.ts';
 import type { TransactionReplicas } from '#core/data/transactions/port.ts';
 import type { TransactionSettings } from '#core/data/transactions/transaction.ts';
+import { testDefinition } from '#testing/definition.ts';
 import { failureTimeoutMs, MemoryControl } from './control.ts';
 
 const logger = createLogger({ app: 'simulation', level: 'silent' });

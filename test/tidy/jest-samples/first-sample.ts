@@ -1,6 +1,6 @@
 /** Tests that fail on purpose, for jest-runtime.test.ts. */
 import { expect, test } from '@jest/globals';
-import { histories } from '#testing/histories.ts';
+import { histories } from '#testing/variables.ts';
 import { next } from './counter.ts';
 
 interface RemovedByTheCompiler {

@@ -1,5 +1,6 @@
 import { describe, expect, test } from '@jest/globals';
 import fc from 'fast-check';
+import { testDefinition } from '#testing/definition.ts';
 import { ownTable } from '../../collections/definition.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
 import { fromSnapshot, snapshotOf } from './snapshot.ts';
@@ -16,7 +17,6 @@ import {
 } from './topology.ts';
 import { newNode } from './node-commands.ts';
 import { type Command, decide, historyMax } from './decide.ts';
-import { testDefinition } from '#testing/cluster.pg.ts';
 
 const names = ['a', 'b', 'c'];
 const described = (name: string, zone = 'z') => ({

@@ -1,5 +1,5 @@
 /** Topologies for tests of pure code. */
-import { testDefinition } from '#testing/cluster.pg.ts';
+import { testDefinition } from '#testing/definition.ts';
 import { ownTable, type CollectionDefinition } from '../../collections/definition.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { decide, type Command } from './decide.ts';

@@ -59,7 +59,7 @@ test('a changed text is another version, and it is what runs', async () => {
 });
 
 test('the settings of the process, passwords among them, stay out of its sight', async () => {
-  process.env['PGQUORUM_TEST_SECRET'] = 'hidden';
+  process.env['SECRET_OF_A_TEST'] = 'hidden';
   expect(await ask('env.mjs', `export const resolve = () => ({ seen: Object.keys(process.env) });`)).toEqual({
     seen: [],
   });

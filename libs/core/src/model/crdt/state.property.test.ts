@@ -12,7 +12,7 @@ import type { Operation } from './operation.ts';
 import { fold, foldable } from './fold.ts';
 import { dotOf, incarnationsOf, sameCrdt, uncovered } from './state.ts';
 import { valuesOf } from './values.ts';
-import { histories } from '#testing/histories.ts';
+import { histories } from '#testing/variables.ts';
 
 const nodes = 3;
 const node = fc.nat({ max: nodes - 1 });

@@ -22,7 +22,7 @@ import {
 } from './merge.ts';
 import { compareVersions, type Epoch, type Version } from './version.ts';
 import { dotText, sameDot, type HlcValue, type NodeNumber } from '../clocks/dot.ts';
-import { histories } from '#testing/histories.ts';
+import { histories } from '#testing/variables.ts';
 import { hlcMs } from '../clocks/hlc.ts';
 
 const nodes = 4;

@@ -13,7 +13,7 @@ import { incarnationsOf, mergeCrdt, type SeenCrdt } from '../../model/crdt/state
 import { valueOf } from '../../model/crdt/values.ts';
 import type { HlcValue, NodeNumber } from '../../model/clocks/dot.ts';
 import { hasUnfolded, isCaughtUpWith, isSeenByAll, type Snapshots } from './stability.ts';
-import { histories } from '#testing/histories.ts';
+import { histories } from '#testing/variables.ts';
 
 const nodes = 3;
 const fields = { n: 'pn-counter' } as const;

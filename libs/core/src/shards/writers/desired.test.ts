@@ -1,5 +1,6 @@
 import { describe, expect, test } from '@jest/globals';
 import fc from 'fast-check';
+import { testDefinition } from '#testing/definition.ts';
 import { ownTable } from '../../collections/definition.ts';
 import { decide } from '../../cluster/topology/decide.ts';
 import { newNode } from '../../cluster/topology/node-commands.ts';
@@ -21,7 +22,6 @@ import {
   type LeaseSituation,
   type DesiredWriters,
 } from './desired.ts';
-import { testDefinition } from '#testing/cluster.pg.ts';
 
 const names = ['a', 'b', 'c', 'd'];
 

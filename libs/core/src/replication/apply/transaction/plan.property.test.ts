@@ -23,7 +23,7 @@ import {
 } from '../../../model/versioning/merge.ts';
 import { dotText, sameDot } from '../../../model/clocks/dot.ts';
 import { isNothing, planKey, type KeyPlan, type RowSource } from './plan.ts';
-import { histories } from '#testing/histories.ts';
+import { histories } from '#testing/variables.ts';
 
 const nodes = 4;
 const node = fc.nat({ max: nodes - 1 });

@@ -4,15 +4,16 @@ import { readStart, type EdgeStart } from '#core/changelog/progress.pg.ts';
 import type { LogBatch, WriteChange } from '#core/model/changes/change.ts';
 import { shownRow } from '#core/model/changes/delta.ts';
 import type { WalChangeLog, WalOptions } from '#core/changelog/wal/log.pg.ts';
-import { openWal, type TestCluster } from './cluster.pg.ts';
-import { eventually, type WaitOptions } from './wait.ts';
+import { eventually, type WaitOptions } from '#testing/wait.ts';
+import type { Cluster } from './cluster.ts';
+import { openWal } from './edges.ts';
 
 /** Returns where the edge between two nodes would continue. */
-export async function startOf(cluster: TestCluster, origin: number, target: number): Promise<EdgeStart> {
-  const client = new pg.Client({ connectionString: cluster.servers[target]!.url });
+export async function startOf(cluster: Cluster, origin: number, target: number): Promise<EdgeStart> {
+  const client = new pg.Client({ connectionString: cluster.nodes[target]!.url });
   await client.connect();
   try {
-    return await readStart(client, { origin: cluster.nodes[origin]!.number, log: 'wal' });
+    return await readStart(client, { origin: cluster.numbered[origin]!.number, log: 'wal' });
   } finally {
     await client.end();
   }
@@ -38,10 +39,10 @@ export class SlotReading implements AsyncDisposable {
     this.#done = this.#read(from);
   }
 
-  static async start(cluster: TestCluster, options: ReadingOptions = {}): Promise<SlotReading> {
+  static async start(cluster: Cluster, options: ReadingOptions = {}): Promise<SlotReading> {
     const { origin = 0, target = 1, from } = options;
     const start = await startOf(cluster, origin, target);
-    return new SlotReading(openWal(cluster.nodes[origin]!, start, options), from ?? start.from.get(0)!);
+    return new SlotReading(openWal(cluster.numbered[origin]!, start, options), from ?? start.from.get(0)!);
   }
 
   async #read(from: bigint): Promise<void> {
