@@ -1,9 +1,6 @@
 /**
  * The only source of time, timers and randomness in the product. A test enforces this (test/tidy/banned.ts). loops.ts
  * builds on it. Secrets do not come from here, but from node:crypto.
- *
- * Tests can let the monotonic clock and the timers run faster, which shortens all timeouts and pauses by one factor.
- * The wall clock always runs at its real speed, because it is compared with the clocks of servers.
  */
 import { randomBytes, randomUUID } from 'node:crypto';
 import { setTimeout as realSleep } from 'node:timers/promises';
@@ -11,10 +8,7 @@ import { setTimeout as realSleep } from 'node:timers/promises';
 /** The longest delay of a timer. Node.js fires a timer with a longer delay at once. */
 const timerMsMax = 2 ** 31 - 1;
 
-let speed = 1;
-let offsetMs = 0;
-
-const realMs = (ms: number): number => Math.max(0, Math.min(ms / speed, timerMsMax));
+const timerMs = (ms: number): number => Math.max(0, Math.min(ms, timerMsMax));
 
 export interface Timer extends Disposable {
   /** Lets the process end although the timer is pending. */
@@ -34,7 +28,7 @@ const noSimulation: Simulation = () => undefined;
 let simulated = noSimulation;
 
 /** A clock that never goes back. Use it for deadlines and durations. Only differences of its values have a meaning. */
-export const monotonicMs = (): number => simulated()?.nowMs ?? offsetMs + performance.now() * speed;
+export const monotonicMs = (): number => simulated()?.nowMs ?? performance.now();
 
 /** The time since 1970. It jumps when somebody sets the clock of the machine. */
 export const wallClockMs = (): number => simulated()?.nowMs ?? Date.now();
@@ -43,28 +37,28 @@ export const wallClockMs = (): number => simulated()?.nowMs ?? Date.now();
 export const wallClockText = (): string => new Date(wallClockMs()).toISOString();
 
 /** Converts a value of `monotonicMs` to the time since 1970, as if nobody had set the clock since the process began. */
-export const toWallClockMs = (atMs: number): number => performance.timeOrigin + (atMs - offsetMs) / speed;
+export const toWallClockMs = (atMs: number): number => performance.timeOrigin + atMs;
 
 export const setTimer = (work: () => void, ms: number): Timer =>
-  simulated()?.setTimer(work, ms) ?? setTimeout(work, realMs(ms));
+  simulated()?.setTimer(work, ms) ?? setTimeout(work, timerMs(ms));
 
 /** Runs the work later in the event loop, after the process has read all input that has arrived. */
 export const afterThisTurn = (work: () => void): void =>
   void (simulated()?.setTimer(work, 0) ?? setImmediate(work));
 
 export const setRepeatingTimer = (work: () => void, everyMs: number): Timer =>
-  setInterval(work, realMs(everyMs));
+  setInterval(work, timerMs(everyMs));
 
 export function clearTimer(timer: Timer | null | undefined): void {
   timer?.[Symbol.dispose]();
 }
 
 /** A signal that aborts after this time, with a TimeoutError. It does not keep the process alive. */
-export const timeoutSignal = (ms: number): AbortSignal => AbortSignal.timeout(Math.ceil(realMs(ms)));
+export const timeoutSignal = (ms: number): AbortSignal => AbortSignal.timeout(Math.ceil(timerMs(ms)));
 
 /** Waits for this time. Rejects if the signal aborts. */
 export const sleep = (ms: number, signal?: AbortSignal): Promise<void> =>
-  simulated() === undefined ? realSleep(realMs(ms), undefined, { signal }) : simulatedSleep(ms, signal);
+  simulated() === undefined ? realSleep(timerMs(ms), undefined, { signal }) : simulatedSleep(ms, signal);
 
 const simulatedSleep = (ms: number, signal: AbortSignal | undefined): Promise<void> =>
   new Promise((resolve, reject) => {
@@ -96,17 +90,6 @@ export const randomHex = (bytes: number): string =>
     ? randomBytes(bytes)
     : Buffer.from(Array.from({ length: bytes }, () => random() * 256))
   ).toString('hex');
-
-/**
- * For tests: from now on, timeouts and pauses take 1 / `factor` of their time. Pending timers do not change. Returns
- * the previous factor.
- */
-export function setSpeed(factor: number): number {
-  const before = speed;
-  offsetMs += performance.now() * (before - factor);
-  speed = factor;
-  return before;
-}
 
 /**
  * Uses simulated time until the result is disposed of. Other work of the process may continue in real time, so `find`
