@@ -19,7 +19,6 @@ import {
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { setTimeout as delay } from 'node:timers/promises';
-import { Kafka, logLevel } from 'kafkajs';
 import { freePorts } from '#embedded/ports.ts';
 import { run, signal } from '#embedded/process.ts';
 import { type GuardedServer, startGuarded } from './guarded-server.ts';
@@ -268,23 +267,23 @@ export class KafkaBroker {
 
 /** Whether the broker can serve clients. It can once it has registered with its controller. */
 async function answers(brokers: string[]): Promise<boolean> {
-  const admin = new Kafka({
-    brokers,
-    logLevel: logLevel.NOTHING,
-    connectionTimeout: 2_000,
-    retry: { retries: 0 },
-  }).admin();
+  // Not kafkajs, which prints a warning about a timer. The client is large, so only tests with Kafka load it.
+  const { Admin } = await import('@platformatic/kafka');
+  const admin = new Admin({
+    clientId: 'a-test',
+    bootstrapBrokers: brokers,
+    connectTimeout: 2000,
+    retries: 0,
+  });
   try {
-    await admin.connect();
-    return (await admin.describeCluster()).brokers.some(({ host, port }) =>
-      brokers.includes(`${host}:${port}`),
-    );
+    const metadata = await admin.metadata({ topics: [] });
+    return metadata.brokers.values().some(({ host, port }) => brokers.includes(`${host}:${port}`));
   } catch {
     // The broker is not ready yet, or no longer running. The caller decides how long to try, and prints the log of the
     // broker when it gives up.
     return false;
   } finally {
-    await admin.disconnect();
+    await admin.close();
   }
 }
 

@@ -6,6 +6,7 @@ import { join } from 'node:path';
 import { machineCacheDir } from '#embedded/find-postgres.ts';
 import { waitForLock } from '#embedded/lock.ts';
 import { run, type RunResult } from '#embedded/process.ts';
+import { skipped } from './variables.ts';
 
 export const kafkaVersion = '4.1.0';
 const log4jVersion = '2.24.3';
@@ -70,9 +71,9 @@ export function kafkaAvailable(): Promise<KafkaAvailability> {
 }
 
 async function findKafka(): Promise<KafkaAvailability> {
-  const java = await javaProblem();
+  const problem = skipped.has('kafka') ? 'it is left out of this run' : await javaProblem();
   const found: KafkaAvailability =
-    java === undefined ? await kafkaJars() : { kind: 'unavailable', reason: java };
+    problem === undefined ? await kafkaJars() : { kind: 'unavailable', reason: problem };
   if (found.kind === 'unavailable') process.stderr.write(`skipped: what needs Kafka (${found.reason})\n`);
   return found;
 }
@@ -92,7 +93,7 @@ export const kafkaJars = (): Promise<KafkaAvailability> => mavenJars(`kafka-${ka
 
 /** Returns Kafka Connect and Debezium's classes, which are downloaded on first use, or why they are not available. */
 export async function connectAvailable(): Promise<KafkaAvailability> {
-  const java = await javaProblem();
+  const problem = skipped.has('kafka') ? 'it is left out of this run' : await javaProblem();
   return java === undefined
     ? mavenJars(`connect-${kafkaVersion}-debezium-jdbc-${debeziumVersion}`, connectArtifacts)
     : { kind: 'unavailable', reason: java };

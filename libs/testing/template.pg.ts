@@ -67,28 +67,35 @@ const unusedMsMax = 3 * 24 * 3_600_000;
 const installations = new Map<TestMajor, Promise<Installation>>();
 
 export function testInstallation(major: TestMajor): Promise<Installation> {
-  let found = installations.get(major);
-  if (found === undefined) {
-    const print = (line: string) => process.stderr.write(`${line}\n`);
-    found = findPostgres({
+  if (!installations.has(major)) installations.set(major, install(major));
+  return installations.get(major)!;
+}
+
+/** Holds a lock, so that only one of the workers that begin together downloads Postgres. */
+async function install(major: TestMajor): Promise<Installation> {
+  const account = serverAccount();
+  const cache = machineCacheDir();
+  makeCache(cache, account);
+  const lock = await waitForLock(join(cache, 'postgres.lock'), 600_000);
+  try {
+    return await findPostgres({
       // The Python wheel has both major versions in one small download, and is the same build on every machine.
       pgSource: 'wheel',
       pgMajor: major,
-      cacheDirs: [machineCacheDir()],
+      cacheDirs: [cache],
       pgImage: '',
-      account: serverAccount(),
-      print,
+      account,
+      print: (line) => process.stderr.write(`${line}\n`),
     });
-    installations.set(major, found);
+  } finally {
+    lock.release();
   }
-  return found;
 }
 
 /** Returns the template for the node at this place in a test cluster, starting at 0. */
 export async function templateFor(major: TestMajor, place: number): Promise<Template> {
   const account = serverAccount();
   const cache = machineCacheDir();
-  makeCache(cache, account);
   const installation = await testInstallation(major);
   const migrations = (await loadMigrations()).map(({ checksum }) => checksum);
   const key = createHash('sha256')
