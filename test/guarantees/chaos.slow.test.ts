@@ -4,13 +4,14 @@
  *
  *   PGQUORUM_TEST_SEED=<seed>    repeats the choices, but not the timing
  *   PGQUORUM_TEST_LOG=kafka      changes travel through a broker, which has faults too
- *   PGQUORUM_TEST_ACTS=<regexp>  runs only the acts (phases) that have a matching fault
+ *   PGQUORUM_TEST_SKIP=<faults>  leaves out the acts (phases) that have one of these faults
+ *   PGQUORUM_TEST_SECONDS=<n>    after this time, only the acts that every run needs are played
  */
 import { expect, test } from '@jest/globals';
+import { askedLog, askedSeconds, skipped } from '#testing/variables.ts';
 import { actsOf, available, finish, play, startChaosCluster, workloads } from '../harness/chaos.ts';
 import { Run } from '../harness/run.ts';
 
-const chosen = new RegExp(process.env['PGQUORUM_TEST_ACTS'] ?? '');
 const env = {
   PGQUORUM_ARCHIVE_INTERVAL_MS: '5000',
   // All processes share one machine. A busy moment should not start an election.
@@ -18,11 +19,11 @@ const env = {
 };
 
 test('all workloads under all faults lose nothing, and leave all nodes equal', async () => {
-  const brokers = process.env['PGQUORUM_TEST_LOG'] === 'kafka' ? 'own' : [];
+  const brokers = askedLog === 'kafka' ? 'own' : [];
   await using cluster = await startChaosCluster({ major: [18, 18, 16, 18], brokers, env });
   const run = await Run.start(cluster, workloads);
-  const acts = actsOf(run).filter(({ faults }) => faults.some((name) => chosen.test(name)));
+  const acts = actsOf(run).filter(({ faults }) => !faults.some((name) => skipped.has(name)));
   expect(acts).not.toEqual([]);
-  await play(run, acts, { available });
+  await play(run, acts, { available, seconds: askedSeconds });
   await finish(run);
 }, 3_600_000);

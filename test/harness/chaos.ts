@@ -97,9 +97,11 @@ export const faults: Readonly<Record<string, Fault | undefined>> = {
 export interface Act {
   readonly faults: readonly string[];
   readonly place?: number;
+  /** Whether the act is also played when the time of the run is over. */
+  readonly isNeeded?: () => boolean;
 }
 
-export const backupAct: Act = { faults: ['changes parked during a backup'] };
+export const backupAct: Act = { faults: ['changes parked during a backup'], isNeeded: () => true };
 
 /**
  * Returns the acts of one round: each kind of fault once, in an order that the seed chooses. The first node runs the
@@ -127,12 +129,17 @@ export function actsOf({ cluster, choice, initialNodes }: Run, round = 0): Act[]
   const visit: Act[] = [
     { faults: ['node joins', 'replicator killed'], place: spare },
     restart,
-    { faults: ['node leaves', 'sessions ended'], place: spare },
+    {
+      faults: ['node leaves', 'sessions ended'],
+      place: spare,
+      isNeeded: () => cluster.places.includes(spare),
+    },
   ];
   const shuffled = choice.some([...acts.map((act) => [act]), withSpare ? visit : [restart]], Infinity).flat();
   const crash = {
     faults: ['writers handed over', 'coordinator dies', 'server killed', 'replicator killed'],
     place: 0,
+    isNeeded: () => true,
   };
   return [...shuffled, backupAct, crash];
 }
@@ -144,6 +151,8 @@ export interface Tempo {
   readonly timesMs?: (choice: Choice) => readonly [number, number];
   /** The index of a replicator that is never killed, because a restart would hide a memory leak. */
   readonly spared?: number;
+  /** After this time of the run, only the needed acts begin. */
+  readonly seconds?: number;
 }
 
 export const available = [
@@ -160,6 +169,10 @@ export const available = [
 export async function play(run: Run, acts: readonly Act[], tempo: Tempo): Promise<void> {
   let place = run.choice.of(run.initialNodes);
   for (const act of acts) {
+    if (run.seconds > (tempo.seconds ?? Infinity) && act.isNeeded?.() !== true) {
+      run.say(`no time is left for: ${act.faults.join(', ')}`);
+      continue;
+    }
     // Rotate through the nodes, because a node that fails repeatedly is taken back into use later each time.
     place = act.place ?? (place + 1) % run.initialNodes.length;
     if (place === tempo.spared && act.faults.includes('replicator killed')) place += 1;

@@ -16,7 +16,7 @@ import { inspect } from 'node:util';
 import { isKind, isUnreachable } from '#core/postgres/classify.ts';
 import { sqlStateOf } from '#core/postgres/sqlstate.ts';
 import type { TestServer } from '#testing/servers.pg.ts';
-import { eventually } from '#testing/wait.ts';
+import { eventually, longWait } from '#testing/wait.ts';
 import { PgquorumClient, PgquorumError } from '../../libs/client/index.ts';
 import { Choice, seed } from './choice.ts';
 import type { Cluster } from './cluster.ts';
@@ -116,7 +116,7 @@ export async function surely<T>(what: string, work: () => Promise<T>, ...codes: 
         return { cause };
       },
     );
-  const outcome = await eventually(what, attempt, { everyMs: 500 });
+  const outcome = await eventually(what, attempt, { ...longWait, everyMs: 500 });
   if ('cause' in outcome) throw outcome.cause;
   return outcome.value;
 }
@@ -229,16 +229,22 @@ export class Run implements AsyncDisposable {
   async goesOn(kinds: readonly string[] = [...this.#work.keys()], count = 1): Promise<void> {
     const wanted = kinds.map((kind) => this.#work.get(kind)!.done + count);
     let saidAtSeconds = this.seconds;
-    await eventually('the clients go on', () => {
-      const stalled = kinds.filter((kind, at) => this.#work.get(kind)!.done < wanted[at]!);
-      if (stalled.length === 0) return true;
-      const counts = JSON.stringify(Object.fromEntries(stalled.map((kind) => [kind, this.#work.get(kind)])));
-      if (this.seconds - saidAtSeconds > 60) {
-        this.say(`  still waiting for ${counts}`);
-        saidAtSeconds = this.seconds;
-      }
-      throw new Error(counts);
-    });
+    await eventually(
+      'the clients go on',
+      () => {
+        const stalled = kinds.filter((kind, at) => this.#work.get(kind)!.done < wanted[at]!);
+        if (stalled.length === 0) return true;
+        const counts = JSON.stringify(
+          Object.fromEntries(stalled.map((kind) => [kind, this.#work.get(kind)])),
+        );
+        if (this.seconds - saidAtSeconds > 60) {
+          this.say(`  still waiting for ${counts}`);
+          saidAtSeconds = this.seconds;
+        }
+        throw new Error(counts);
+      },
+      longWait,
+    );
   }
 
   /** Injects the faults on one node in the given order, runs `meanwhile`, and ends the faults in reverse order. */
