@@ -25,7 +25,7 @@ export default {
   testTimeout: process.env.PGQUORUM_TEST_SIZE === 'long' ? 4 * 3_600_000 : 1_200_000,
   // What a file has loaded is never quite let go of, and a worker with gigabytes of it spends its time collecting: the
   // servers in it then answer late.
-  workerIdleMemoryLimit: '600MB',
+  workerIdleMemoryLimit: '900MB',
   // Node needs more than Jest's half second to free that much memory on a busy machine. A leaked handle still shows.
   workerGracefulExitTimeout: 5000,
   // Gateways and replicators that tests start as processes of their own are not measured.

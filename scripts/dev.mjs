@@ -55,11 +55,11 @@ const commands = {
   /** The arguments go to Jest: `-t Airflow` chooses one application. */
   'soak:applications': async (args) => {
     await buildIfStale();
-    return runHere(projectNode, [
-      'node_modules/jest/bin/jest.js',
-      'test/soak/applications.slow.test.ts',
-      ...args,
-    ]);
+    return runHere(
+      projectNode,
+      ['node_modules/jest/bin/jest.js', 'test/soak/applications.slow.test.ts', ...args],
+      { env: { PGQUORUM_TEST_WAIT_MS: String(5 * 60_000), ...process.env } },
+    );
   },
   dev: (args) =>
     runWatching({ script: 'scripts/start.mjs', args, folders: ['apps', 'libs', 'migrations'], stops: true }),
@@ -90,7 +90,9 @@ async function bench(names) {
       const args = ['--enable-source-maps', `dist/bench/${name}.bench.js`];
       worst = Math.max(
         worst,
-        await runHere(projectNode, args, { env: { ...process.env, BENCH_INDEX: index } }),
+        await runHere(projectNode, args, {
+          env: { PGQUORUM_TEST_WAIT_MS: String(5 * 60_000), ...process.env, BENCH_INDEX: index },
+        }),
       );
     }
   }

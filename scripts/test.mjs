@@ -1,22 +1,14 @@
 #!/usr/bin/env node
 /**
- * Runs tests, after installing and building what is missing. The last line is the total.
- *
- *   npm test                 the daily run: under ten minutes on two cores
- *   npm run test:all         every test, once; searches are tested with 100,000 rows
- *   npm run test:rest        the files named *.slow.test.ts, without those of test:delayed
- *   npm run test:long        every test; random ones go on for hours and try all combinations
- *   npm run test:delayed     capture and apply, with random pauses before each statement
- *   npm test ddl kafka/      the test files whose path has one of these words
- *
- * `npm run test:rest -- --part=2/4` runs one of four parts of these files (jest/sequencer.mjs), and the chaos run.
- * `npm test -- --watch ddl` runs them again when a source changes. `--coverage` writes to coverage/ what has run.
+ * Runs tests, after installing and building what is missing. The last line is the total. suite.mjs says which files
+ * belong to which run.
  */
 import { spawnSync } from 'node:child_process';
 import { existsSync, mkdtempSync, readFileSync, rmSync } from 'node:fs';
 import { availableParallelism, tmpdir } from 'node:os';
 import { delimiter, join, relative } from 'node:path';
-import { stripVTControlCharacters } from 'node:util';
+import { parseArgs, stripVTControlCharacters } from 'node:util';
+import { currentRun, recordPassedRun } from './ci-runs.mjs';
 import {
   buildIfStale,
   installIfMissing,
@@ -25,70 +17,31 @@ import {
   requireNode,
   runHere,
 } from './prepare.mjs';
+import { allJobs, dueJobs, furtherJobs, groups, partsOf, recordTimes, slownessOf } from './suite.mjs';
 import { runWatching } from './watch.mjs';
 
-/** The name of a test file decides in which run it is. */
-const daily = '.*(?<!\\.slow)\\.test\\.ts$';
-/** The slow run also repeats the property tests, with five times as many random histories. */
-const slow = '.*\\.(slow|property)\\.test\\.ts$';
-/**
- * `test:delayed` runs these files with random pauses before each statement. `test:long` does so with more files
- * (`delayedLong`).
- */
-const delayed = 'test/(capture/reread.slow|apply/batches.slow|apply/commit|changelog/feed)\\.test\\.ts$';
-/** The chaos run needs all cores, so nothing runs beside it. Its long form has its own command. */
-const chaos = 'test/guarantees/chaos\\.slow\\.test\\.ts$';
-/**
- * Container tests run apart from all other tests. Each container changes the network interfaces, and Chromium then
- * aborts its requests.
- */
-const containers = 'test/containers/.*\\.slow\\.test\\.ts$';
-/**
- * These files run one by one. Some measure short times, where a wait for the processor would count too. The last three
- * have up to nine servers, which take all cores.
- */
-const timed =
-  'test/(regions/(control|local|quorum-writes|reads-and-patches)|gateway/(breaker|large-requests)|' +
-  'shards/(sets|edges)|guarantees/resizing)\\.slow\\.test\\.ts$';
-const rest = `(?!${delayed}|${chaos}|${containers}|${timed}|test/soak/)${slow}`;
-const delayedLong = 'test/(?!simulation|fuzz|containers|guarantees|soak|tidy)';
+const usage = `usage:
+  npm test                      the guard
+  npm test ddl kafka/           the files whose path has one of these words
+  npm run test:all              every file; with -- --part=2/6, one of six parts
+  npm run test:times [word…]    every file, or the guard and these files; records their times in test/times.json
+  npm run test:long [word…]     the long form of random tests, which takes hours
+  npm run test:delayed word…    these files, with random pauses before each statement
+  npm run test:ci               what CI runs after the guard; -- --minutes=20 is the time that it fills
+options, after --: --watch, --coverage, --workers=<number>
+`;
 
 const adyaSource = 'cargo install adya --version 0.1.0 --locked --no-default-features';
+/** In CI, the chaos run begins its last acts after this time. */
+const chaosSeconds = 120;
 
-/**
- * The daily run reports if its total time, or one file's share of the time, is above these limits. Then move tests into
- * *.slow.test.ts files.
- */
-const dailySecondsMax = 600;
-const dailyShareMax = 0.05;
-
-/**
- * There is one worker more than there are processors, because tests spend part of their time waiting for servers.
- */
-const workers = Number(process.env.PGQUORUM_TEST_WORKERS ?? Math.min(availableParallelism() + 1, 8));
-
-const options = process.argv.slice(2).filter((argument) => argument.startsWith('--'));
-const words = process.argv.slice(2).filter((argument) => !argument.startsWith('--'));
-const isLong = options.includes('--long');
-const isDaily = words.length === 0 && options.every((one) => one === '--coverage');
-const isPart = (option) => {
-  const [, index, count] = /^--part=([1-9]\d*)\/(\d+)$/.exec(option) ?? [];
-  return Number(index) <= Number(count);
-};
-const partOption = options.includes('--rest') && words.length === 0 ? options.find(isPart) : undefined;
-const part = partOption?.slice('--part='.length);
-const unknown = options.filter(
-  (one) =>
-    one !== partOption && !['--all', '--rest', '--long', '--delayed', '--watch', '--coverage'].includes(one),
-);
-if (unknown.length > 0) {
-  process.stderr.write(`there is no option ${unknown.join(', ')}\n`);
-  process.exit(2);
-}
+const { options, words } = parseCommandLine();
+const isGuard = words.length === 0 && !(options.all || options.long || options.times || options.ci);
+const jobs = chosenJobs();
 
 requireNode();
 await installIfMissing();
-if (options.includes('--watch')) {
+if (options.watch) {
   // Jest's own watch mode would not build the programs that tests start, and would keep the modules that it has loaded.
   const args = process.argv.slice(2).filter((argument) => argument !== '--watch');
   await runWatching({ script: 'scripts/test.mjs', args, folders: ['apps', 'libs', 'migrations', 'test'] });
@@ -97,34 +50,149 @@ if (options.includes('--watch')) {
 await buildIfStale();
 
 const missing = missingTools();
-const results = mkdtempSync(join(tmpdir(), 'pgquorum-results-'));
-const files = [];
-const tooLong = [];
-try {
-  for (const run of runsOf()) files.push(...(await runFiles(run)));
-} finally {
-  rmSync(results, { recursive: true, force: true });
-}
-report();
+const notes = [...missing].map(([name, reason]) => `left out: ${name}, because ${reason}`);
+const outputs = mkdtempSync(join(tmpdir(), 'pgquorum-results-'));
+process.on('exit', () => rmSync(outputs, { recursive: true, force: true }));
+if (options.ci) report(await runAsCi());
+else if (options.times) report(await runAndRecord());
+else report(await runJobs(jobs));
 
-function runsOf() {
-  if (words.length > 0) return [{ name: 'tests', patterns: words, isDelayed: options.includes('--delayed') }];
-  const again = {
-    name: 'delayed',
-    patterns: [isLong ? delayedLong : delayed],
-    isDelayed: true,
-  };
-  if (options.includes('--delayed')) return [again];
-  const dailyRun = { name: 'daily', patterns: [daily] };
-  // `mayBeEmpty`: with `--part`, a run that has only a few files may have none in the chosen part.
-  const slowRuns = [
-    { name: 'rest', patterns: [rest], part },
-    { name: 'timed', patterns: [timed], part, mayBeEmpty: true, atOnce: 1 },
-    { name: 'containers', patterns: [containers], part, mayBeEmpty: true },
-    { name: 'chaos', patterns: [chaos] },
+function refuse(reason) {
+  process.stderr.write(`${reason}\n${usage}`);
+  process.exit(2);
+}
+
+function parseCommandLine() {
+  const flags = ['all', 'times', 'long', 'delayed', 'ci', 'watch', 'coverage'];
+  const known = Object.fromEntries([
+    ...flags.map((name) => [name, { type: 'boolean' }]),
+    ...['part', 'minutes', 'workers'].map((name) => [name, { type: 'string' }]),
+  ]);
+  try {
+    const { values, positionals } = parseArgs({ options: known, allowPositionals: true });
+    for (const name of ['minutes', 'workers'])
+      if (!/^[1-9]\d*$/.test(values[name] ?? '1')) refuse(`--${name} must be a whole number from 1`);
+    if (values.delayed && positionals.length === 0) refuse('name the files that are to run with pauses');
+    return { options: values, words: positionals.map((word) => word.replace(/^\.\//, '')) };
+  } catch (cause) {
+    return refuse(cause.message.split('. ')[0]);
+  }
+}
+
+function isNamed({ path }) {
+  return words.length === 0 || words.some((word) => path.includes(word));
+}
+
+function chosenJobs() {
+  const all = allJobs();
+  for (const word of words)
+    if (!all.some(({ path }) => path.includes(word))) refuse(`no test file has "${word}" in its path`);
+  if (options.part !== undefined) {
+    const [index, count] = /^([1-9]\d*)\/(\d+)$/.exec(options.part)?.slice(1).map(Number) ?? [];
+    if (!(index <= count)) refuse(`there is no part ${options.part}`);
+    return partsOf(all.filter(isNamed), count)[index - 1];
+  }
+  if (isGuard) return all.filter(({ group }) => group === 'guard');
+  // The guard shows how fast this machine is.
+  if (options.times) return all.filter((job) => job.group === 'guard' || isNamed(job));
+  if (words.length === 0 && !options.long) return all;
+  // Each file runs once, with all its histories.
+  const named = all
+    .filter((job, at) => isNamed(job) && job.path !== all[at - 1]?.path)
+    .map((job) => (job.group === 'guard' ? { ...job, group: 'others' } : job));
+  const withPauses = (job) => ({ ...job, group: 'delayed' });
+  if (options.delayed) return named.map(withPauses);
+  if (words.length > 0) return named;
+  const mayBeDelayed = ({ group, path }) =>
+    group === 'others' && /^test\/(?!simulation|fuzz|guarantees|tidy)/.test(path);
+  return [...named, ...named.filter(mayBeDelayed).map(withPauses)];
+}
+
+/** The file that checks the recorded times runs last, when they are complete. */
+async function runAndRecord() {
+  const check = jobs.find(({ path }) => path === 'test/tidy/suite.test.ts');
+  const results = await runJobs(jobs.filter((job) => job !== check));
+  const passed = results.filter((result) => result.passed > 0 && result.failed.length === 0);
+  recordTimes(passed.filter(isNamed), slownessOf(passed));
+  return [...results, ...(await runJobs([check]))];
+}
+
+/** Runs the files that are due. Their times show how many further files this machine can run in the rest of the time. */
+async function runAsCi() {
+  const current = currentRun();
+  const { run, base, changed } = current;
+  const log = run % 2 === 1 && !missing.has('kafka') ? 'kafka' : 'wal';
+  process.stderr.write(
+    `CI_RUN=${run} CI_BASE=${base}: ${changed.length} changed files; chaos through ${log}\n`,
+  );
+  const chaos = { PGQUORUM_TEST_LOG: log, PGQUORUM_TEST_SECONDS: String(chaosSeconds) };
+  const results = await runJobs(dueJobs(jobs, run), { chaos });
+  // A tenth is kept for starting Jest, and for the ends of the groups, when some workers are idle.
+  const seconds = (0.9 * (60 * (options.minutes ?? 20) - process.uptime())) / slownessOf(results);
+  const { chosen, unfitting } = furtherJobs(jobs, { run, changed, seconds });
+  results.push(...(await runJobs(chosen)));
+  const left = jobs.filter(({ group }) => group !== 'guard').length - results.length;
+  notes.push(
+    `left out: ${left} files that are not due in run ${run}; the changes concern ${unfitting.length} of them`,
+  );
+  if (results.every(({ failed }) => failed.length === 0)) recordPassedRun(current);
+  return results;
+}
+
+/** Returns the result of each job. Failed files are not retried, so every failure counts. */
+async function runJobs(chosen, envByGroup = {}) {
+  const run = (name) =>
+    runGroup(
+      name,
+      chosen.filter(({ group }) => group === name),
+      envByGroup[name],
+    );
+  const results = [];
+  for (const name of Object.keys(groups).filter((group) => group !== 'delayed'))
+    results.push(...(await Promise.all(name === 'others' ? [run(name), run('delayed')] : [run(name)])));
+  return results.flat();
+}
+
+async function runGroup(name, ownJobs, ownEnv) {
+  if (ownJobs.length === 0) return [];
+  process.stderr.write(`\n=== ${name}: ${ownJobs.length} files\n`);
+  const output = join(outputs, `${name}.json`);
+  rmSync(output, { force: true });
+  const { atOnce } = groups[name];
+  // There are more workers than cores, because tests spend part of their time waiting for servers.
+  const workers =
+    atOnce === 1 ? 1 : (options.workers ?? Math.min(Math.ceil((atOnce * availableParallelism()) / 2), 8));
+  const args = [
+    'node_modules/jest/bin/jest.js',
+    '--testSequencer=./scripts/jest/sequencer.mjs',
+    `--maxWorkers=${workers}`,
+    '--json',
+    `--outputFile=${output}`,
+    ...(options.coverage ? ['--coverage', `--coverageDirectory=coverage/${name}`] : []),
+    '--runTestsByPath',
+    ...ownJobs.map(({ path }) => path),
   ];
-  if (options.includes('--rest')) return slowRuns;
-  return options.includes('--all') || isLong ? [dailyRun, ...slowRuns, again] : [dailyRun];
+  const env = {
+    ...(name === 'guard' && { PGQUORUM_TEST_SIZE: 'brief' }),
+    // Under all workloads at once, any wait may be long.
+    ...((name === 'chaos' || options.long) && { PGQUORUM_TEST_WAIT_MS: '300000' }),
+    ...process.env,
+    PGQUORUM_TEST_SKIP: [...missing.keys()].join(';'),
+    ...(options.long && { PGQUORUM_TEST_SIZE: 'long' }),
+    ...(name === 'delayed' && delays()),
+    ...ownEnv,
+  };
+  const beganSeconds = process.uptime();
+  const code = await runHere(projectNode, args, { env, stdio: ['ignore', 2, 2] });
+  const files = existsSync(output) ? JSON.parse(readFileSync(output, 'utf8')).testResults : [];
+  const results = files
+    .map(resultOf)
+    .map((result) => ({ ...ownJobs.find(({ path }) => path === result.path), ...result }));
+  printTimes(name, process.uptime() - beganSeconds, results);
+  const isExplained = code === 0 || results.some(({ failed }) => failed.length > 0);
+  if (isExplained && results.length === ownJobs.length) return results;
+  const failure = `${name}: Jest ended with code ${code}, after ${results.length} of ${ownJobs.length} files`;
+  return [...results, { passed: 0, failed: [failure], skipped: [] }];
 }
 
 /**
@@ -132,24 +200,28 @@ function runsOf() {
  * names what they need.
  */
 function missingTools() {
-  const named = (process.env.PGQUORUM_TEST_SKIP ?? '').split(/[\s,]+/).filter(Boolean);
+  const named = (process.env.PGQUORUM_TEST_SKIP ?? '').split(/\s*;\s*/).filter(Boolean);
   const found = new Map([
-    ['containers', isDaily ? undefined : dockerProblem()],
     ['kafka', kafkaProblem()],
-    ['s3', isDaily ? undefined : programProblem(['weed', 'version'], 'SeaweedFS', 'conda-forge: seaweedfs')],
-    ['age', programProblem(['age', '--version'], 'age', 'Debian: apt-get install age')],
-    ['adya', isDaily ? undefined : programProblem(['adya', '--version'], 'adya', adyaSource)],
     ['grpcurl', programProblem(['grpcurl', '-version'], 'grpcurl', 'conda-forge: grpcurl')],
-    ['helm', programProblem(['helm', 'version'], 'Helm', 'conda-forge: kubernetes-helm')],
-    [
-      'prometheus',
-      programProblem(['promtool', '--version'], 'promtool', 'Debian: apt-get install prometheus'),
-    ],
-    [
-      'systemd',
-      programProblem(['systemd-analyze', '--version'], 'systemd', 'Debian: apt-get install systemd'),
-    ],
-    ['chromium', isDaily ? undefined : chromiumProblem()],
+    ...(isGuard
+      ? []
+      : [
+          ['containers', dockerProblem()],
+          ['s3', programProblem(['weed', 'version'], 'SeaweedFS', 'conda-forge: seaweedfs')],
+          ['age', programProblem(['age', '--version'], 'age', 'Debian: apt-get install age')],
+          ['adya', programProblem(['adya', '--version'], 'adya', adyaSource)],
+          ['helm', programProblem(['helm', 'version'], 'Helm', 'conda-forge: kubernetes-helm')],
+          [
+            'prometheus',
+            programProblem(['promtool', '--version'], 'promtool', 'Debian: apt-get install prometheus'),
+          ],
+          [
+            'systemd',
+            programProblem(['systemd-analyze', '--version'], 'systemd', 'Debian: apt-get install systemd'),
+          ],
+          ['chromium', chromiumProblem()],
+        ]),
     ...named.map((name) => [name, 'PGQUORUM_TEST_SKIP names it']),
   ]);
   return new Map([...found].filter(([, reason]) => reason !== undefined));
@@ -178,56 +250,11 @@ function kafkaProblem() {
   const major = Number(/version "(\d+)/.exec(java.stderr ?? '')?.[1] ?? 0);
   if (java.status !== 0 || major < 17)
     return 'Kafka needs Java 17 or newer (Debian: apt-get install openjdk-17-jre-headless)';
-  if (existsSync(process.env.PGQUORUM_TEST_KAFKA_LIBS ?? '')) return undefined;
-  if (spawnSync('mvn', ['--version']).status === 0) return undefined;
-  return (
-    "Maven is needed to download Kafka's jars (Debian: apt-get install maven); " +
-    'or set PGQUORUM_TEST_KAFKA_LIBS to a folder with them'
+  return programProblem(
+    ['mvn', '--version'],
+    "Maven, which downloads Kafka's jars,",
+    'Debian: apt-get install maven',
   );
-}
-
-/** Returns the results of the test files. Failed files are not retried, so every failure counts. */
-function runFiles(run) {
-  const root = projectRoot.replaceAll(/[.*+?^${}()|[\]\\]/g, '\\$&');
-  const paths = run.patterns.map((pattern) => `^${root}/${words.length > 0 ? '.*' : ''}${pattern}`);
-  const coverage = options.includes('--coverage')
-    ? ['--coverage', `--coverageDirectory=coverage/${run.name}`]
-    : [];
-  const shard = run.part === undefined ? [] : [`--shard=${run.part}`];
-  const atOnce = run.atOnce ?? workers;
-  return runJest(run, [`--maxWorkers=${atOnce}`, ...coverage, ...shard, '--testPathPatterns', ...paths]);
-}
-
-async function runJest({ name, patterns, isDelayed, mayBeEmpty }, selection) {
-  process.stderr.write(`\n=== ${name}\n`);
-  const output = join(results, 'results.json');
-  rmSync(output, { force: true });
-  const sequencer = '--testSequencer=./scripts/jest/sequencer.mjs';
-  const jest = [
-    'node_modules/jest/bin/jest.js',
-    sequencer,
-    '--passWithNoTests',
-    '--json',
-    `--outputFile=${output}`,
-  ];
-  const env = {
-    ...process.env,
-    PGQUORUM_TEST_SKIP: [...missing.keys()].join(','),
-    ...(isLong ? { PGQUORUM_TEST_LONG: '1' } : {}),
-    ...(isLong || options.includes('--all') ? { PGQUORUM_TEST_LARGE: '1' } : {}),
-    ...(name === 'daily' ? { PGQUORUM_TEST_BRIEF: '1' } : {}),
-    ...(isDelayed ? delays() : {}),
-  };
-  const code = await runHere(projectNode, [...jest, ...selection], { env, stdio: ['ignore', 2, 2] });
-  const ended = `${name}: Jest ended with code ${code}`;
-  const broken = { path: name, passed: 0, failed: [ended], skipped: [] };
-  if (!existsSync(output)) return [broken];
-  const { testResults } = JSON.parse(readFileSync(output, 'utf8'));
-  if (testResults.length === 0)
-    return mayBeEmpty ? [] : [{ ...broken, failed: [`no test file matches ${patterns.join(', ')}`] }];
-  printTimes(name, testResults);
-  const found = testResults.map(resultOf);
-  return code === 0 || found.some(({ failed }) => failed.length > 0) ? found : [...found, broken];
 }
 
 /**
@@ -237,7 +264,7 @@ async function runJest({ name, patterns, isDelayed, mayBeEmpty }, selection) {
 function delays() {
   const seed = process.env.PGQUORUM_TEST_SEED ?? String(Math.floor(Math.random() * 2 ** 31));
   process.stderr.write(`delays: PGQUORUM_TEST_SEED=${seed}\n`);
-  return { PGQUORUM_TEST_FAULTS: 'on', PGQUORUM_TEST_DELAYS: seed };
+  return { PGQUORUM_TEST_FAULTS: `delays=${seed}` };
 }
 
 function resultOf(file) {
@@ -254,6 +281,7 @@ function resultOf(file) {
     );
   return {
     path,
+    tookSeconds: (file.endTime - file.startTime) / 1000,
     passed: namesOf('passed').length,
     // If a file could not be loaded, it has no failed tests.
     failed:
@@ -275,34 +303,25 @@ function reasonOf(message, path) {
   return `${text.slice(0, 500)}${place === null ? '' : ` (line ${place[1]})`}`;
 }
 
-function printTimes(name, testResults) {
-  const seconds = ({ startTime, endTime }) => Math.round((endTime - startTime) / 1000);
-  const began = Math.min(...testResults.map(({ startTime }) => startTime));
-  const took = Math.round((Math.max(...testResults.map(({ endTime }) => endTime)) - began) / 1000);
-  const longest = testResults.toSorted((a, b) => seconds(b) - seconds(a)).slice(0, 12);
-  const list = longest.map((file) => `${relative(projectRoot, file.name)} ${seconds(file)}`).join(', ');
-  process.stderr.write(`\n=== ${name} took ${took} s; the longest, in s: ${list}\n`);
-  if (name !== 'daily') return;
-  const sum = testResults.reduce((all, file) => all + seconds(file), 0);
-  for (const file of longest.filter((one) => seconds(one) > dailyShareMax * sum))
-    tooLong.push(
-      `${relative(projectRoot, file.name)} took more than ${100 * dailyShareMax} % of the time of all files`,
-    );
-  if (took > dailySecondsMax)
-    tooLong.push(`the run took ${took} s, and the README promises ${dailySecondsMax}`);
+function printTimes(name, seconds, results) {
+  const longest = results.toSorted((a, b) => b.tookSeconds - a.tookSeconds).slice(0, 5);
+  const list = longest.map(({ path, tookSeconds }) => `${path} ${Math.round(tookSeconds)}`).join(', ');
+  process.stderr.write(`\n=== ${name} took ${Math.round(seconds)} s; the longest, in s: ${list}\n`);
 }
 
-function report() {
-  const out = (line) => process.stdout.write(`${line}\n`);
-  const all = (what) => files.flatMap((file) => file[what]);
-  out('');
-  for (const [name, reason] of missing) out(`left out: ${name}, because ${reason}`);
-  for (const name of all('skipped')) out(`skipped: ${name}`);
-  for (const what of tooLong) out(`too long: ${what}`);
-  for (const name of all('failed')) out(`failed: ${name}`);
-  if (isDaily) out('left for npm run test:rest: the files named *.slow.test.ts');
-  if (part !== undefined) out(`left out: the slow files that are not in part ${part} of the rotation`);
-  const passed = files.reduce((sum, file) => sum + file.passed, 0);
-  out(`${passed} passed, ${all('failed').length} failed, ${all('skipped').length} skipped`);
+function report(results) {
+  const all = (what) => results.flatMap((result) => result[what]);
+  const passed = results.reduce((sum, result) => sum + result.passed, 0);
+  const lines = [
+    '',
+    ...notes,
+    ...all('skipped').map((name) => `skipped: ${name}`),
+    ...all('failed').map((name) => `failed: ${name}`),
+    ...(isGuard
+      ? ['This was the guard. `npm test <subject>` runs more, and `npm run test:all` every file.']
+      : []),
+    `${passed} passed, ${all('failed').length} failed, ${all('skipped').length} skipped`,
+  ];
+  process.stdout.write(`${lines.join('\n')}\n`);
   process.exitCode = all('failed').length > 0 ? 1 : 0;
 }

@@ -14,8 +14,22 @@ concurrency:
 
 jobs:
   ci:
+    name: ${{ matrix.command || 'guard and static checks' }}
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    timeout-minutes: 60
+    strategy:
+      fail-fast: false
+      matrix:
+        # The six parts together have every test file.
+        command:
+          - ''
+          - npm run test:all -- --part=1/6
+          - npm run test:all -- --part=2/6
+          - npm run test:all -- --part=3/6
+          - npm run test:all -- --part=4/6
+          - npm run test:all -- --part=5/6
+          - npm run test:all -- --part=6/6
+          - PGQUORUM_TEST_LOG=kafka npm test guarantees/chaos
     steps:
       - uses: actions/checkout@v4
         with:
@@ -28,4 +42,6 @@ jobs:
         with:
           init-shell: none
       # As root, the script installs what the tests need. Its end lists any test that was skipped.
-      - run: sudo env "PATH=$PATH" bash .ci/run
+      - run: sudo env "PATH=$PATH" CI_MINUTES=0 bash .ci/run ${COMMAND:+"$COMMAND"}
+        env:
+          COMMAND: ${{ matrix.command }}

@@ -84,5 +84,5 @@ test('a failure names its cause, and the line in the source', () => {
 });
 
 test('coverage counts the functions that have run', () => {
-  expect(output.coverageMap[join(projectRoot, 'libs/testing/histories.ts')]?.f[0]).toBeGreaterThan(0);
+  expect(output.coverageMap[join(projectRoot, 'libs/testing/variables.ts')]?.f[0]).toBeGreaterThan(0);
 });

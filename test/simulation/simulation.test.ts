@@ -23,14 +23,14 @@
  *   stays.
  */
 import { describe, expect, test } from '@jest/globals';
-import { askedRuns, seedOr } from '#testing/variables.ts';
+import { askedRuns, histories, seedOr } from '#testing/variables.ts';
 import { Violation } from './checks.ts';
 import { makeHistory, type History, type Step } from './history.ts';
 import { faults as allFaults, type Fault } from './message.ts';
 import { shrink } from './shrink.ts';
 import { World } from './world.ts';
 
-const runsDefault = 3_500;
+const runsDefault = histories(3_500);
 const sameSeed = 4_711_000;
 const firstSeed = seedOr(sameSeed);
 const runs = askedRuns ?? runsDefault;

@@ -9,7 +9,7 @@ import { Links } from '#core/cluster/leases/links.ts';
 import { LeaseReader } from '#core/cluster/leases/reader.ts';
 import { LeaseStore, type Granted } from '#core/cluster/leases/store.ts';
 import { leaseVoters } from '#core/cluster/topology/topology.ts';
-import { isLong, seedOr } from '#testing/variables.ts';
+import { histories, isLong, seedOr } from '#testing/variables.ts';
 import type { Database } from './leases/database.ts';
 import { faults } from './leases/faults.ts';
 import { mistakes } from './leases/mistakes.ts';
@@ -17,7 +17,7 @@ import type { Process } from './leases/time.ts';
 import { World, type Setting } from './leases/world.ts';
 
 const first = seedOr(1);
-const count = isLong ? 10_000 : 100;
+const count = isLong ? 10_000 : histories(100);
 /** The most histories to play for one planted mistake. It is usually caught in one of the first. */
 const triesMax = 300;
 const shownLines = 60;
@@ -28,9 +28,9 @@ function failureOf({ log }: World, seed: number, cause: unknown): Error {
 }
 
 /** Returns how often each kind of event has happened. */
-async function play(histories: number, setting?: Setting): Promise<Map<string, number>> {
+async function play(runs: number, setting?: Setting): Promise<Map<string, number>> {
   const counts = new Map<string, number>();
-  for (let seed = first; seed < first + histories; seed += 1) {
+  for (let seed = first; seed < first + runs; seed += 1) {
     const world = new World(seed, setting);
     await world.play().catch((cause: unknown) => Promise.reject(failureOf(world, seed, cause)));
     for (const [event, times] of world.counts) counts.set(event, (counts.get(event) ?? 0) + times);

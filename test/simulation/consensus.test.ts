@@ -1,16 +1,16 @@
 /**
- * Plays thousands of random histories of a Raft group. A test next to the Raft code plays a few in the daily run.
+ * Plays thousands of random histories of a Raft group.
  *
  *   PGQUORUM_TEST_SEED=<seed>    the seed of the first history, as a failure prints it. The long form begins with a new
  *                                one each time
  */
 import { test } from '@jest/globals';
 import { World } from '#core/raft/core/simulation/world.testing.ts';
-import { isLong, seedOr } from '#testing/variables.ts';
+import { histories, isLong, seedOr } from '#testing/variables.ts';
 import { Prng } from './prng.ts';
 
 const first = seedOr(100_000);
-const count = isLong ? 100_000 : 5_000;
+const count = isLong ? 100_000 : histories(5_000);
 
 test(`one leader in a term, and nothing committed is lost: ${count} histories`, () => {
   for (let seed = first; seed < first + count; seed += 1) {
