@@ -93,7 +93,7 @@ export const kafkaJars = (): Promise<KafkaAvailability> => mavenJars(`kafka-${ka
 
 /** Returns Kafka Connect and Debezium's classes, which are downloaded on first use, or why they are not available. */
 export async function connectAvailable(): Promise<KafkaAvailability> {
-  const problem = skipped.has('kafka') ? 'it is left out of this run' : await javaProblem();
+  const java = await javaProblem();
   return java === undefined
     ? mavenJars(`connect-${kafkaVersion}-debezium-jdbc-${debeziumVersion}`, connectArtifacts)
     : { kind: 'unavailable', reason: java };
