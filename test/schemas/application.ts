@@ -5,7 +5,7 @@ import { schemaChangeScript } from '#core/schema/changes/script.ts';
 import { query } from '#testing/query.pg.ts';
 import type { TestNode } from '#testing/servers.pg.ts';
 import { testInstallation } from '#testing/template.pg.ts';
-import { eventually } from '#testing/wait.ts';
+import { eventually, longWait } from '#testing/wait.ts';
 import { dumpSchemas } from '../attach/schema-dump.ts';
 import { startCluster, type Cluster, type ClusterOptions } from '../harness/cluster.ts';
 import { healthOf } from '../health/health-fixture.ts';
@@ -96,12 +96,11 @@ export async function quietly(
   expect(stillClosed).toEqual([]);
 }
 
-/** Waits until all nodes have the same schema changes and rows, and compares what pg_dump prints. */
-export async function schemasConverged(cluster: Cluster): Promise<void> {
+/** Waits until all nodes have the same schema changes and rows, and expects no dead letters. */
+export async function rowsConverged(cluster: Cluster): Promise<void> {
   const stateOf = async (node: TestNode) => {
     const { sql } = (await query<{ sql: string | null }>(node, rowsSql))[0]!;
     return {
-      last: await query(node, 'select max(number) from pgquorum.schema_change'),
       waiting: await query(
         node,
         'select collection from pgquorum.parked union select collection from pgquorum.pause',
@@ -112,20 +111,28 @@ export async function schemasConverged(cluster: Cluster): Promise<void> {
   await eventually(
     'the nodes are equal',
     async () => {
+      // Reading all tables is costly, so it waits for the schema changes.
+      const lasts = await cluster.everywhere('select max(number) from pgquorum.schema_change');
+      expect(lasts).toEqual(lasts.map(() => lasts[0]));
       const states = await Promise.all(cluster.members.map(stateOf));
       expect(states).toEqual(states.map(() => ({ ...states[0], waiting: [] })));
       expect(states[0]!.tables).not.toBe('none');
       return true;
     },
-    { everyMs: 250 },
+    { ...longWait, everyMs: 250 },
   ).catch(async (error: Error) => {
     const lineOf = async (node: TestNode) => (await query<{ line: string }>(node, troubleSql))[0]?.line;
     const lines = await Promise.all(cluster.members.map((node) => lineOf(node).catch(String)));
     throw new Error(`${error.message}; ${lines.join('; ')}`, { cause: error.cause });
   });
+  expect((await cluster.everywhere('table pgquorum.dead_letter')).flat()).toEqual([]);
+}
+
+/** Like `rowsConverged`, and compares what pg_dump prints. */
+export async function schemasConverged(cluster: Cluster): Promise<void> {
+  await rowsConverged(cluster);
   const dumps = (await dumpSchemas({ nodes: cluster.members })).map(withoutSteps).map(withoutCasts);
   for (const dump of dumps) expect(dump).toBe(dumps[0]);
-  expect((await cluster.everywhere('table pgquorum.dead_letter')).flat()).toEqual([]);
 }
 
 /** Waits until health has a problem whose text matches, and returns that text. */

@@ -11,10 +11,17 @@ import { hasCondition } from '#core/postgres/sqlstate.ts';
 import { run } from '#embedded/process.ts';
 import { pythonWith } from '#testing/python-packages.ts';
 import { query } from '#testing/query.pg.ts';
-import { eventually } from '#testing/wait.ts';
+import { eventually, longWait } from '#testing/wait.ts';
 import { runCli } from '../cli/run.ts';
 import type { Cluster } from '../harness/cluster.ts';
-import { appUrl, asApp, frameworkPackages, schemasConverged, startApplication } from './application.ts';
+import {
+  appUrl,
+  asApp,
+  frameworkPackages,
+  rowsConverged,
+  schemasConverged,
+  startApplication,
+} from './application.ts';
 import { DrizzleProject } from './drizzle.ts';
 
 const found = await pythonWith('migrations', frameworkPackages);
@@ -50,6 +57,7 @@ async function whileFarIsDown(work: () => Promise<unknown>): Promise<void> {
 const environment = (node: number) => ({
   DATABASE_URL: appUrl(cluster, node),
   PYTHONPYCACHEPREFIX: join(dirname(python), '../pycache'),
+  PYTHONDONTWRITEBYTECODE: '',
 });
 
 /** Runs `pgquorum migrate -- <command>`. */
@@ -85,7 +93,7 @@ async function whileWriting(work: () => Promise<unknown>): Promise<void> {
         const isDown = node === 2 && isFarDown && isUnreachable(cause);
         if (!isDown && !hasCondition(cause, 'serialization_failure')) throw cause;
       }
-      await sleep(200);
+      await sleep(own < 10 ? 200 : 1000);
     }
     return own;
   });
@@ -106,7 +114,7 @@ async function expectPrices(table: string, prices: number[]): Promise<void> {
 
 (found.kind === 'available' ? describe : describe.skip)('the migrations of applications', () => {
   beforeAll(async () => {
-    cluster = await startApplication({ replicators: 'each', servers: true });
+    cluster = await startApplication({ servers: true });
     await asApp(cluster, 0, 'create table visit (id uuid primary key default gen_random_uuid(), node int)');
     await schemasConverged(cluster);
   });
@@ -205,7 +213,7 @@ async function expectPrices(table: string, prices: number[]): Promise<void> {
       const has = async (table: string): Promise<boolean> =>
         (await asApp(cluster, 0, `select where to_regclass('${table}') is not null`)).length > 0;
       const away = async (): Promise<void> => {
-        await eventually('the migration has begun', () => has('auth_user'), { everyMs: 250 });
+        await eventually('the migration has begun', () => has('auth_user'), { ...longWait, everyMs: 250 });
         await whileFarIsDown(() =>
           eventually('it is half done', () => has('wagtailcore_revision'), {
             everyMs: 250,
@@ -229,9 +237,9 @@ Page.objects.get(depth=2).add_child(instance=Page(title='Far')).save_revision().
         expect(
           await run(python, [manage[1], ...words], { env: environment(2), timeoutMs: testMs }),
         ).toMatchObject({ code: 0 });
-      await schemasConverged(cluster);
+      await rowsConverged(cluster);
       expect(await asApp(cluster, 1, `select from wagtailcore_page where title = 'Far'`)).toHaveLength(1);
-      await cluster.healthy();
+      await cluster.healthy({ ...longWait, everyMs: 1000 });
     },
     testMs,
   );

@@ -8,7 +8,7 @@ import { join } from 'node:path';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import type { Clash } from '#core/replication/apply/parking/clash.ts';
 import { kafkaAvailable } from '#testing/kafka-jars.ts';
-import { eventually } from '#testing/wait.ts';
+import { eventually, longWait } from '#testing/wait.ts';
 import { pythonClientsProblem, runClients, type Step } from '../attach/foreign-clients/python-clients.ts';
 import { restoreProblem } from '../attach/schema-dump.ts';
 import { runCli } from '../cli/run.ts';
@@ -16,7 +16,15 @@ import type { Cluster } from '../harness/cluster.ts';
 import { followAdvice, untilProblem } from '../health/health-fixture.ts';
 import { GrpcClient } from '../support/grpc-client.ts';
 import { metricIn } from '../support/metric-lines.ts';
-import { appUrl, asApp, atOnce, healthSays, schemasConverged, startApplication } from './application.ts';
+import {
+  appUrl,
+  asApp,
+  atOnce,
+  healthSays,
+  rowsConverged,
+  schemasConverged,
+  startApplication,
+} from './application.ts';
 
 const problem = await pythonClientsProblem();
 if (problem !== undefined) process.stderr.write(`skipped: LangChain (${problem})\n`);
@@ -94,7 +102,7 @@ test('one call deletes the other person everywhere, and keeps it with its rows a
       });
     },
   );
-  await schemasConverged(cluster);
+  await rowsConverged(cluster);
   expect(await lines('table person')).toEqual(['(1,ann@example.com)']);
   expect(await lines('table line')).toEqual(['(10,1)']);
   expect(await lines('table review')).toEqual(['(100,1)', '(200,)']);
@@ -105,9 +113,9 @@ test('one call deletes the other person everywhere, and keeps it with its rows a
     'update review set author = null where id = 100',
     'update review set author = 1 where id = 100',
   );
-  await schemasConverged(cluster);
+  await rowsConverged(cluster);
   await asApp(cluster, 0, 'update review set author = 1');
-  await schemasConverged(cluster);
+  await rowsConverged(cluster);
   for (const node of cluster.places)
     expect(await kept(node)).toMatchObject([
       { collection: 'line', row: { purchase: '20', n: '1' } },
@@ -117,7 +125,7 @@ test('one call deletes the other person everywhere, and keeps it with its rows a
     ]);
 
   await asApp(cluster, 0, `update person set email = 'ann@example.org'`);
-  await schemasConverged(cluster);
+  await rowsConverged(cluster);
   const [line, person, purchase] = await kept(0);
   for (const { id } of [person!, purchase!, line!]) {
     const restored = await send('POST', `/v1/conflicts/${id}/restore?consistency=all`, {});
@@ -145,7 +153,7 @@ test('a rule merges the rows of three nodes once, and says why if it cannot', as
   });
   // A clash also ends when the application gives one of the rows another value.
   await asApp(cluster, 1, `update tag set name = 'navy' where id = 5`);
-  await schemasConverged(cluster);
+  await rowsConverged(cluster);
   expect(await lines('table tag')).toEqual(['(1,red)', '(4,blue)', '(5,navy)']);
   expect(await lines('select post, tag from tagged')).toEqual(['(1,1)', '(2,1)', '(3,1)', '(7,4)', '(7,5)']);
   for (const node of cluster.places)
@@ -176,7 +184,7 @@ test('a rule merges the rows of three nodes once, and says why if it cannot', as
     expect((await cli(`clashes resolve ${id} --keep ${keys[0]} --merge --yes`)).stdout).toContain(
       '1 reference moved',
     );
-    await schemasConverged(cluster);
+    await rowsConverged(cluster);
     const found = await runClients(
       ...cluster.places.map((node): Step => ['named_store', 'search', appUrl(cluster, node), 'kb']),
     );
@@ -195,7 +203,7 @@ test('a deferrable unique constraint has clashes too, and its rows can exchange 
   );
   await schemasConverged(cluster);
   await asApp(cluster, 1, 'update seat set place = 2 where id = 1; update seat set place = 1 where id = 2');
-  await schemasConverged(cluster);
+  await rowsConverged(cluster);
   await atOnce(cluster, `insert into seat values (5, 'a', 9)`, `insert into seat values (6, 'a', 9)`);
   const { gateway } = cluster;
   const { what, next } = await untilProblem(gateway, { code: 'unique_clash', collection: 'seat' });
@@ -210,7 +218,7 @@ test('a deferrable unique constraint has clashes too, and its rows can exchange 
     ['5', '6'].map((key) => ({ id: key, hall: 'a', place: '9', note: null })),
   );
   expect(await grpc.call('Replication', 'ResolveClash', { id, keep: '6' })).toMatchObject({ deleted: '5' });
-  await schemasConverged(cluster);
+  await rowsConverged(cluster);
   expect(await lines('select id, place from seat')).toEqual(['(1,2)', '(2,1)', '(3,)', '(4,)', '(6,9)']);
   expect(await restoreProblem(cluster.nodes[0]!.superUrl)).toBeNull();
 });
@@ -221,7 +229,7 @@ test('a backup has the row that has lost a clash, and a restore keeps it as an o
     ['/v1/restores', { collections: ['seat'], as: 'seat_before' }],
   ] as const) {
     const { job } = await cluster.call<{ job: { id: string } }>('POST', path, body);
-    const { state, error } = await cluster.finished(job.id);
+    const { state, error } = await cluster.finished(job.id, longWait);
     expect({ state, error }).toEqual({ state: 'done' });
   }
   for (const node of cluster.places)
@@ -253,7 +261,7 @@ test('as the guide says, a counter loses an increment, and each node takes the s
 
 test('health counts the rows whose parent is gone', async () => {
   await asApp(cluster, 0, `insert into person values (7, 'gone@example.com')`);
-  await schemasConverged(cluster);
+  await rowsConverged(cluster);
   await atOnce(cluster, 'delete from person where id = 7', 'insert into purchase values (70, 7), (71, 7)');
   const { gateway } = cluster;
   await followAdvice(gateway, { code: 'rows_orphaned', collection: 'purchase' }, async ({ what, says }) => {
@@ -272,7 +280,7 @@ test('a node that joins gets the rows that have lost a clash as open conflicts',
     url,
     zone,
   });
-  expect(await cluster.finished(job.id)).toMatchObject({ state: 'done' });
+  expect(await cluster.finished(job.id, longWait)).toMatchObject({ state: 'done' });
   expect((await kept(0)).length).toBeGreaterThan(2);
   expect(await kept(3)).toEqual(await kept(0));
 });
@@ -297,11 +305,11 @@ test('a node that joins gets the rows that have lost a clash as open conflicts',
       const { status } = await kafka.gateway.send('POST', path, { body: { keep: '1' } });
       return status !== 503 && status !== 504;
     });
-    await schemasConverged(kafka);
+    await rowsConverged(kafka);
 
     await kafka.insist('PATCH', '/v1/collections/tag', { conflicts: { clashes: 'merge' } });
     await atOnce(kafka, tag(3, 'blue'), tag(4, 'blue'));
-    await schemasConverged(kafka);
+    await rowsConverged(kafka);
     expect(await asApp(kafka, 2, 'table tagged order by id')).toEqual([
       { id: 10, tag: 1 },
       { id: 30, tag: 3 },

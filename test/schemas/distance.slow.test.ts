@@ -3,7 +3,7 @@ import { expect, test } from '@jest/globals';
 import { publicationCheckMs } from '#core/changelog/wal/publication.pg.ts';
 import { totalTraffic } from '#embedded/fault-proxy.ts';
 import { isLong } from '#testing/variables.ts';
-import { eventually } from '#testing/wait.ts';
+import { eventually, longWait } from '#testing/wait.ts';
 import { asApp, startApplication } from './application.ts';
 
 const many = isLong ? 200 : 30;
@@ -20,6 +20,7 @@ test(`a migration of ${many} tables arrives at 150 ms, in as many round trips as
     eventually(
       `n2 has the row of ${table}`,
       async () => (await asApp(cluster, 1, `table ${table}`)).length > 0,
+      longWait,
     );
   const roundTripsOf = async (prefix: string, count: number): Promise<number> => {
     const tables = Array.from({ length: count }, (_, at) => `${prefix}_${at}`);

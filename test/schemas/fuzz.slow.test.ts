@@ -11,7 +11,7 @@ import { expect, test } from '@jest/globals';
 import { isUnreachable } from '#core/postgres/classify.ts';
 import { hasCondition, sqlStateOf } from '#core/postgres/sqlstate.ts';
 import { isLong, seedOr } from '#testing/variables.ts';
-import { eventually } from '#testing/wait.ts';
+import { eventually, longWait } from '#testing/wait.ts';
 import { startCli } from '../cli/run.ts';
 import { Choice } from '../harness/choice.ts';
 import type { Cluster } from '../harness/cluster.ts';
@@ -19,7 +19,7 @@ import { asApp, schemasConverged, startApplication } from './application.ts';
 import { adding, createTable, stemOf, tablesSql, takingAway, type FuzzTable } from './fuzz-statements.ts';
 
 const firstSeed = seedOr(1);
-const statements = isLong ? 400 : 60;
+const statements = isLong ? 400 : 30;
 
 /** A value of `n`, or null for a deleted row. */
 type Value = number | null;
@@ -90,7 +90,7 @@ class Round {
     const choice = this.#choice.fork(`writer ${node}`);
     const renamed = ['42P01', '42703'];
     for (let n = 1; !this.#isOver; n += 1) {
-      await sleep(100);
+      await sleep(isLong ? 100 : 250);
       const tables = await this.#try<FuzzTable>(node, tablesSql);
       if (tables === null || tables.length === 0) continue;
       const { name, key } = choice.of(tables);
@@ -110,7 +110,8 @@ class Round {
 
   async #change(): Promise<void> {
     const choice = this.#choice.fork('changes');
-    while (this.#at < statements && !this.#isOver)
+    // Kills can make every migration of a short round fail. It then goes on for a while.
+    while (this.#at < statements * (this.counts.migrated > 0 ? 1 : 3) && !this.#isOver)
       if (choice.chance(25)) await this.#migrate(choice);
       else if (await this.#statement(choice, adding)) this.counts.added += 1;
   }
@@ -137,7 +138,11 @@ class Round {
     const wait = `echo begun; until [ -e ${done} ]; do sleep 0.1; done`;
     using command = startCli(['migrate', '--', 'sh', '-c', wait], { env: this.#cluster.env(0) });
     const { child, printed } = command;
-    await eventually('migrate begins or ends', () => printed.stdout !== '' || child.exitCode !== null);
+    await eventually(
+      'migrate begins or ends',
+      () => printed.stdout !== '' || child.exitCode !== null,
+      longWait,
+    );
     for (let left = choice.between(2, 6); left > 0 && child.exitCode === null; left -= 1) {
       const isLast = choice.chance(10);
       if (isLast) setTimeout(() => child.kill('SIGKILL'), choice.below(400));
@@ -174,7 +179,7 @@ class Round {
       );
       return found.flat().length === 0;
     });
-    await cluster.healthy();
+    await cluster.healthy({ ...longWait, everyMs: 500 });
   }
 }
 

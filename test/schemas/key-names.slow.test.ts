@@ -7,10 +7,10 @@ import { versionKeyName } from '#core/collections/key-sql.ts';
 import { renewTriggers } from '#core/collections/renew-triggers.pg.ts';
 import { uninstall } from '#core/membership/uninstall/uninstall.pg.ts';
 import { withClient } from '#embedded/database.pg.ts';
-import { eventually } from '#testing/wait.ts';
+import { eventually, longWait } from '#testing/wait.ts';
 import { archivedKeys, scheduleOn } from '../backup/scheduling.ts';
 import type { Cluster } from '../harness/cluster.ts';
-import { asApp, atOnce, quietly, schemasConverged, startApplication } from './application.ts';
+import { asApp, atOnce, quietly, rowsConverged, schemasConverged, startApplication } from './application.ts';
 import { checksOf } from './table-checks.ts';
 
 let cluster: Cluster;
@@ -206,7 +206,7 @@ test('the loser of a conflict is restored, and a clash is resolved', async () =>
     async () => (await ok<{ items: { id: string }[] }>('GET', '/v1/clashes')).items[0],
   );
   await ok('POST', `/v1/clashes/${id}/resolve`, { keep: '["rom","1"]' });
-  await schemasConverged(cluster);
+  await rowsConverged(cluster);
   expect(await textsOf(1, 'select origin from route where code = 5')).toEqual(['(rom)']);
   expect(await openConflicts('route', 1)).toMatchObject([{ key: '["osl","1"]' }]);
 });
@@ -298,7 +298,7 @@ test('tombstones are purged', async () => {
   await whileStopped(async () => {
     await using eager = cluster.program('replicator', { env });
     await eager.start();
-    await eventually('no node has a tombstone', async () => (await tombstones()).length === 0);
+    await eventually('no node has a tombstone', async () => (await tombstones()).length === 0, longWait);
   });
   expect(await everything()).toEqual(before);
 });

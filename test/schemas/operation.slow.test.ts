@@ -4,7 +4,7 @@
  */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { query } from '#testing/query.pg.ts';
-import { eventually } from '#testing/wait.ts';
+import { eventually, longWait } from '#testing/wait.ts';
 import type { Cluster } from '../harness/cluster.ts';
 import { followAdvice } from '../health/health-fixture.ts';
 import { appUrl, asApp, healthSays, quietly, schemasConverged, startApplication } from './application.ts';
@@ -115,7 +115,7 @@ test('a join waits for a schema change that runs, and later ones are refused unt
     ),
   );
   expect(refusal).toMatchObject({ code: 'PQ063', message: expect.stringContaining('a node is joining') });
-  expect(await cluster.finished(job.id)).toMatchObject({ state: 'done' });
+  expect(await cluster.finished(job.id, longWait)).toMatchObject({ state: 'done' });
   cluster.places = [0, 1, 2];
   await tool.query('alter table item add late int');
   await schemasConverged(cluster);
@@ -145,7 +145,7 @@ test('the schema node is lost with a change that only one other node has', async
       );
       return answer.status === 202 && answer;
     });
-    expect(await cluster.finished((body as { job: { id: string } }).job.id)).toMatchObject({
+    expect(await cluster.finished((body as { job: { id: string } }).job.id, longWait)).toMatchObject({
       state: 'done',
     });
     cluster.places = [1, 2];

@@ -11,7 +11,7 @@ import { eventually } from '#testing/wait.ts';
 import { runCli, startCli } from '../cli/run.ts';
 import type { Cluster } from '../harness/cluster.ts';
 import { followAdvice, untilProblem } from '../health/health-fixture.ts';
-import { appUrl, asApp, quietly, schemasConverged, startApplication } from './application.ts';
+import { appUrl, asApp, quietly, rowsConverged, schemasConverged, startApplication } from './application.ts';
 
 let cluster: Cluster;
 beforeAll(async () => {
@@ -21,10 +21,6 @@ afterAll(() => cluster[Symbol.asyncDispose]());
 
 const node = (at: number) => cluster.nodes[at]!;
 const asSuper = <R extends object>(sql: string): Promise<R[]> => query<R>({ url: node(0).superUrl }, sql);
-const env = () => ({
-  PGQUORUM_NODES: JSON.stringify([0, 1, 2].map(node).map(({ name, url, zone }) => ({ name, url, zone }))),
-  PGQUORUM_CLUSTER: cluster.name,
-});
 const collections = async (at: number): Promise<string[]> =>
   (await cluster.query<{ name: string }>(at, 'select name from pgquorum.collection order by 1')).map(
     ({ name }) => name,
@@ -73,7 +69,7 @@ test('each node draws its own numbers from a new sequence', async () => {
   );
   await schemasConverged(cluster);
   for (const at of [0, 1, 2]) await asApp(cluster, at, 'insert into bill default values');
-  await schemasConverged(cluster);
+  await rowsConverged(cluster);
   expect(await asApp(cluster, 0, 'select id, number from bill order by id')).toEqual(
     [1, 2, 3, 21].map((id) => ({ id, number: id })),
   );
@@ -241,16 +237,16 @@ test('under migrate readers go on, writers wait, and our objects follow renames 
 
 test('the command runs another one, admits no second, and leaves nothing closed if it is killed', async () => {
   expect(
-    await runCli(['migrate', '--', 'sh', '-c', 'echo $SCHEMA_NODE; exit 7'], { env: env() }),
+    await runCli(['migrate', '--', 'sh', '-c', 'echo $SCHEMA_NODE; exit 7'], { env: cluster.env() }),
   ).toMatchObject({
     code: 7,
     stdout: `${node(0).name}\n`,
   });
-  using running = startCli(['migrate', '--', 'sh', '-c', 'echo begun; sleep 600'], { env: env() });
+  using running = startCli(['migrate', '--', 'sh', '-c', 'echo begun; sleep 600'], { env: cluster.env() });
   await eventually('it runs', () => running.printed.stdout.includes('begun'));
   const closed = { code: 'node_closed', node: node(1).name } as const;
   await untilProblem(cluster.gateway, { ...closed, next: 'wait until the command has ended, or end it' });
-  expect((await runCli(['migrate', '--', 'true'], { env: env() })).stderr).toContain(
+  expect((await runCli(['migrate', '--', 'true'], { env: cluster.env() })).stderr).toContain(
     'another pgquorum migrate',
   );
   const move = await cluster.gateway.send('POST', '/v1/schema-changes', { body: { node: node(1).name } });
@@ -275,7 +271,7 @@ test('the command names the new tables without a key, and its statement replicat
   const { code, stderr } = await runCli(
     ['migrate', '--', process.execPath, '-e', script, appUrl(cluster, 0), sql],
     {
-      env: env(),
+      env: cluster.env(),
       cwd: process.cwd(),
     },
   );
@@ -294,9 +290,11 @@ test('a node that is down needs an answer', async () => {
   const server = { url: node(2).superUrl.replace(`/${database}`, '/postgres') };
   await query(server, `alter database ${database} allow_connections false`);
   try {
-    const refused = await runCli(['migrate', '--', 'true'], { env: env() });
+    const refused = await runCli(['migrate', '--', 'true'], { env: cluster.env() });
     expect(refused.stderr).toContain(`--without ${node(2).name}`);
-    expect(await runCli(['migrate', '--without', node(2).name, '--', 'true'], { env: env() })).toMatchObject({
+    expect(
+      await runCli(['migrate', '--without', node(2).name, '--', 'true'], { env: cluster.env() }),
+    ).toMatchObject({
       code: 0,
     });
   } finally {

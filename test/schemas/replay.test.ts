@@ -1,22 +1,12 @@
-/** The common case of replicated schema changes. The slow tests in this folder cover the other cases. */
+/** The common case of replicated schema changes. The other files in this folder cover the other cases. */
 import { expect, test } from '@jest/globals';
 import { whileQuiesced } from '#core/schema/changes/quiesce.pg.ts';
-import { query } from '#testing/query.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { startCluster } from '../harness/cluster.ts';
-import { migrationRole, prepareForMigrations } from './application.ts';
+import { asApp, startApplication } from './application.ts';
 
 test('another node repeats statements and rows in their order', async () => {
-  await using cluster = await startCluster({ count: 2, originPrivileges: true });
-  const { gateway } = cluster;
-  for (const node of cluster.nodes) await prepareForMigrations(node);
-  const body = { schemas: ['public'], node: 'n1' };
-  expect(await gateway.send('POST', '/v1/schema-changes', { body })).toMatchObject({ status: 200 });
-  const run = (node: number, sql: string) => {
-    const url = new URL(gateway.nodes[node]!.url);
-    url.username = url.password = migrationRole;
-    return query({ url: url.href }, sql);
-  };
+  await using cluster = await startApplication({ count: 2 });
+  const run = (node: number, sql: string) => asApp(cluster, node, sql);
   const items = (node: number) => run(node, 'select * from item order by id');
 
   await run(

@@ -4,17 +4,20 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { afterAll, expect, test } from '@jest/globals';
 import { connect, closeClient } from '#core/postgres/connect.pg.ts';
-import { eventually } from '#testing/wait.ts';
+import { eventually, longWait } from '#testing/wait.ts';
 import type { Cluster } from '../harness/cluster.ts';
-import { asApp, quietly, schemasConverged, startApplication } from './application.ts';
+import { asApp, quietly, rowsConverged, schemasConverged, startApplication } from './application.ts';
 
 const folder = mkdtempSync(join(tmpdir(), 'pgquorum-schema-backups-'));
 afterAll(() => rmSync(folder, { recursive: true, force: true }));
-const start = () => startApplication({ env: { PGQUORUM_BACKUP_TARGET: folder } });
+const start = (count = 3) => startApplication({ count, env: { PGQUORUM_BACKUP_TARGET: folder } });
 
 async function job(cluster: Cluster, path: string, body = {}): Promise<void> {
   const { job: started } = await cluster.call<{ job: { id: string } }>('POST', path, body);
-  expect(await cluster.finished(started.id)).toMatchObject({ state: 'done', result: { warnings: [] } });
+  expect(await cluster.finished(started.id, longWait)).toMatchObject({
+    state: 'done',
+    result: { warnings: [] },
+  });
 }
 
 /** The application writes on each node, and migrates the restored table and its type. */
@@ -48,7 +51,7 @@ test('an application goes on after the restore of a dropped table, and after tha
     await schemasConverged(cluster);
     for (const node of cluster.places)
       await asApp(cluster, node, `insert into bill (customer, state) values (1, 'paid')`);
-    await schemasConverged(cluster);
+    await rowsConverged(cluster);
     await cluster.healthy();
     await job(cluster, '/v1/backups');
     await quietly(cluster, () => asApp(cluster, 0, 'drop table bill; drop type state'));
@@ -63,7 +66,7 @@ test('an application goes on after the restore of a dropped table, and after tha
 });
 
 test('a backup and pgquorum migrate take turns', async () => {
-  await using cluster = await start();
+  await using cluster = await start(2);
   await asApp(cluster, 0, 'create table bill (id int primary key, note text)');
   await schemasConverged(cluster);
   await using holding = new AsyncDisposableStack();

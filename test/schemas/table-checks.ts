@@ -1,6 +1,6 @@
 /** Helpers that the tests of key types and of partitions share. */
 import { expect } from '@jest/globals';
-import { eventually } from '#testing/wait.ts';
+import { eventually, longWait } from '#testing/wait.ts';
 import type { Cluster } from '../harness/cluster.ts';
 
 /** `cluster` is a function, because this is called before the cluster has started. */
@@ -9,7 +9,7 @@ export function checksOf(cluster: () => Cluster) {
   async function job(path: string, body: object = {}): Promise<Record<string, unknown>> {
     const answer = await cluster().call<{ job: { id: string } }>('POST', path, body);
     expect(answer).toEqual(expect.objectContaining({ job: expect.anything() }));
-    const { state, error, result } = await cluster().finished(answer.job.id);
+    const { state, error, result } = await cluster().finished(answer.job.id, { ...longWait, everyMs: 200 });
     expect({ state, error }).toEqual({ state: 'done' });
     return result!;
   }

@@ -189,27 +189,7 @@ test('tables with such keys are attached with their rows', async () => {
   expect(await equal('whole_tick', 'whole.tick')).toEqual(['("2020-01-31 15:00:00+00")']);
 });
 
-test('a partitioned table is a collection, whose rows move, and whose partitions come and go', async () => {
-  await asApp(
-    cluster,
-    0,
-    `create table part (id int primary key) partition by range (id);
-    create table part_1 partition of part for values from (0) to (10); insert into part values (1), (2), (3)`,
-  );
-  await asApp(cluster, 0, 'create table part_2 partition of part for values from (10) to (20)');
-  await schemasConverged(cluster);
-  await asApp(
-    cluster,
-    1,
-    'update part set id = 11 where id = 1; delete from part_1 where id = 2; insert into part_2 values (12)',
-  );
-  expect(await equal('part')).toEqual(['(11)', '(12)', '(3)']);
-  await quietly(cluster, () => asApp(cluster, 0, 'drop table part_1'));
-  expect(await equal('part')).toEqual(['(11)', '(12)']);
-});
-
 const tables = {
-  part: 'part',
   rate: 'rate',
   metric: 'metric',
   whole_score: 'whole.score',

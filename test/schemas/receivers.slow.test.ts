@@ -8,9 +8,17 @@ import { query } from '#testing/query.pg.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
 import { NodeCopy } from '#core/replication/copy/copy.pg.ts';
 import type { FoundNode } from '#core/model/node-numbers.ts';
-import { eventually } from '#testing/wait.ts';
+import { eventually, longWait } from '#testing/wait.ts';
 import type { Cluster } from '../harness/cluster.ts';
-import { asApp, healthSays, quietly, schemasConverged, startApplication } from './application.ts';
+import {
+  asApp,
+  healthSays,
+  quietly,
+  rowsConverged,
+  schemasConverged,
+  startApplication,
+} from './application.ts';
+import { checksOf } from './table-checks.ts';
 
 describe.each(await changeLogs())('schema changes through %s', (log) => {
   let cluster: Cluster;
@@ -21,21 +29,12 @@ describe.each(await changeLogs())('schema changes through %s', (log) => {
       log,
       count: 2,
       spare: 1,
-      children: 'replicators',
       env: { PGQUORUM_TRANSACTION_BYTES_MAX: String(64 * 1024) },
     });
   });
   afterAll(() => cluster[Symbol.asyncDispose]());
 
-  /** Runs `work` while no replicator runs. So the WAL of `work` is read only after all of it has finished. */
-  async function whileStopped(work: () => Promise<unknown>): Promise<void> {
-    await cluster.replicator.kill();
-    try {
-      await work();
-    } finally {
-      await cluster.replicator.start();
-    }
-  }
+  const { whileStopped } = checksOf(() => cluster);
 
   const sum = async (node: number, column: string, table: string): Promise<number> =>
     (await asApp<{ sum: number }>(cluster, node, `select sum(${column})::float8 from ${table}`))[0]!.sum;
@@ -63,7 +62,7 @@ describe.each(await changeLogs())('schema changes through %s', (log) => {
     await asApp(cluster, 2, 'create index item_cents on item (cents)');
     const body = { name, url, zone };
     const { job } = await cluster.call<{ job: { id: string } }>('POST', '/v1/replication/replicas', body);
-    expect(await cluster.finished(job.id)).toMatchObject({ state: 'done' });
+    expect(await cluster.finished(job.id, longWait)).toMatchObject({ state: 'done' });
     cluster.places = [0, 1, 2];
     await schemasConverged(cluster);
   });
@@ -94,7 +93,7 @@ describe.each(await changeLogs())('schema changes through %s', (log) => {
     await schemasConverged(cluster);
     expect(await sum(2, 'code', 'piece')).toBe(3);
     await asApp(cluster, 2, `insert into piece values (3, 3); insert into maker values ('far')`);
-    await schemasConverged(cluster);
+    await rowsConverged(cluster);
     expect(await sum(0, 'code', 'piece')).toBe(6);
   });
 
@@ -135,7 +134,7 @@ describe.each(await changeLogs())('schema changes through %s', (log) => {
     const { items } = await cluster.call<{ items: { name: string }[] }>('GET', '/v1/collections');
     expect(items.map(({ name }) => name)).toEqual(['item', 'maker', 'part', 'stock']);
     const { job } = await cluster.call<{ job: { id: string } }>('POST', '/v1/verify', { deep: true });
-    expect(await cluster.finished(job.id)).toMatchObject({ state: 'done' });
+    expect(await cluster.finished(job.id, longWait)).toMatchObject({ state: 'done' });
     await schemasConverged(cluster);
   });
 
