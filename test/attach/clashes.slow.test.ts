@@ -2,16 +2,12 @@
  * Clashes (two rows from different nodes with the same unique value) whose changes have become dead letters. On these
  * nodes, foreign keys also act on replicated rows.
  */
-import { mkdtempSync, rmSync } from 'node:fs';
-import { tmpdir } from 'node:os';
-import { join } from 'node:path';
 import { expect, test } from '@jest/globals';
 import { Clashes } from '#core/data/clashes/clashes.pg.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
 import { checkReferences } from '#core/replication/verify/orphans.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
-import { AppProcess } from '../harness/processes.ts';
 import { runVerify } from '../verify/run-verify.ts';
 import { attachAll, rowsOf } from './attaching.ts';
 
@@ -30,21 +26,6 @@ async function start(): Promise<Cluster> {
   for (const name of tables)
     await attachAll(cluster, name, { table: `public.${name}`, allow: { uniqueConstraints: true } });
   return cluster;
-}
-
-/** Leases and the loop `clashes` need a replicator. */
-function startReplicator({ name: cluster, nodes: servers }: Cluster): AsyncDisposable {
-  const folder = mkdtempSync(join(tmpdir(), 'pgquorum-clashes-'));
-  const nodes = JSON.stringify(servers.map(({ name, url, zone }) => ({ name, url, zone })));
-  const env = { PGQUORUM_NODES: nodes, PGQUORUM_CLUSTER: cluster };
-  const replicator = new AppProcess('replicator', env, join(folder, 'replicator.log'));
-  replicator.start();
-  return {
-    [Symbol.asyncDispose]: async () => {
-      await replicator.kill('SIGKILL');
-      rmSync(folder, { recursive: true, force: true });
-    },
-  };
 }
 
 const untilLetters = (cluster: Cluster, count: number) =>
@@ -70,7 +51,8 @@ test('of two opposite decisions one is made, and the dead letters of both nodes 
   await untilLetters(cluster, 3);
   const clashes = new Clashes(cluster.name, () => cluster.numbered);
   await cluster.edges.stop();
-  await using _ = startReplicator(cluster);
+  // Leases and the loop `clashes` need a replicator.
+  await cluster.replicator.start();
   const { items } = await clashes.list(null);
   const [ann, bob] = ['1,2', '3,4'].map((keys) => items.find((one) => one.keys.join() === keys)!.id);
   const decide = (id: string, keep: string, merge = false) =>

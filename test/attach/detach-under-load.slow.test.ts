@@ -1,14 +1,9 @@
 /** Detaches while applications go on working, and with Kafka as the change log. */
 import { expect, test } from '@jest/globals';
 import { detachCollection } from '#core/schema/attach/detach.pg.ts';
-import { createLogger } from '#core/platform/observability/logger.ts';
-import { sharedKafka } from '#testing/broker.kafka.ts';
-import { freshNodes } from '#testing/fresh-nodes.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { startReplicator } from '../../apps/replicator/src/app.module.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { attach, rowsOf } from './attaching.ts';
-import { settingsFor, startGateway } from '../support/gateway-fixture.ts';
 
 /**
  * Runs transactions that read and then write, as an ORM does. The returned function stops them, and rejects if one of
@@ -51,9 +46,8 @@ test('writers on several nodes refuse a detach, a writer on one node does not, a
 });
 
 test('with Kafka, a detach is refused without a replicator, and waits for the rows with one', async () => {
-  await using fresh = await freshNodes({ count: 2 });
-  const env = { PGQUORUM_KAFKA_BROKERS: (await sharedKafka()).brokers.join(',') };
-  await using gateway = await startGateway({ nodes: fresh.nodes, cluster: fresh.cluster, env });
+  await using cluster = await startCluster({ count: 2, log: 'kafka', started: 'gateways' });
+  const { gateway } = cluster;
   const post = (verb: string, body: object) =>
     gateway.send('POST', `/v1/collections/notes/${verb}`, { body });
   await gateway.sql(0, 'create table notes (id integer primary key)');
@@ -64,15 +58,8 @@ test('with Kafka, a detach is refused without a replicator, and waits for the ro
     body: { code: 'detach_refused', reason: 'behind' },
   });
 
-  const replicator = await startReplicator(
-    settingsFor(fresh.nodes, fresh.cluster, env),
-    createLogger({ app: 'test', level: 'silent' }),
-  );
-  try {
-    await gateway.sql(1, 'insert into notes values (0)');
-    expect(await post('detach', { waitMs: 200_000 })).toMatchObject({ status: 204 });
-    for (const node of [0, 1]) expect(await gateway.sql(node, 'select from notes')).toHaveLength(5001);
-  } finally {
-    await replicator.close();
-  }
+  await cluster.replicator.start();
+  await gateway.sql(1, 'insert into notes values (0)');
+  expect(await post('detach', { waitMs: 200_000 })).toMatchObject({ status: 204 });
+  for (const node of [0, 1]) expect(await gateway.sql(node, 'select from notes')).toHaveLength(5001);
 });

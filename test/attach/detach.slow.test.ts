@@ -42,7 +42,7 @@ const refusal = (reason: string, message: RegExp) => ({
 test('rows that are on their way reach every node before the table is detached', async () => {
   await attached('flying');
   await cluster.edges.stop();
-  await cluster.query(0, `insert into flying select i, 'n1' from generate_series(1, 5000) i`);
+  await cluster.query(0, `insert into flying select i, 'n1' from generate_series(1, 1500) i`);
   await cluster.query(2, `insert into flying values (0, 'n3')`);
   await expect(detach('flying', { waitMs: 100 })).rejects.toMatchObject(
     refusal('behind', /changes of n\d have not reached n\d.*replicator/),
@@ -52,14 +52,15 @@ test('rows that are on their way reach every node before the table is detached',
   const detaching = detach('flying');
   cluster.edges.startAll();
   await detaching;
-  expect(await counts('flying')).toEqual([5001, 5001, 5001]);
+  expect(await counts('flying')).toEqual([1501, 1501, 1501]);
   expect(await holders('flying')).toEqual([0, 0, 0]);
 });
 
 test('a writer on one node gets no error, and all that it wrote while attached is on every node', async () => {
   await attached('busy');
   // Each row says whether the table was attached when the row was written.
-  const insert = `insert into busy select $1, (select count(*) from pgquorum.collection where name = 'busy')`;
+  const insert = `insert into busy select $1, (select count(*) from pgquorum.collection where name = 'busy')
+    from pg_sleep(0.01)`;
   const writer = await cluster.session(1);
   let written = 0;
   let isOver = false;

@@ -2,9 +2,11 @@
  * Attaches existing tables. Their rows must reach every node, whatever their keys and columns are, while writes
  * continue.
  */
+import { setTimeout as sleep } from 'node:timers/promises';
 import { expect, test } from '@jest/globals';
 import { anchorSlot } from '#core/model/names.ts';
 import { detachCollection } from '#core/schema/attach/detach.pg.ts';
+import { isLong } from '#testing/variables.ts';
 import { eventually } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { attach, attachAll, rowsOf, runAttachJob, startAttachJob } from './attaching.ts';
@@ -340,7 +342,12 @@ test('a large table goes directly to nodes without rows, also if the job is stop
   const working = users.map((user) => user.work());
   const id = await startAttachJob(cluster, 'notes');
   const kept = async () =>
-    (await cluster.query(0, 'select from pgquorum.version_notes where applied and origin = 1')).length;
+    (
+      await cluster.query<{ n: number }>(
+        0,
+        'select count(*)::int as n from pgquorum.version_notes where applied and origin = 1',
+      )
+    )[0]!.n;
   try {
     const stop = new AbortController();
     const stopping = eventually('rows are loaded', async () => (await kept()) > 0).finally(() =>
@@ -412,6 +419,7 @@ class User {
         );
         this.written.set(key, n);
       }
+      await sleep(30);
       if (n % 10 === 0)
         await this.cluster.query(this.place, 'insert into notes values ($1, $2, $3)', [
           String(1_000_000 + n * 3 + this.place),
@@ -424,7 +432,7 @@ class User {
 
 test('each batch reads its own rows, however many are before it', async () => {
   await using cluster = await startCluster({ count: 2, started: 'nodes' });
-  const rows = 20_000;
+  const rows = isLong ? 20_000 : 10_000;
   await cluster.everywhere('create table papers (id text primary key, title text)');
   await cluster.everywhere(
     `insert into papers select lpad(i::text, 8, '0'), 'title ' || i from generate_series(1, ${rows}) i; analyze papers`,

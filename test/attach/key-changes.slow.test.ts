@@ -1,36 +1,21 @@
 /** The key of an attached table is widened, renamed, or given another kind of type. A replicator and a gateway run. */
-import type { INestApplicationContext } from '@nestjs/common';
-import pg from 'pg';
+import type pg from 'pg';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
-import { createLogger } from '#core/platform/observability/logger.ts';
-import { freshNodes, type FreshNodes } from '#testing/fresh-nodes.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { startReplicator } from '../../apps/replicator/src/app.module.ts';
-import { settingsFor, startGateway, type Answer, type TestGateway } from '../support/gateway-fixture.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
+import type { Answer, TestGateway } from '../support/gateway-fixture.ts';
 
-let fresh: FreshNodes;
+let cluster: Cluster;
 let gateway: TestGateway;
-let replicator: INestApplicationContext;
 /** One session for each node. The sessions keep their cached plans, as those of an application do. */
 let users: pg.Client[];
 
 beforeAll(async () => {
-  fresh = await freshNodes({ count: 2 });
-  gateway = await startGateway(fresh);
-  replicator = await startReplicator(
-    settingsFor(fresh.nodes, fresh.cluster),
-    createLogger({ app: 'test', level: 'silent' }),
-  );
-  users = fresh.nodes.map(({ url }) => new pg.Client({ connectionString: url }));
-  for (const user of users) await user.connect();
+  cluster = await startCluster({ count: 2 });
+  ({ gateway } = cluster);
+  users = await Promise.all(cluster.nodes.map(({ url }) => cluster.session(url)));
 });
-
-afterAll(async () => {
-  for (const user of users) await user.end();
-  await replicator.close();
-  await gateway[Symbol.asyncDispose]();
-  await fresh[Symbol.asyncDispose]();
-});
+afterAll(() => cluster[Symbol.asyncDispose]());
 
 const sql = async (node: number, text: string): Promise<Record<string, unknown>[]> =>
   (await users[node]!.query(text)).rows as Record<string, unknown>[];
@@ -41,11 +26,9 @@ const upsert = (name: string, id: string): Promise<Answer> =>
 async function resultOf(started: Promise<Answer>): Promise<unknown> {
   const answer = await started;
   expect(answer).toMatchObject({ status: 202 });
-  const path = `/v1/jobs/${(answer.body as { job: { id: string } }).job.id}`;
-  const read = async () => (await gateway.send('GET', path)).body as { state: string; result: unknown };
-  await eventually('the job has ended', async () => ['done', 'failed'].includes((await read()).state));
-  expect(await read()).toMatchObject({ state: 'done' });
-  return (await read()).result;
+  const job = await cluster.finished((answer.body as { job: { id: string } }).job.id);
+  expect(job).toMatchObject({ state: 'done' });
+  return job.result;
 }
 
 async function attached(name: string, key: string): Promise<void> {

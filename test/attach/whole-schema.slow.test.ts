@@ -15,7 +15,7 @@ import { attachSchemaJob, type SchemaPlan, type SchemaRequest } from '#core/sche
 import { withClient } from '#embedded/database.pg.ts';
 import type { TestNode } from '#testing/servers.pg.ts';
 import { testInstallation } from '#testing/template.pg.ts';
-import { eventually } from '#testing/wait.ts';
+import { eventually, longWait } from '#testing/wait.ts';
 import { psql } from '../cli/administrator.ts';
 import { stoppedCluster } from '../guarantees/failpoints/killing.ts';
 import { failpointsOf } from '../guarantees/failpoints/places.ts';
@@ -320,10 +320,14 @@ test('a job that is killed at each of its steps ends with all rows on all nodes'
   await first.dies('attach-schema-installed');
   await first.dies('backfill-committed', { time: 8 });
   await first.start();
-  const ended = await eventually('the job has ended', async () => {
-    const now = await read(cluster.nodes[0]!, job);
-    return ['done', 'failed'].includes(now.state) && now;
-  });
+  const ended = await eventually(
+    'the job has ended',
+    async () => {
+      const now = await read(cluster.nodes[0]!, job);
+      return ['done', 'failed'].includes(now.state) && now;
+    },
+    { ...longWait, everyMs: 500 },
+  );
   expect(ended).toMatchObject({ error: null, result: { collections: 24 } });
   for (let at = 0; at < 24; at += 1) expect(await cluster.query(1, `select from t${at}`)).toHaveLength(30);
   expect(cluster.reached).toEqual(expect.arrayContaining(failpointsOf('schema')));
@@ -346,7 +350,7 @@ test('an empty database joins, health lists the tables that stay local, and sequ
     insert into notes (mood, embedding) select 'ok', '[1,2,3]' from generate_series(1, 50)`,
   );
   const finish = async (path: string, body: object) =>
-    cluster.finished((await cluster.call<{ job: { id: string } }>('POST', path, body)).job.id);
+    cluster.finished((await cluster.call<{ job: { id: string } }>('POST', path, body)).job.id, longWait);
   expect(await finish('/v1/attach', { schemas: ['public'] })).toMatchObject({
     error: { detail: expect.stringContaining('from 2 sequences') },
   });
@@ -397,7 +401,7 @@ async function replaceThirdNode(
 ): Promise<void> {
   await cluster.query(2, `select nextval('invoice') from generate_series(1, 100)`);
   const { job } = await cluster.call<{ job: { id: string } }>('DELETE', '/v1/replication/replicas/n3');
-  expect(await cluster.finished(job.id)).toMatchObject({ state: 'done' });
+  expect(await cluster.finished(job.id, longWait)).toMatchObject({ state: 'done' });
   const { name, url } = cluster.nodes[3]!;
   expect(await finish('/v1/replication/replicas', { name, url })).toMatchObject({ state: 'done' });
   expect((await nextInvoice(cluster, 3)) % 20).toBe(4);

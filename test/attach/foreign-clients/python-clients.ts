@@ -33,7 +33,12 @@ export async function runClients(...steps: readonly Step[]): Promise<unknown[]> 
   const { python } = found;
   const answer = await run(python, [join(folder, 'run.py'), JSON.stringify(steps)], {
     timeoutMs: 120_000,
-    env: { ...process.env, PYTHONPYCACHEPREFIX: join(dirname(python), '../pycache') },
+    env: {
+      ...process.env,
+      PYTHONPYCACHEPREFIX: join(dirname(python), '../pycache'),
+      // Many container images set this. Each run would then compile all packages again.
+      PYTHONDONTWRITEBYTECODE: '',
+    },
   });
   if (answer.code !== 0) throw new Error(answer.stderr.slice(-2000));
   return JSON.parse(answer.stdout) as unknown[];
