@@ -4,7 +4,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import { changeLogs } from '#testing/change-logs.ts';
-import { eventually } from '#testing/wait.ts';
+import { eventually, longWait } from '#testing/wait.ts';
 import type { Change } from '../../libs/client/index.ts';
 import { pgBin } from '../backup/taking.ts';
 import { jsonOfCli } from '../cli/run.ts';
@@ -22,13 +22,16 @@ const account = {
   conflicts: { counters: ['balance'], merge: 'columns' as const },
 };
 
+/** Makes the writers of all nodes begin at the same moment, so that few writes cause many merges. */
+const untilTick = 'select pg_sleep(0.25 - extract(epoch from clock_timestamp()) % 0.25)';
+
 /** Keeps adding 1 on each node. Returns a function that stops this and returns the number of committed additions. */
 function keepAdding(cluster: Cluster, urls = cluster.members.map(({ url }) => url)): () => Promise<number> {
   let [count, isOver] = [0, false];
   const writers = urls.map(async (url) => {
     await using session = await cluster.session(url);
     while (!isOver)
-      await session.query(`select pg_sleep(0.02); ${add(1)}`).then(
+      await session.query(`${untilTick}; ${add(1)}; select pg_sleep(0.02)`).then(
         () => (count += 1),
         (cause: { code?: string }) => expect(cause.code).toBe('40001'),
       );
@@ -181,6 +184,7 @@ describe('on servers of their own', () => {
       eventually(
         'it is archived',
         async () => Date.parse((await api.cluster.health()).archive!.reachedAt) > ms,
+        { ...longWait, everyMs: 250 },
       );
     // No node holds all shards of this collection, so a restore must use the dumps of all nodes.
     await api.collections.put('spread', { dimension: 1, replicationFactor: 2, shards: 4 });
@@ -202,7 +206,7 @@ describe('on servers of their own', () => {
     await convergedRows(cluster, 'account');
     await archivedPast(Date.now());
     const { job } = await api.backups.restore({ to: { time: to.toISOString() } });
-    expect(await cluster.finished(job.id)).toMatchObject({ state: 'done' });
+    expect(await cluster.finished(job.id, longWait)).toMatchObject({ state: 'done' });
     expect(await convergedRows(cluster, 'account')).toEqual(['(1,107,a,b)', '(2,100,a,b)']);
     await api.backups.deleteSchedule();
   });
@@ -260,7 +264,7 @@ test('three nodes join under load, and on six nodes every increment counts', asy
   const { job } = await cluster
     .client()
     .replication.resize({ add: [3, 4, 5].map((place) => cluster.address(place)) });
-  expect(await cluster.finished(job.id)).toMatchObject({ state: 'done' });
+  expect(await cluster.finished(job.id, longWait)).toMatchObject({ state: 'done' });
   const added = await stop();
   cluster.places = [0, 1, 2, 3, 4, 5];
   await cluster.ready();
