@@ -1,10 +1,10 @@
 /** Aliases: how they change, where they count, whose rights apply, and what a switch does to work that has begun. */
 import { createHash } from 'node:crypto';
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
-import { freshNodes, type FreshNodes } from '#testing/fresh-nodes.pg.ts';
 import { PgquorumClient } from '../../libs/client/index.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { allOf } from '../imports/line-client.ts';
-import { startGateway, type TestGateway } from '../support/gateway-fixture.ts';
+import type { TestGateway } from '../support/gateway-fixture.ts';
 import { failure, GrpcClient } from '../support/grpc-client.ts';
 
 const grants = {
@@ -16,7 +16,7 @@ const keys = Object.entries(grants).map(
   ([name, rights]) => `${name}=sha256:${createHash('sha256').update(name).digest('hex')}:${rights}`,
 );
 
-let fresh: FreshNodes;
+let cluster: Cluster;
 let gateway: TestGateway;
 let other: TestGateway;
 let root: PgquorumClient;
@@ -35,16 +35,12 @@ const refusal = (call: Promise<unknown>) =>
   );
 
 beforeAll(async () => {
-  fresh = await freshNodes({ count: 1 });
-  const options = { nodes: fresh.nodes, cluster: fresh.cluster, env: { PGQUORUM_API_KEYS: keys.join(',') } };
-  [gateway, other] = [await startGateway(options), await startGateway(options)];
+  cluster = await startCluster({ count: 1, started: 'gateways', env: { PGQUORUM_API_KEYS: keys.join(',') } });
+  [gateway, other] = [cluster.gateway, await cluster.startGateway()];
   root = as('root');
   for (const name of ['one', 'two', 'secret', 'mine']) await root.collections.put(name, { dimension: 1 });
 });
-
-afterAll(async () => {
-  for (const one of [gateway, other, fresh]) await one[Symbol.asyncDispose]();
-});
+afterAll(() => cluster[Symbol.asyncDispose]());
 
 test('a new alias stands for its collection in every data call, on every gateway at once', async () => {
   await root.aliases.put('all', { collection: 'one' });

@@ -2,52 +2,29 @@
  * Two gateways start statements for all nodes at the same moment, and the replicators of two nodes run them. All nodes
  * must get the same schema, whichever statement was first.
  */
-import type { INestApplicationContext } from '@nestjs/common';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import type { JobView } from '#core/jobs/job.ts';
-import { createLogger } from '#core/platform/observability/logger.ts';
-import { freshNodes, type FreshNodes } from '#testing/fresh-nodes.pg.ts';
 import { query } from '#testing/query.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { startReplicator } from '../../apps/replicator/src/app.module.ts';
-import { convergedServers } from '../harness/checkers/states.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { whileWriting } from './ddl/users.ts';
-import { settingsFor, startGateway, type TestGateway } from '../support/gateway-fixture.ts';
+import type { TestGateway } from '../support/gateway-fixture.ts';
 import { decideOn } from '#core/cluster/control/store.pg.ts';
 import { withConnection } from '#core/postgres/connect.pg.ts';
 import { reconcileCollection } from '#core/schema/create/reconcile-collection.pg.ts';
 import { collectionNamed } from '#core/cluster/topology/topology.ts';
 
-let fresh: FreshNodes;
+let cluster: Cluster;
 let gateways: readonly TestGateway[];
-let replicator: INestApplicationContext | null = null;
-
-const replicate = async (): Promise<void> => {
-  replicator = await startReplicator(
-    settingsFor(fresh.nodes, fresh.cluster, { PGQUORUM_HEARTBEAT_INTERVAL_MS: '100' }),
-    createLogger({ app: 'test', level: 'silent' }),
-  );
-};
-const stopReplicator = async (): Promise<void> => {
-  await replicator?.close();
-  replicator = null;
-};
 
 beforeAll(async () => {
-  fresh = await freshNodes({ count: 2 });
-  const { nodes, cluster } = fresh;
+  cluster = await startCluster({ count: 2, gateways: 0 });
   // Each gateway uses the node in its own zone, where its job is then stored.
-  const gatewayIn = ({ zone }: { readonly zone: string }): Promise<TestGateway> =>
-    startGateway({ nodes, cluster, env: { PGQUORUM_ZONE: zone } });
-  gateways = [await gatewayIn(nodes[0]!), await gatewayIn(nodes[1]!)];
-  await replicate();
+  gateways = await Promise.all(
+    cluster.nodes.map(({ zone }) => cluster.startGateway({ PGQUORUM_ZONE: zone })),
+  );
 });
-
-afterAll(async () => {
-  await stopReplicator();
-  for (const gateway of gateways) await gateway[Symbol.asyncDispose]();
-  await fresh[Symbol.asyncDispose]();
-});
+afterAll(() => cluster[Symbol.asyncDispose]());
 
 async function create(name: string): Promise<void> {
   const body = { dimension: 3 };
@@ -84,7 +61,7 @@ async function together(statements: readonly [Asked, Asked]): Promise<JobView[]>
 /** Describes the columns with types and defaults, and the indexes. Checks that both nodes have the same description. */
 async function shape(collection: string): Promise<string> {
   const [one, other] = await Promise.all(
-    fresh.nodes.map((node) =>
+    cluster.nodes.map((node) =>
       query<{ shape: string }>(
         node,
         `select concat_ws('; ', (select string_agg(concat_ws(' ', a.attname,
@@ -109,7 +86,7 @@ test('of two statements at the same time both or one take effect on all nodes, a
     statement: `alter table ${collection} ${rest}`,
   });
   const states = (jobs: readonly JobView[]): string[] => jobs.map(({ state }) => state).toSorted();
-  await whileWriting(fresh.nodes, 'docs', async () => {
+  await whileWriting(cluster.nodes, 'docs', async () => {
     expect(states(await together([on('docs', 'add a integer default 1'), on('docs', 'add b text')]))).toEqual(
       ['done', 'done'],
     );
@@ -129,16 +106,17 @@ test('of two statements at the same time both or one take effect on all nodes, a
     expect(states(await together([index('a'), index('b')]))).toEqual(['done', 'done']);
   });
   expect(await shape('docs')).toMatch(
-    /^a bigint 1, b text, c (integer|text), embedding vector\(3\), id text, metadata jsonb.*; by_a, by_b, docs_pkey$/,
+    /^a bigint 1, b text, c (integer|text), embedding vector\(3\), id text, metadata jsonb/,
   );
+  expect(await shape('docs')).toMatch(/; by_a, by_b, docs_metadata_idx, docs_pkey$/);
   expect(await shape('others')).toContain('a text');
-  await query(fresh.nodes[0]!, `insert into docs (id, a, b) values ('last', 2, 'new')`);
-  await convergedServers(fresh.nodes, 'docs');
+  await query(cluster.nodes[0]!, `insert into docs (id, a, b) values ('last', 2, 'new')`);
+  await cluster.converged('docs');
 });
 
 test('a statement waits for one that stands on some nodes only, so both come in one order everywhere', async () => {
   await create('half');
-  await stopReplicator();
+  await cluster.replicator.stop();
   const first = await start(0, {
     collection: 'half',
     statement: `alter table half alter metadata set default '{"by": 1}'`,
@@ -146,12 +124,12 @@ test('a statement waits for one that stands on some nodes only, so both come in 
   // Simulates a job runner that died after it had committed on n1 only. The job is then delayed, so that it continues
   // only after the second job has started.
   const statement = { job: first, sql: `alter table public.half alter metadata set default '{"by": 1}'` };
-  const addresses = fresh.nodes.map((node) => ({ ...node, weight: 1 }));
+  const addresses = cluster.addresses();
   const topology = await decideOn(addresses, { kind: 'alter-table', name: 'half', revision: 1, statement });
   await withConnection(addresses[0]!, { application: 'a runner' }, (client) =>
     reconcileCollection(client, collectionNamed(topology, 'half'), { node: 'n1', when: 'late' }),
   );
-  for (const node of fresh.nodes)
+  for (const node of cluster.nodes)
     await query(
       node,
       `update pgquorum.job set due_at = clock_timestamp() + interval '3 seconds' where id = $1`,
@@ -161,16 +139,16 @@ test('a statement waits for one that stands on some nodes only, so both come in 
     collection: 'half',
     statement: `alter table half alter metadata set default '{"by": 2}'`,
   });
-  await replicate();
+  await cluster.replicator.start();
   for (const id of [first, second]) expect(await ends(id)).toMatchObject({ state: 'done' });
   const isEverywhere = async () =>
     (
       await Promise.all(
-        fresh.nodes.map((node) =>
+        cluster.nodes.map((node) =>
           query(node, `select from pgquorum.reconciled where collection = 'half' and statements = 2`),
         ),
       )
-    ).flat().length === fresh.nodes.length;
+    ).flat().length === cluster.nodes.length;
   await eventually('all nodes have run both', isEverywhere);
   expect(await shape('half')).toContain(`{"by": 2}`);
 });

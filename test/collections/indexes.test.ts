@@ -100,9 +100,13 @@ async function search(options: object): Promise<Found[]> {
 
 const idsOf = ({ matches }: Found): string[] => matches.map(({ id }) => id);
 
+/** The exact answers. All tests that measure recall have the same rows. */
+let exact: Found[] | undefined;
+
 /** The recall of each node over all queries. */
 async function recalls(options: object): Promise<number[]> {
-  const truth = (await search({ exact: true })).map((found) => new Set(idsOf(found)));
+  exact ??= await search({ exact: true });
+  const truth = exact.map((found) => new Set(idsOf(found)));
   const found = new Map(cluster.nodes.map(({ name }) => [name, new Map<number, number>()]));
   await eventually('each node has answered each query', async () => {
     for (const [at, result] of (await search(options)).entries())

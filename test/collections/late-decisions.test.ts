@@ -17,7 +17,6 @@ import { testDefinition } from '#testing/definition.ts';
 import { listeningLogger } from '#testing/logger.ts';
 import { eventually } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
-import { startGateway } from '../support/gateway-fixture.ts';
 import { parseWith } from '#core/platform/requests/fields.ts';
 
 let cluster: Cluster;
@@ -52,7 +51,9 @@ const request = (body: object) => parseAttach(parseWith(attachRequest, body), { 
 
 function attaching(name: string, epoch?: number): CollectionChange {
   const attached = { embedding: 'embedding', metadata: null, updatedAt: null };
-  const definition = { ...testDefinition, attached };
+  // The tables of these tests have no indexes.
+  const { metadataIndex: _, ...plain } = testDefinition;
+  const definition = { ...plain, index: { type: 'none' } as const, attached };
   const table = { ...ownTable(name, definition), attached };
   return {
     kind: 'create-collection',
@@ -134,7 +135,7 @@ test('nothing is left to copy of a dropped collection', async () => {
 
 test('a write into a dropped collection is not acknowledged by a node that has the next one', async () => {
   await cluster.create('reborn');
-  await using gateway = await startGateway({ nodes, cluster: cluster.name });
+  await using gateway = await cluster.startGateway();
   // Simulates that only n2 has dropped the collection and created it again. The gateway does not know this.
   await cluster.query(1, `update pgquorum.reconciled set epoch = 1000 where collection = 'reborn'`);
   const vectors = Array.from({ length: 20 }, (_, at) => ({ id: `k${at}`, embedding: [1, 2, 3] }));

@@ -5,11 +5,8 @@
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { reconcilePublication } from '#core/changelog/wal/publication.pg.ts';
 import { loadSettings } from '#core/platform/config/settings.ts';
-import { listeningLogger } from '#testing/logger.ts';
 import { eventually } from '#testing/wait.ts';
-import { startReplicator } from '../../apps/replicator/src/app.module.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
-import { settingsFor } from '../support/gateway-fixture.ts';
 import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
 import { StatusBoard } from '#core/health/status.pg.ts';
 
@@ -148,7 +145,8 @@ test('a value that Postgres can send and no program can read is told from others
   const sent = (mebibytes: number) =>
     cluster.query(
       0,
-      `select octet_length(pgquorum.sendable(convert_to(repeat('x', $1 * 1024 * 1024), 'UTF8'))) as bytes`,
+      `select octet_length(pgquorum.sendable(convert_to(repeat(repeat('x', 1024), $1 * 1024), 'UTF8')))
+        as bytes`,
       [mebibytes],
     );
   expect(await sent(1)).toEqual([{ bytes: 1024 * 1024 }]);
@@ -157,30 +155,23 @@ test('a value that Postgres can send and no program can read is told from others
 
 test('a row that the server can not decode is passed, and pauses its collection alone until it is gone', async () => {
   await cluster.edges.stop();
-  const replicator = await startReplicator(
-    settingsFor(cluster.nodes, cluster.name),
-    listeningLogger().logger,
-  );
-  try {
-    await cluster.asSuper(
-      0,
-      `create type odd;
+  await cluster.replicator.start();
+  await cluster.asSuper(
+    0,
+    `create type odd;
        create function odd_in(cstring) returns odd language internal strict as 'textin';
        create function odd_out(odd) returns cstring language internal strict as 'shell_out';
        create type odd (input = odd_in, output = odd_out, like = text)`,
-    );
-    await cluster.query(0, `alter table docs add value odd`);
-    await cluster.query(0, `insert into docs (id, value) values ('undecodable', 'x')`);
-    await cluster.query(0, `insert into other (id) values ('beyond')`);
-    await arrived('other', 'beyond');
-    const isPaused = async () => (await paused()).some(({ collection }) => collection === 'docs');
-    await eventually('its collection is paused', isPaused);
-    await cluster.query(0, `insert into other (id) values ('still')`);
-    await arrived('other', 'still');
-    await cluster.query(0, `alter table docs drop value`);
-    await arrived('docs', 'undecodable');
-    await eventually('it is no longer', async () => !(await isPaused()));
-  } finally {
-    await replicator.close();
-  }
+  );
+  await cluster.query(0, `alter table docs add value odd`);
+  await cluster.query(0, `insert into docs (id, value) values ('undecodable', 'x')`);
+  await cluster.query(0, `insert into other (id) values ('beyond')`);
+  await arrived('other', 'beyond');
+  const isPaused = async () => (await paused()).some(({ collection }) => collection === 'docs');
+  await eventually('its collection is paused', isPaused);
+  await cluster.query(0, `insert into other (id) values ('still')`);
+  await arrived('other', 'still');
+  await cluster.query(0, `alter table docs drop value`);
+  await arrived('docs', 'undecodable');
+  await eventually('it is no longer', async () => !(await isPaused()));
 });

@@ -2,34 +2,21 @@
  * Sparse vectors and bit vectors on three nodes, each with its own gateway. What is written on one node must be found
  * on all. Also tests a conflict and its resolution.
  */
-import type { INestApplicationContext } from '@nestjs/common';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
-import { createLogger } from '#core/platform/observability/logger.ts';
-import { freshNodes } from '#testing/fresh-nodes.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { startReplicator } from '../../apps/replicator/src/app.module.ts';
-import { settingsFor, startGateway, type TestGateway } from '../support/gateway-fixture.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
+import type { TestGateway } from '../support/gateway-fixture.ts';
 import { GrpcClient } from '../support/grpc-client.ts';
 
-let fresh: Awaited<ReturnType<typeof freshNodes>>;
+let cluster: Cluster;
 /** One gateway in the zone of each node. It reads from that node. */
 const gateways: TestGateway[] = [];
 const clients: GrpcClient[] = [];
-let replicator: INestApplicationContext | undefined;
-
-const startReplication = async () => {
-  replicator ??= await startReplicator(
-    settingsFor(fresh.nodes, fresh.cluster),
-    createLogger({ app: 'test', level: 'silent' }),
-  );
-};
 
 beforeAll(async () => {
-  fresh = await freshNodes({ count: 3 });
-  for (const { zone } of fresh.nodes) {
-    const { nodes, cluster } = fresh;
-    gateways.push(await startGateway({ nodes, cluster, env: { PGQUORUM_ZONE: zone } }));
-  }
+  // At the level `one`, only replication brings a write to the other nodes.
+  cluster = await startCluster({ started: 'nodes', env: { PGQUORUM_CONSISTENCY_LEVEL: 'one' } });
+  for (const { zone } of cluster.nodes) gateways.push(await cluster.startGateway({ PGQUORUM_ZONE: zone }));
   clients.push(...gateways.map(({ gateway }) => new GrpcClient(gateway.grpcPort)));
   for (const { name, definition } of cases) {
     const body = { ...definition, conflicts: { strategy: 'vector-clock' } };
@@ -40,14 +27,12 @@ beforeAll(async () => {
     await write(0, name, 'both', ours);
     await write(1, name, 'both', theirs);
   }
-  await startReplication();
+  await cluster.replicator.start();
 });
 
 afterAll(async () => {
-  await replicator?.close();
   for (const client of clients) client[Symbol.dispose]();
-  for (const gateway of gateways) await gateway[Symbol.asyncDispose]();
-  await fresh[Symbol.asyncDispose]();
+  await cluster[Symbol.asyncDispose]();
 });
 
 const sparse = (indices: number[], values: number[]) => ({ indices, values, dimension: 100_000 });
@@ -78,7 +63,7 @@ async function write(place: number, name: string, id: string, embedding: unknown
   });
   expect(answer).toMatchObject({
     status: 200,
-    body: { results: [{ coordinator: fresh.nodes[place]!.name }] },
+    body: { results: [{ coordinator: cluster.nodes[place]!.name }] },
   });
 }
 
@@ -87,7 +72,7 @@ const searchAll = (name: string, body: object) =>
   Promise.all(
     gateways.map(async (gateway, place) => {
       const answer = await gateway.send('POST', `/v1/collections/${name}/search`, { body });
-      expect(answer).toMatchObject({ status: 200, body: { nodes: [fresh.nodes[place]!.name] } });
+      expect(answer).toMatchObject({ status: 200, body: { nodes: [cluster.nodes[place]!.name] } });
       return (answer.body as { matches: { id: string; distance: number; embedding?: unknown }[] }).matches;
     }),
   );

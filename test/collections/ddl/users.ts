@@ -19,7 +19,7 @@ export async function whileWriting<T>(
           set metadata = jsonb_build_object('at', $2::int)`,
         [`${place}-${at % 20}`, at],
       );
-      await sleep(20);
+      await sleep(at < 10 ? 20 : 100);
       if (at % 7 === 0) await client.query(`delete from ${name} where id = $1`, [`${place}-${at % 20}`]);
     }
     await client.end();

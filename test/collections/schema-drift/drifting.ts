@@ -13,7 +13,7 @@ export async function startDrifting(log: LogName): Promise<Cluster> {
     for (let at = 1; !isOver; at += 1) {
       for (const place of [0, 1])
         await cluster.query(place, `insert into ${steady} values ($1, '[1,2,3]')`, [`${place}-${at}`]);
-      await sleep(100);
+      await sleep(400);
     }
   };
   const writing = write();
