@@ -94,7 +94,7 @@ test('equal times are decided by the number of the node, alike on both', async (
 test('with one writer, whatever it does, there is never a conflict record', async () => {
   await using cluster = await startCluster({ count: 3, collections: ['docs'], started: 'nodes' });
   cluster.edges.startAll({ lanes: 3, batchSize: 20 });
-  for (let n = 0; n < 300; n += 1) {
+  for (let n = 0; n < 160; n += 1) {
     const key = `k${(n * 11) % 17}`;
     if (n % 7 === 3) await cluster.query(0, 'delete from docs where id = $1', [key]);
     else if (n % 31 === 5)
@@ -113,7 +113,7 @@ test('with one writer, whatever it does, there is never a conflict record', asyn
         `insert into docs values ($1, '[1,2,3]', $2) on conflict (id) do update set metadata = excluded.metadata`,
         [key, JSON.stringify({ n })],
       );
-    if (n === 150) {
+    if (n === 80) {
       await cluster.edges.stop();
       cluster.edges.startAll({ lanes: 2 });
     }

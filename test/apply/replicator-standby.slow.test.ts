@@ -2,28 +2,23 @@
  * Two replicators serve the same nodes. One works, and the other takes over when the first one ends, dies or freezes.
  * With Kafka there are two parts: the feed of the topic and the edge that reads it.
  */
-import { readFileSync } from 'node:fs';
-import { mkdtemp, rm } from 'node:fs/promises';
-import { availableParallelism, loadavg, tmpdir } from 'node:os';
-import { join } from 'node:path';
-import { describe, expect, test } from '@jest/globals';
-import { sharedKafka } from '#testing/broker.kafka.ts';
+import { availableParallelism, loadavg } from 'node:os';
+import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import { changeLogs, type LogName } from '#testing/change-logs.ts';
 import { freePorts } from '#embedded/ports.ts';
 import { nodeLockKeySql } from '#core/postgres/node-lock.pg.ts';
-import { eventually } from '#testing/wait.ts';
+import { eventually, longWait } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
-import { AppProcess } from '../harness/processes.ts';
+import type { Program } from '../harness/program.ts';
 
 const logs = await changeLogs(['wal']);
 
-interface Pair extends AsyncDisposable {
+interface Pair {
   readonly cluster: Cluster;
   readonly log: LogName;
   /** `first` works and `second` is the standby. */
-  readonly first: AppProcess;
-  readonly second: AppProcess;
-  reported(name: 'first' | 'second'): string;
+  first: Program;
+  second: Program;
   /** The metrics ports of both replicators. */
   readonly ports: readonly number[];
 }
@@ -65,38 +60,23 @@ const standsBy = async ({ cluster, log }: Pick<Pair, 'cluster' | 'log'>): Promis
     });
 };
 
-async function startPair(log: LogName): Promise<Pair> {
-  const cluster = await startCluster({ count: 2, collections: ['docs'], log, started: 'nodes' });
-  const folder = await mkdtemp(join(tmpdir(), 'pgquorum-standby-'));
-  const env = {
-    PGQUORUM_NODES: JSON.stringify(cluster.nodes.map(({ name, url, zone }) => ({ name, url, zone }))),
-    PGQUORUM_CLUSTER: cluster.name,
-    PGQUORUM_HEARTBEAT_INTERVAL_MS: '100',
-    ...(log === 'kafka' ? { PGQUORUM_KAFKA_BROKERS: (await sharedKafka()).brokers.join(',') } : {}),
-  };
-  const file = (name: string) => join(folder, `${name}.log`);
+async function startPair(cluster: Cluster, log: LogName): Promise<Pair> {
   const ports = await freePorts(2);
-  const [first, second] = ['first', 'second'].map(
-    (name, at) =>
-      new AppProcess('replicator', { ...env, PGQUORUM_METRICS_PORT: String(ports[at]) }, file(name)),
-  );
-  first!.start();
+  const [first, second] = ports.map((port) =>
+    cluster.program('replicator', { isChild: true, env: { PGQUORUM_METRICS_PORT: String(port) } }),
+  ) as [Program, Program];
+  await first.start();
   await arrives(cluster, 'before the standby');
-  second!.start();
+  await second.start();
   await standsBy({ cluster, log });
-  return {
-    cluster,
-    log,
-    first: first!,
-    second: second!,
-    reported: (name) => readFileSync(file(name), 'utf8'),
-    ports,
-    [Symbol.asyncDispose]: async () => {
-      await Promise.all([first!.kill('SIGKILL'), second!.kill('SIGKILL')]);
-      await cluster[Symbol.asyncDispose]();
-      await rm(folder, { recursive: true });
-    },
-  };
+  return { cluster, log, first, second, ports };
+}
+
+/** Starts the replicator that has ended. It becomes the standby. */
+async function swap(pair: Pair): Promise<void> {
+  [pair.first, pair.second] = [pair.second, pair.first];
+  await pair.second.start();
+  await standsBy(pair);
 }
 
 /** Writes a row on n1 and returns how long it took to arrive on n2. */
@@ -106,7 +86,7 @@ async function arrives(cluster: Cluster, key: string): Promise<number> {
   await eventually(
     `${key} is on the other node`,
     async () => (await cluster.query(1, 'select from docs where id = $1', [key])).length === 1,
-    { everyMs: 10 },
+    { ...longWait, everyMs: 50 },
   );
   return performance.now() - started;
 }
@@ -130,13 +110,13 @@ async function expectUnharmed(pair: Pair): Promise<void> {
       const [one, other] = await cluster.states('docs');
       return JSON.stringify(one) === JSON.stringify(other);
     },
-    { everyMs: 100 },
+    { everyMs: 500 },
   );
   for (const place of [0, 1]) {
     expect(await cluster.query(place, 'select kind from pgquorum.conflict')).toEqual([]);
     expect(await cluster.query(place, `select body from pgquorum.event where type = 'resync'`)).toEqual([]);
   }
-  for (const name of ['first', 'second'] as const) expect(pair.reported(name)).not.toContain('position_lost');
+  for (const name of ['first', 'second'] as const) expect(pair[name].log).not.toContain('position_lost');
 }
 
 const takeoverGoalMs = { killed: 5000, stopped: 1000 };
@@ -160,44 +140,45 @@ function expectQuick(log: LogName, when: string, ms: number, goalMs: number): vo
 }
 
 describe.each(logs)('through %s', (log) => {
+  let cluster: Cluster;
+  let pair: Pair;
+  beforeAll(async () => {
+    cluster = await startCluster({ count: 2, collections: ['docs'], log, started: 'nodes' });
+    pair = await startPair(cluster, log);
+  });
+  afterAll(() => cluster[Symbol.asyncDispose]());
+
   test('a standby takes over within 5 seconds after the other one was killed', async () => {
-    await using pair = await startPair(log);
-    const took: Record<'first' | 'second', number> = { first: Infinity, second: Infinity };
+    const took = [Infinity, Infinity];
     // Test both directions; a restarted replicator becomes the standby. Other tests may slow down the machine, so each
     // direction has three attempts.
-    const slow = () => Math.max(...Object.values(took)) >= takeoverGoalMs.killed;
+    const slow = () => Math.max(...took) >= takeoverGoalMs.killed;
     for (let round = 0; round < 6 && (round < 2 || slow()); round += 1) {
-      const [active, other] =
-        round % 2 === 0 ? (['first', 'second'] as const) : (['second', 'first'] as const);
-      await pair[active].kill('SIGKILL');
-      took[other] = Math.min(took[other], await arrives(pair.cluster, `after kill ${round}`));
-      pair[active].start();
-      await standsBy(pair);
+      await pair.first.kill();
+      took[round % 2] = Math.min(took[round % 2]!, await arrives(cluster, `after kill ${round}`));
+      await swap(pair);
     }
-    expectQuick(log, 'after a kill', Math.max(...Object.values(took)), takeoverGoalMs.killed);
+    expectQuick(log, 'after a kill', Math.max(...took), takeoverGoalMs.killed);
     await expectUnharmed(pair);
   });
 
   test('a standby takes over within a second after the other one was stopped', async () => {
-    await using pair = await startPair(log);
     const took: number[] = [];
     // Other tests may slow down the machine, so there are three attempts.
     for (let round = 0; round < 3 && !took.some((ms) => ms < takeoverGoalMs.stopped); round += 1) {
-      const [active, other] = round % 2 === 0 ? [pair.first, pair.second] : [pair.second, pair.first];
-      expect(await active.kill('SIGTERM')).toBe(0);
-      took.push(await arrives(pair.cluster, `after stop ${round}`));
-      expect(other.pid).toBeDefined();
-      active.start();
-      await standsBy(pair);
+      await pair.first.stop();
+      took.push(await arrives(cluster, `after stop ${round}`));
+      expect(pair.second.isAwake).toBe(true);
+      await swap(pair);
     }
     expectQuick(log, 'after a stop', Math.min(...took), takeoverGoalMs.stopped);
     await expectUnharmed(pair);
   });
 
   test('a standby ends the sessions of one that froze, which stands by when it wakes and does no harm', async () => {
-    await using pair = await startPair(log);
-    const { cluster, first, second } = pair;
+    const { first, second } = pair;
     await bothReady(pair);
+    const logged = first.log.length;
     const frozen = await holders(pair);
     // The first replicator freezes while changes are applied but not yet confirmed, or sent but not yet committed.
     await cluster.query(0, `insert into docs select 'bulk ' || i, '[1,2,3]' from generate_series(1, 3000) i`);
@@ -213,8 +194,8 @@ describe.each(logs)('through %s', (log) => {
     await arrives(cluster, 'after it woke');
     await expectUnharmed(pair);
     // The first loop that wakes up finds that the lock or its own connection is lost.
-    expect(pair.reported('first')).toMatch(/lock_lost|connection error|terminat/);
-    await second.kill('SIGKILL');
+    expect(first.log.slice(logged)).toMatch(/lock_lost|connection error|terminat/);
+    await second.kill();
     await arrives(cluster, 'by the one that had been frozen');
     await expectUnharmed(pair);
   });

@@ -4,12 +4,8 @@
  */
 import { expect, test } from '@jest/globals';
 import { Limiters } from '#core/platform/bandwidth/limiter.ts';
-import { freshNodes } from '#testing/fresh-nodes.pg.ts';
-import { listeningLogger } from '#testing/logger.ts';
 import { eventually } from '#testing/wait.ts';
-import { startReplicator } from '../../apps/replicator/src/app.module.ts';
 import { startCluster } from '../harness/cluster.ts';
-import { settingsFor, startGateway } from '../support/gateway-fixture.ts';
 import { pretendCaughtUp, runVerify } from '../verify/run-verify.ts';
 
 const rows = 80;
@@ -29,72 +25,58 @@ interface Shard {
 }
 
 test('a resync and a moving shard take the time of their bytes, and speed up when the limit is lifted', async () => {
-  await using fresh = await freshNodes({ count: 3 });
-  await using gateway = await startGateway({ nodes: fresh.nodes, cluster: fresh.cluster });
-  await gateway.send('PUT', '/v1/collections/docs', {
-    body: { dimension: 1, shards: 1, replicationFactor: 2 },
+  await using cluster = await startCluster({
+    collections: { docs: { shards: 1, replicationFactor: 2 } },
+    // Turn anti-entropy off, because it would repair the rows that the test removes.
+    env: { PGQUORUM_VERIFY_ROWS_PER_S: '0' },
   });
-  const { logger, lines } = listeningLogger();
-  // Turn anti-entropy off, because it would repair the rows that the test removes.
-  const env = { PGQUORUM_VERIFY_ROWS_PER_S: '0' };
-  const replicator = await startReplicator(settingsFor(fresh.nodes, fresh.cluster, env), logger);
+  const { gateway } = cluster;
   const throttle = async (bytesPerSecond: number | null): Promise<void> => {
-    await gateway.send('PUT', '/v1/replication/throttle', { body: { bytesPerSecond } });
-    await eventually(
-      'the limit has reached the replicator',
-      () =>
-        lines.findLast((line) => line.msg === 'the bandwidth limits of edges have changed')?.[
-          'bytesPerSecond'
-        ] === bytesPerSecond,
-    );
+    await cluster.insist('PUT', '/v1/replication/throttle', { bytesPerSecond });
+    await eventually('the limit has reached the replicator', () => {
+      const line = cluster.log.match(/^.*the bandwidth limits of edges have changed.*$/gm)?.at(-1) ?? '{}';
+      return (JSON.parse(line) as { bytesPerSecond?: unknown }).bytesPerSecond === bytesPerSecond;
+    });
   };
   const replicas = async (): Promise<readonly string[]> =>
     ((await gateway.send('GET', '/v1/cluster/shards/docs')).body as { items: Shard[] }).items[0]!.replicas;
-  const at = (name: string): number => fresh.nodes.findIndex((node) => node.name === name);
+  const at = (name: string): number => cluster.nodes.findIndex((node) => node.name === name);
   const arrived = async (name: string): Promise<number> =>
     (await gateway.sql<{ n: number }>(at(name), 'select count(*)::int as n from docs'))[0]!.n;
   const run = async (path: string, meanwhile: () => Promise<void>, body?: unknown): Promise<void> => {
     const { job } = (await gateway.send('POST', path, { body })).body as { job: { id: string } };
     await meanwhile();
-    await eventually(
-      'the job is done',
-      async () =>
-        ((await gateway.send('GET', `/v1/jobs/${job.id}`)).body as { state: string }).state === 'done',
-    );
+    expect(await cluster.finished(job.id)).toMatchObject({ state: 'done' });
   };
   const move = (from: string, to: string, meanwhile: () => Promise<void>): Promise<void> =>
     run('/v1/cluster/shards/docs/0/move', meanwhile, { from, to });
   /** Measures from the first row on, so that other steps of the job do not count. */
   const arrivesSlowly = (name: string) => async (): Promise<void> => {
-    await eventually('some is copied', async () => (await arrived(name)) > 0, { everyMs: 20 });
+    await eventually('some is copied', async () => (await arrived(name)) > 0, { everyMs: 50 });
     const begun = performance.now();
-    await eventually('all is copied', async () => (await arrived(name)) === rows, { everyMs: 20 });
+    await eventually('all is copied', async () => (await arrived(name)) === rows, { everyMs: 50 });
     expect((performance.now() - begun) / 1000).toBeGreaterThan(leastSeconds);
   };
-  try {
-    const [kept, other] = (await replicas()) as [string, string];
-    const third = fresh.nodes.find(({ name }) => name !== kept && name !== other)!.name;
-    await gateway.sql(at(kept), `insert into docs (id, metadata) ${filled}`);
-    await eventually('the rows are on both', async () => (await arrived(other)) === rows);
-    await throttle(limit);
+  const [kept, other] = (await replicas()) as [string, string];
+  const third = cluster.nodes.find(({ name }) => name !== kept && name !== other)!.name;
+  await gateway.sql(at(kept), `insert into docs (id, metadata) ${filled}`);
+  await eventually('the rows are on both', async () => (await arrived(other)) === rows);
+  await throttle(limit);
 
-    await gateway.sql(
-      at(other),
-      `set pgquorum.apply = 'on'; delete from docs; delete from pgquorum.version_docs; reset pgquorum.apply`,
-    );
-    await run(`/v1/replication/replicas/${other}/sync`, arrivesSlowly(other));
-    await move(other, third, arrivesSlowly(third));
+  await gateway.sql(
+    at(other),
+    `set pgquorum.apply = 'on'; delete from docs; delete from pgquorum.version_docs; reset pgquorum.apply`,
+  );
+  await run(`/v1/replication/replicas/${other}/sync`, arrivesSlowly(other));
+  await move(other, third, arrivesSlowly(third));
 
-    await throttle(20_000);
-    await move(third, other, async () => {
-      await eventually('some is copied', async () => (await arrived(other)) > 0);
-      expect(await arrived(other)).toBeLessThan(rows);
-      await throttle(null);
-    });
-    expect(await arrived(other)).toBe(rows);
-  } finally {
-    await replicator.close();
-  }
+  await throttle(20_000);
+  await move(third, other, async () => {
+    await eventually('some is copied', async () => (await arrived(other)) > 0);
+    expect(await arrived(other)).toBeLessThan(rows);
+    await throttle(null);
+  });
+  expect(await arrived(other)).toBe(rows);
 });
 
 test('what a verification copies keeps to the limit too', async () => {

@@ -17,7 +17,7 @@ import { createLogger } from '#core/platform/observability/logger.ts';
 import { monotonicMs } from '#core/platform/runtime.ts';
 import { deadlineIn } from '#core/postgres/deadline.ts';
 import { ReplicaStates } from '#core/replica/postgres/replica-states.pg.ts';
-import { withServers, type TestServer } from '#testing/servers.pg.ts';
+import type { TestServer } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 
@@ -46,124 +46,100 @@ async function loseOne(cluster: Cluster, target: TestServer): Promise<string> {
 
 // With this setting, the server flushes its WAL only when a transaction commits synchronously, or after 10 s.
 const settings = { wal_writer_delay: '10s' };
+const start = () =>
+  startCluster({ count: 2, servers: { settings }, collections: ['docs'], started: 'nodes' });
 
 test('the log is told that a change is held when the disk of the target has it', async () => {
-  await withServers({ count: 2, settings }, async (servers) => {
-    await using cluster = await startCluster({
-      nodes: servers.nodes,
-      name: 'unflushed',
-      collections: ['docs'],
-      started: 'nodes',
-    });
-    for (const id of ['first', 'second', 'third']) {
-      const edge = cluster.edges.start(0, 1);
-      await cluster.query(0, `insert into docs (id, embedding) values ('${id}', '[1,2,3]')`);
-      const [at] = await cluster.query<{ lsn: string }>(0, 'select pg_current_wal_insert_lsn()::text as lsn');
-      await eventually(
-        'the change is confirmed',
-        async () =>
-          (
-            await cluster.query(
-              0,
-              'select from pg_replication_slots where confirmed_flush_lsn >= $1::pg_lsn',
-              [at!.lsn],
-            )
-          ).length > 0,
-        { everyMs: 1 },
-      );
-      await servers.nodes[1]!.kill9();
-      await edge.stop();
-      await servers.nodes[1]!.start();
-      expect({ id, there: await has(cluster, id) }).toEqual({ id, there: true });
-    }
-  });
+  await using cluster = await start();
+  for (const id of ['first', 'second', 'third']) {
+    const edge = cluster.edges.start(0, 1);
+    await cluster.query(0, `insert into docs (id, embedding) values ('${id}', '[1,2,3]')`);
+    const [at] = await cluster.query<{ lsn: string }>(0, 'select pg_current_wal_insert_lsn()::text as lsn');
+    await eventually(
+      'the change is confirmed',
+      async () =>
+        (
+          await cluster.query(0, 'select from pg_replication_slots where confirmed_flush_lsn >= $1::pg_lsn', [
+            at!.lsn,
+          ])
+        ).length > 0,
+      { everyMs: 1 },
+    );
+    await cluster.servers[1]!.kill9();
+    await edge.stop();
+    await cluster.servers[1]!.start();
+    expect({ id, there: await has(cluster, id) }).toEqual({ id, there: true });
+  }
 });
 
 test('a change that a crash of the target takes back is applied again', async () => {
-  await withServers({ count: 2, settings }, async (servers) => {
-    await using cluster = await startCluster({
-      nodes: servers.nodes,
-      name: 'unflushed',
-      collections: ['docs'],
-      started: 'nodes',
-    });
-    const lost = await loseOne(cluster, servers.nodes[1]!);
-    cluster.edges.start(0, 1);
-    await eventually('the row is applied again', () => has(cluster, lost));
-    expect(await cluster.state(1, 'docs')).toEqual(await cluster.state(0, 'docs'));
-  });
+  await using cluster = await start();
+  const lost = await loseOne(cluster, cluster.servers[1]!);
+  cluster.edges.start(0, 1);
+  await eventually('the row is applied again', () => has(cluster, lost));
+  expect(await cluster.state(1, 'docs')).toEqual(await cluster.state(0, 'docs'));
 });
 
 test.each([
   { way: 'its state is read', waits: false },
   { way: 'the gateway waits for the log', waits: true },
 ])('a node counts for the level of a write once its disk has it: $way', async ({ waits }) => {
-  await withServers({ count: 2, settings }, async (servers) => {
-    await using cluster = await startCluster({
-      nodes: servers.nodes,
-      name: 'unflushed',
-      collections: ['docs'],
-      started: 'nodes',
-    });
-    cluster.edges.start(0, 1);
-    const nodes = new Nodes(cluster.numbered, { poolMax: 2 });
-    const directory = new CollectionDirectory(nodes);
-    const logger = createLogger({ app: 'test', level: 'silent' });
-    const states = new ReplicaStates({ nodes, sessionsMax: 1, logger });
-    const placement = new ShardPlacement(nodes.all, { placement: 'ketama' });
-    const router = new ReplicaRouter({ nodes, states, placement, directory });
-    const network = new PostgresLeaseNetwork(
-      'unflushed',
-      servers.nodes.map((node) => ({ ...node, weight: 1 })),
-    );
-    const fencing = new Fencing(new RenewedLeases(network).reader);
-    const replicator = new QuorumReplicator({ router, fencing, logger });
-    const lsn = async (what: 'flush' | 'insert'): Promise<bigint> => {
-      const text = `select (pg_current_wal_${what}_lsn() - '0/0')::text as at`;
-      return BigInt((await cluster.query<{ at: string }>(1, text))[0]!.at);
-    };
-    try {
-      for (let tries = 1; ; tries += 1) {
-        if (tries > triesMax) throw new Error('the disk had all rows in time: this shows nothing');
-        const id = `row ${tries}`;
-        await eventually('writes wait for the log', () =>
-          states.latencyOf(nodes.all[0]!, nodes.all[1]!).isFast(monotonicMs()),
-        );
-        await cluster.query(0, `insert into docs (id, embedding) values ($1, '[1,2,3]')`, [id]);
-        await eventually('the row is applied', () => has(cluster, id), { everyMs: 1 });
-        const written = await lsn('insert');
-        const wasFlushed = (await lsn('flush')) >= written;
-        const [version] = await cluster.query<VersionColumns & { shard: ShardNumber }>(
-          1,
-          'select origin, counter::text as counter, shard from pgquorum.version_docs where id = $1',
-          [id],
-        );
-        const key = {
-          id,
-          shard: version!.shard,
-          dots: [dotOf(version!)],
-          holders: new Set<string>(),
-          sets: [],
-        };
-        const collection = await directory.get('docs', deadlineIn(5000));
-        const [source, target] = [nodes.byName('n1')!, nodes.byName('n2')!];
-        if (waits) {
-          const arrived = await states.arrived(target, source, { collection, keys: [key] });
-          if (!arrived.has(key)) continue; // `arrived` was called too late; try again
-        } else {
-          await replicator.replicateFrom(target, [key], {
-            collection,
-            level: 'quorum',
-            deadline: deadlineIn(5000),
-          });
-          expect([...key.holders]).toContain('n2');
-        }
-        expect((await lsn('flush')) >= written).toBe(true);
-        if (!wasFlushed) return;
+  await using cluster = await start();
+  cluster.edges.start(0, 1);
+  const nodes = new Nodes(cluster.numbered, { poolMax: 2 });
+  const directory = new CollectionDirectory(nodes);
+  const logger = createLogger({ app: 'test', level: 'silent' });
+  const states = new ReplicaStates({ nodes, sessionsMax: 1, logger });
+  const placement = new ShardPlacement(nodes.all, { placement: 'ketama' });
+  const router = new ReplicaRouter({ nodes, states, placement, directory });
+  const network = new PostgresLeaseNetwork(cluster.name, cluster.addresses());
+  const fencing = new Fencing(new RenewedLeases(network).reader);
+  const replicator = new QuorumReplicator({ router, fencing, logger });
+  const lsn = async (what: 'flush' | 'insert'): Promise<bigint> => {
+    const text = `select (pg_current_wal_${what}_lsn() - '0/0')::text as at`;
+    return BigInt((await cluster.query<{ at: string }>(1, text))[0]!.at);
+  };
+  try {
+    for (let tries = 1; ; tries += 1) {
+      if (tries > triesMax) throw new Error('the disk had all rows in time: this shows nothing');
+      const id = `row ${tries}`;
+      await eventually('writes wait for the log', () =>
+        states.latencyOf(nodes.all[0]!, nodes.all[1]!).isFast(monotonicMs()),
+      );
+      await cluster.query(0, `insert into docs (id, embedding) values ($1, '[1,2,3]')`, [id]);
+      await eventually('the row is applied', () => has(cluster, id), { everyMs: 1 });
+      const written = await lsn('insert');
+      const wasFlushed = (await lsn('flush')) >= written;
+      const [version] = await cluster.query<VersionColumns & { shard: ShardNumber }>(
+        1,
+        'select origin, counter::text as counter, shard from pgquorum.version_docs where id = $1',
+        [id],
+      );
+      const key = {
+        id,
+        shard: version!.shard,
+        dots: [dotOf(version!)],
+        holders: new Set<string>(),
+        sets: [],
+      };
+      const collection = await directory.get('docs', deadlineIn(5000));
+      const [source, target] = [nodes.byName('n1')!, nodes.byName('n2')!];
+      if (waits) {
+        const arrived = await states.arrived(target, source, { collection, keys: [key] });
+        if (!arrived.has(key)) continue; // `arrived` was called too late; try again
+      } else {
+        await replicator.replicateFrom(target, [key], {
+          collection,
+          level: 'quorum',
+          deadline: deadlineIn(5000),
+        });
+        expect([...key.holders]).toContain('n2');
       }
-    } finally {
-      await states.close();
-      await nodes.close();
+      expect((await lsn('flush')) >= written).toBe(true);
+      if (!wasFlushed) return;
     }
-  });
+  } finally {
+    await states.close();
+    await nodes.close();
+  }
 });

@@ -3,6 +3,7 @@
  * version from another moment.
  */
 import { expect, test } from '@jest/globals';
+import { isLong } from '#testing/variables.ts';
 import { eventually } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 
@@ -159,12 +160,13 @@ test('a user inserts a key whose tombstone apply replaces: the user never meets 
 test('users who write in any order while apply writes the same keys only ever wait', async () => {
   await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
   cluster.edges.startAll({ lanes: 3, batchSize: 50 });
+  await cluster.edges.caughtUp();
   const keys = Array.from({ length: 12 }, (_, at) => `k${at}`);
-  const ends = Date.now() + 4000;
+  const rounds = isLong ? 10_000 : 1000;
   let round = 0;
   const user = async (place: number, seed: number) => {
     const client = await cluster.session(place);
-    for (let n = seed; Date.now() < ends; n += 7) {
+    for (let n = seed; round < rounds; n += 7) {
       round += 1;
       const key = keys[n % keys.length]!;
       // One key per transaction, so that users cannot block each other.
@@ -182,7 +184,6 @@ test('users who write in any order while apply writes the same keys only ever wa
   };
   await Promise.all([0, 1].flatMap((place) => [user(place, place), user(place, place + 3)]));
   await cluster.edges.caughtUp();
-  expect(round).toBeGreaterThan(100);
   await eventually('nothing is parked', async () =>
     (await Promise.all([0, 1].map((place) => cluster.query(place, 'select from pgquorum.parked')))).every(
       (rows) => rows.length === 0,

@@ -6,8 +6,6 @@ import { expect, test } from '@jest/globals';
 import { WalChangeLog } from '#core/changelog/wal/log.pg.ts';
 import { originPrefix } from '#core/model/names.ts';
 import { ApplySession } from '#core/replication/apply/target/session.pg.ts';
-import { freshNodes } from '#testing/fresh-nodes.pg.ts';
-import { startServers } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 
@@ -252,17 +250,10 @@ test('a replication origin in use by another session is no obstacle: a session t
 });
 
 test('a server without room for another replication origin gets the rows all the same', async () => {
-  await using own = await startServers({
-    count: 1,
-    originPrivileges: true,
-    settings: { max_active_replication_origins: '1' },
-  });
-  await using fresh = await freshNodes({ count: 1 });
-  const { zone, major, url, superUrl } = own.nodes[0]!;
-  const nodes = [...fresh.nodes, { name: 'n2', zone, major, url, superUrl }];
   await using cluster = await startCluster({
-    nodes,
-    name: fresh.cluster,
+    count: 2,
+    originPrivileges: true,
+    servers: { settings: { max_active_replication_origins: '1' } },
     collections: ['docs'],
     started: 'nodes',
   });

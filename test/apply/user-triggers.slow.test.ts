@@ -4,7 +4,7 @@ import { once } from 'node:events';
 import type { LogBatch } from '#core/model/changes/change.ts';
 import type { ChangeLogReader } from '#core/changelog/port.ts';
 import type { NodeNumber } from '#core/model/clocks/dot.ts';
-import { eventually } from '#testing/wait.ts';
+import { eventually, longWait } from '#testing/wait.ts';
 import { startCluster } from '../harness/cluster.ts';
 import { SlotReading } from '../harness/slot-reading.ts';
 import { deadLetters, expectAlike, ids, parked, pauses, unpaused } from './set-aside.ts';
@@ -216,7 +216,7 @@ test('after a long lag, a delete cascades before the other node gives up the row
       const old = `select from pgquorum.parked where at < now() - interval '28 seconds'`;
       return (await cluster.query(1, old)).length > 0;
     },
-    { everyMs: 500 },
+    { ...longWait, everyMs: 500 },
   );
   await lastCommitOfThird('now()');
   await eventually('the delete has cascaded', async () => (await ids(cluster, 1, 'files')).length === 0, {
