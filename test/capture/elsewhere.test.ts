@@ -6,15 +6,19 @@ import { ReplicaFallback } from '#core/changelog/wal/replica-fallback.pg.ts';
 import type { Reread } from '#core/changelog/wal/join.ts';
 import type { Version } from '#core/model/versioning/version.ts';
 import { eventually } from '#testing/wait.ts';
-import { shardedCluster, createSharded, untilPlaced } from '../shards/sharded.ts';
+import { startCluster } from '../harness/cluster.ts';
 
 test('a log that nodes read too goes on without them, and has them again when a replica is back', async () => {
-  await using cluster = await shardedCluster();
-  const [client] = cluster.clients;
-  await createSharded(cluster, 'docs', { shards: 1 });
-  await client!.query(`insert into docs values ('k', '[1,2,3]')`);
-  await untilPlaced(cluster, 'docs');
-  const { rows } = await client!.query<{ origin: number; counter: string }>(
+  await using cluster = await startCluster({
+    collections: { docs: { shards: 1, replicationFactor: 2 } },
+    started: 'nodes',
+  });
+  const client = await cluster.session(0);
+  await client.query(`insert into docs values ('k', '[1,2,3]')`);
+  cluster.edges.start(0, 1);
+  await cluster.edges.caughtUp();
+  await cluster.edges.stop();
+  const { rows } = await client.query<{ origin: number; counter: string }>(
     'select origin, counter::text from pgquorum.version_docs',
   );
   const dot = { origin: rows[0]!.origin, counter: Number(rows[0]!.counter) };
@@ -29,7 +33,7 @@ test('a log that nodes read too goes on without them, and has them again when a 
     onMissed: (collection, keys) => void missed.push(`${collection} ${keys.join()}`),
   });
   const read = async () => [
-    ...(await elsewhere.read(client!, { collection: 'docs', wanted }, new AbortController().signal)).values(),
+    ...(await elsewhere.read(client, { collection: 'docs', wanted }, new AbortController().signal)).values(),
   ];
   expect(await read()).toEqual([]);
   expect(missed).toEqual(['docs k']);

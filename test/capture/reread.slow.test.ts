@@ -3,7 +3,6 @@ import { describe, expect, test } from '@jest/globals';
 import { randomBytes } from 'node:crypto';
 import { setTimeout as delay } from 'node:timers/promises';
 import type { WriteChange } from '#core/model/changes/change.ts';
-import { startServers } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { laterColumns } from '#core/model/changes/delta.ts';
 import { dotText } from '#core/model/clocks/dot.ts';
@@ -23,13 +22,13 @@ const meanwhile = () => delay(400);
 
 describe.each([18, 16] as const)('on Postgres %i', (major) => {
   test('a commit that is visible but not yet durable leaves the node only once it is durable', async () => {
-    await using servers = await startServers({
+    await using cluster = await startCluster({
       count: 2,
       major,
-      settings: { wal_writer_delay: '10s', autovacuum: 'off' },
+      servers: { settings: { wal_writer_delay: '10s', autovacuum: 'off' } },
+      started: 'nodes',
     });
-    await using cluster = await startCluster({ nodes: servers.nodes, name: 'async', started: 'nodes' });
-    const server = servers.nodes[0]!;
+    const server = cluster.servers[0]!;
     await cluster.create('docs', { dimension });
     await cluster.query(0, `insert into docs values ('k', $1, '{"n":0}')`, [vector(1)]);
     const versionNow = async () =>
@@ -85,8 +84,7 @@ describe.each([18, 16] as const)('on Postgres %i', (major) => {
   });
 
   test('with synchronous replication a re-read waits for the commit to become visible', async () => {
-    await using servers = await startServers({ count: 2, major });
-    await using cluster = await startCluster({ nodes: servers.nodes, name: 'sync', started: 'nodes' });
+    await using cluster = await startCluster({ count: 2, major, servers: true, started: 'nodes' });
     await cluster.create('docs', { dimension });
     await cluster.query(0, `insert into docs values ('k', $1, '{"n":0}')`, [vector(1)]);
     await using reading = await SlotReading.start(cluster);
@@ -115,7 +113,7 @@ describe.each([18, 16] as const)('on Postgres %i', (major) => {
         (
           await cluster.asSuper(
             0,
-            `select from pg_stat_replication where application_name = 'pgquorum pgquorum_sync_1_2'
+            `select from pg_stat_replication where application_name = 'pgquorum pgquorum_${cluster.name}_1_2'
               and sent_lsn >= pg_current_wal_flush_lsn()`,
           )
         ).length > 0,

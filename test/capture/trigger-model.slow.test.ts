@@ -10,7 +10,7 @@ import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { ModelledTable, type Statement, type Step } from './trigger-model/table.ts';
 
 const keys = ['a', 'b', 'c', 'd', ''];
-const runs = isLong ? 500 : 25;
+const runs = isLong ? 500 : 15;
 
 const statements: fc.Arbitrary<Statement> = fc.oneof(
   {

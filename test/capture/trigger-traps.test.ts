@@ -5,7 +5,6 @@ import { keyText } from '#core/model/changes/change.ts';
 import { installStatements } from '#core/collections/install.ts';
 import { keyHash } from '#core/model/placement/key-hash.ts';
 import { testDefinition } from '#testing/definition.ts';
-import { startServers } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 
@@ -393,14 +392,13 @@ describe.each([18, 16] as const)('triggers on Postgres %i', (major) => {
 });
 
 test('no dot is used twice over an immediate stop, and none that was durable is forgotten', async () => {
-  await using servers = await startServers({ count: 1 });
   await using cluster = await startCluster({
-    nodes: servers.nodes,
-    name: 'dots',
+    count: 1,
+    servers: true,
     collections: ['docs'],
     started: 'nodes',
   });
-  const server = servers.nodes[0]!;
+  const server = cluster.servers[0]!;
   const used = new Set<string>();
   const highest = async () =>
     Number(

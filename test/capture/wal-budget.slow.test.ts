@@ -3,32 +3,21 @@
  * resyncs when it is back.
  */
 import { expect, test } from '@jest/globals';
-import { listeningLogger } from '#testing/logger.ts';
 import { eventually } from '#testing/wait.ts';
-import { startReplicator } from '../../apps/replicator/src/app.module.ts';
-import { freshGateway } from '../harness/cluster.ts';
-import { settingsFor } from '../support/gateway-fixture.ts';
+import { startCluster } from '../harness/cluster.ts';
 import type { Health } from '#core/health/problems/problem.ts';
 import { followAdvice } from '../health/health-fixture.ts';
 
 const budget = 2_000_000;
 
 test('WAL beyond the budget for a dead peer is a problem, or is released; the peer resyncs without loss', async () => {
-  const env = { PGQUORUM_WAL_BUDGET_BYTES: String(budget), PGQUORUM_HEARTBEAT_INTERVAL_MS: '200' };
-  await using gateway = await freshGateway({ count: 2, env });
-  await gateway.send('PUT', '/v1/collections/docs', { body: { dimension: 1 } });
-  const [{ cluster }] = (await gateway.sql<{ cluster: string }>(0, 'select cluster from pgquorum.node')) as [
-    { cluster: string },
-  ];
-  const start = async (node: string, policy: string) => {
-    const { logger, lines } = listeningLogger();
-    const settings = settingsFor(gateway.nodes, cluster, {
-      ...env,
-      PGQUORUM_WAL_BUDGET_POLICY: policy,
-      PGQUORUM_REPLICATOR_NODES: node,
-    });
-    const app = await startReplicator(settings, logger);
-    return { lines, [Symbol.asyncDispose]: () => app.close() };
+  const env = { PGQUORUM_WAL_BUDGET_BYTES: String(budget) };
+  await using cluster = await startCluster({ count: 2, collections: ['docs'], env, started: 'gateways' });
+  const { gateway } = cluster;
+  const start = async (nodes: string, policy: string) => {
+    const replicator = cluster.program('replicator');
+    await replicator.start({ PGQUORUM_WAL_BUDGET_POLICY: policy, PGQUORUM_REPLICATOR_NODES: nodes });
+    return replicator;
   };
   const slots = () =>
     gateway.sql<{ slot_name: string; active: boolean }>(
@@ -58,7 +47,7 @@ test('WAL beyond the budget for a dead peer is a problem, or is released; the pe
       'it is replicated',
       async () => (await gateway.sql(1, 'select from docs')).length === 2000,
     );
-    expect(both.lines.filter((line) => line.msg.includes('released the WAL'))).toEqual([]);
+    expect(both.log).not.toContain('released the WAL');
     expect(await slots()).toMatchObject([{ active: true }]);
   }
   {
@@ -85,7 +74,7 @@ test('WAL beyond the budget for a dead peer is a problem, or is released; the pe
   await write('4001, 6000');
   await using one = await start('n1', 'release');
   await eventually('the slot is let go', async () => (await slots()).length === 0);
-  await eventually('it is logged', () => one.lines.some((line) => line.msg.includes('released the WAL')));
+  await eventually('it is logged', () => one.log.includes('released the WAL'));
   await eventually('the replica is to be resynced', async () => (await replica())?.status === 'resync');
   const reported = await gateway.sql<{ body: Record<string, unknown> }>(
     0,
