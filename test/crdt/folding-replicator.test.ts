@@ -3,17 +3,10 @@
  * continue to do so after a node returns.
  */
 import { randomUUID } from 'node:crypto';
-import { join } from 'node:path';
-import pg from 'pg';
 import { describe, expect, test } from '@jest/globals';
-import { sharedKafka } from '#testing/broker.kafka.ts';
-import { changeLogs, type LogName } from '#testing/change-logs.ts';
-import { testDefinition } from '#testing/definition.ts';
-import { withServers, type Servers } from '#testing/servers.pg.ts';
-import { eventually } from '#testing/wait.ts';
-import { initCluster } from '#core/membership/startup/initialize.pg.ts';
-import { AppProcess } from '../harness/processes.ts';
-import { createCollection } from '#core/schema/create/change.pg.ts';
+import { changeLogs } from '#testing/change-logs.ts';
+import { eventually, longWait } from '#testing/wait.ts';
+import { startCluster } from '../harness/cluster.ts';
 
 const logs = await changeLogs(['kafka']);
 const keys = 30;
@@ -21,63 +14,37 @@ const places = [0, 1, 2];
 
 describe.each(logs)('through %s', (log) => {
   test('increments on all nodes end in cells, and their requests are refused for good', async () => {
-    await withServers({ count: 3 }, (servers) => run(servers, log));
-  });
-});
-
-async function run(servers: Servers, log: LogName): Promise<void> {
-  const cluster = `fold-${randomUUID().slice(0, 8)}`;
-  const nodes = servers.nodes.map(({ name, url, zone }) => ({ name, url, zone, weight: 1 }));
-  const brokers = log === 'kafka' ? (await sharedKafka()).brokers : null;
-  await initCluster({ nodes, cluster, log });
-  await createCollection({
-    nodes,
-    name: 'docs',
-    definition: { ...testDefinition, conflicts: { strategy: 'crdt', crdt: { stock: 'pn-counter' } } },
-  });
-  const replicator = new AppProcess(
-    'replicator',
-    {
-      PGQUORUM_NODES: JSON.stringify(nodes),
-      PGQUORUM_CLUSTER: cluster,
-      ...(brokers === null ? {} : { PGQUORUM_KAFKA_BROKERS: brokers.join(',') }),
-    },
-    join(servers.folder, 'replicator.log'),
-  );
-  const query = async <R extends pg.QueryResultRow>(place: number, text: string, values: unknown[] = []) => {
-    const client = new pg.Client({ connectionString: nodes[place]!.url });
-    await client.connect();
-    try {
-      return (await client.query<R>(text, values)).rows;
-    } finally {
-      await client.end();
-    }
-  };
-  const everywhere = async (text: string, expected: unknown) =>
-    eventually(
-      `${text} is ${JSON.stringify(expected)} everywhere`,
-      async () => {
-        const found = await Promise.all(places.map((place) => query<{ n: number }>(place, text)));
-        return found.every((rows) => rows[0]!.n === expected);
-      },
-      { everyMs: 200 },
-    );
-  /** Increments each key once, with a separate request for each. Returns how many were repetitions. */
-  const increment = async (place: number, requests: readonly string[]) =>
-    (
-      await query<{ n: number }>(
-        place,
-        `select count(*) filter (where c.repeated)::int as n from unnest($1::uuid[]) with ordinality r(request, i),
+    await using cluster = await startCluster({
+      servers: true,
+      log,
+      gateways: 0,
+      collections: { docs: { conflicts: { strategy: 'crdt', crdt: { stock: 'pn-counter' } } } },
+    });
+    const everywhere = async (text: string, expected: unknown) =>
+      eventually(
+        `${text} is ${JSON.stringify(expected)} everywhere`,
+        async () => {
+          const found = await cluster.everywhere<{ n: number }>(text);
+          return found.every((rows) => rows[0]!.n === expected);
+        },
+        { ...longWait, everyMs: 200 },
+      );
+    /** Increments each key once, with a separate request for each. Returns how many were repetitions. */
+    const increment = async (place: number, requests: readonly string[]) =>
+      (
+        await cluster.query<{ n: number }>(
+          place,
+          `select count(*) filter (where c.repeated)::int as n from unnest($1::uuid[]) with ordinality r(request, i),
            lateral pgquorum.crdt_change('docs', 'k' || r.i, '{"stock": {"increment": 1}}', r.request) c`,
-        [requests],
-      )
-    )[0]!.n;
-  const unfolded = `select ((select count(*) from pgquorum.version_docs v, jsonb_each(v.crdt) l,
+          [requests],
+        )
+      )[0]!.n;
+    const unfolded = `select ((select count(*) from pgquorum.version_docs v, jsonb_each(v.crdt) l,
     jsonb_each(l.value -> 'k')) + (select count(*) from pgquorum.unfolded))::int as n`;
-  const sum = `select sum((pgquorum.crdt_get('docs', id) ->> 'stock')::int)::int as n from docs`;
-  try {
-    replicator.start();
-    await query(0, `insert into docs select 'k' || i, '[1,2,3]' from generate_series(1, $1) i`, [keys]);
+    const sum = `select sum((pgquorum.crdt_get('docs', id) ->> 'stock')::int)::int as n from docs`;
+    await cluster.query(0, `insert into docs select 'k' || i, '[1,2,3]' from generate_series(1, $1) i`, [
+      keys,
+    ]);
     await everywhere('select count(*)::int as n from docs', keys);
     const made = places.map(() => Array.from({ length: keys }, () => randomUUID()));
     // Each request is also sent to the next node at the same time. The second attempt either finds the first one or
@@ -87,17 +54,18 @@ async function run(servers: Servers, log: LogName): Promise<void> {
     );
     await everywhere(unfolded, 0);
     await everywhere(sum, 3 * keys);
-    await servers.nodes[2]!.kill9();
+    await cluster.servers[2]!.kill9();
     const meanwhile = Array.from({ length: keys }, () => randomUUID());
     await increment(0, meanwhile);
-    await eventually('the second node has them', async () => (await query(1, sum))[0]!.n === 4 * keys);
-    expect((await query(0, unfolded))[0]!.n).toBe(2 * keys);
-    await servers.nodes[2]!.start();
+    await eventually(
+      'the second node has them',
+      async () => (await cluster.query(1, sum))[0]!.n === 4 * keys,
+    );
+    expect((await cluster.query(0, unfolded))[0]!.n).toBe(2 * keys);
+    await cluster.servers[2]!.start();
     await everywhere(unfolded, 0);
     for (const requests of [...made, meanwhile])
       for (const place of places) expect(await increment(place, requests)).toBe(keys);
     await everywhere(sum, 4 * keys);
-  } finally {
-    await replicator.kill('SIGKILL');
-  }
-}
+  });
+});

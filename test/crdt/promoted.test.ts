@@ -2,14 +2,12 @@
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { expect, test } from '@jest/globals';
-import { startServers, type TestServer } from '#testing/servers.pg.ts';
 import { startCluster } from '../harness/cluster.ts';
 import { identityOf, promote } from '../identity/copies.ts';
 
 test('a promoted standby operates under its spare number, because writes under the old one are refused', async () => {
-  await using servers = await startServers({ count: 1 });
-  await using cluster = await startCluster({ nodes: servers.nodes, name: 'promoted', started: 'nodes' });
-  const [server] = servers.nodes as [TestServer];
+  await using cluster = await startCluster({ count: 1, servers: true, started: 'nodes' });
+  const server = cluster.servers[0]!;
   await cluster.create('docs', { conflicts: { strategy: 'crdt', crdt: { likes: 'g-counter' } } });
   await cluster.query(0, `insert into docs values ('a', '[1,2,3]')`);
   const operate = async () =>
