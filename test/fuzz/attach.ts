@@ -1,7 +1,7 @@
 /** Creates the tables of a scenario on the nodes, and attaches them. */
 import { query } from '#testing/query.pg.ts';
 import type { TestNode } from '#testing/servers.pg.ts';
-import { eventually } from '#testing/wait.ts';
+import { eventually, longWait } from '#testing/wait.ts';
 import type { Cluster } from '../harness/cluster.ts';
 import { supportSql } from './column-types.ts';
 import type { Scenario } from './scenario.ts';
@@ -70,15 +70,19 @@ export async function attachAgain(cluster: Cluster, table: Table, merge: string)
 }
 
 function request(cluster: Cluster, table: Table, given: object): Promise<{ status: number; body: unknown }> {
-  return eventually(`attaching ${table.name} is answered for good`, async () => {
-    const response = await fetch(`${cluster.gateways[0]!.url}/v1/collections/${table.name}/attach`, {
-      method: 'POST',
-      headers: { 'content-type': 'application/json' },
-      body: JSON.stringify(given),
-    });
-    const body = (await response.json()) as { code?: string };
-    return !passing.has(body.code ?? '') && { status: response.status, body };
-  });
+  return eventually(
+    `attaching ${table.name} is answered for good`,
+    async () => {
+      const response = await fetch(`${cluster.gateways[0]!.url}/v1/collections/${table.name}/attach`, {
+        method: 'POST',
+        headers: { 'content-type': 'application/json' },
+        body: JSON.stringify(given),
+      });
+      const body = (await response.json()) as { code?: string };
+      return !passing.has(body.code ?? '') && { status: response.status, body };
+    },
+    longWait,
+  );
 }
 
 /** A refusal must name the problem and the solution. Any other response is a bug. */

@@ -17,7 +17,7 @@ export const controlCollection = 'control';
  */
 const arrivesWithinMs = 45_000;
 const servedWithinMs = 120_000;
-const pollMs = 100;
+const pollMs = 300;
 
 export class Control {
   readonly #nodes: readonly TestServer[];

@@ -114,7 +114,7 @@ async function settled(judged: Judged): Promise<void> {
           ...described(judged, differences),
         ].join('\n'),
       );
-    await sleep(300);
+    await sleep(1500);
   }
 }
 

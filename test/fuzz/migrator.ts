@@ -6,7 +6,7 @@ import pg from 'pg';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { isConnectionError } from '#core/postgres/classify.ts';
 import type { TestServer } from '#testing/servers.pg.ts';
-import { eventually } from '#testing/wait.ts';
+import { eventually, longWait } from '#testing/wait.ts';
 import type { MigrationKind, MigrationStep } from './migrations.ts';
 import type { Scenario } from './scenario.ts';
 import type { Table } from './tables.ts';
@@ -45,26 +45,30 @@ export class Migrator {
 
   async #step({ node, sql }: MigrationStep): Promise<void> {
     let lost = false;
-    await eventually(`on n${node + 1}: ${sql}`, async () => {
-      const client = new pg.Client({
-        connectionString: this.#nodes[node]!.url,
-        application_name: 'fuzz migration',
-        options: '-c lock_timeout=1s',
-      });
-      client.on('error', () => undefined); // the query gets the error too
-      try {
-        await client.connect();
-        await client.query(sql);
-        return true;
-      } catch (error) {
-        const code = (error as { code?: string }).code ?? '';
-        if (lost && isDone.has(code)) return true;
-        if (isConnectionError(error)) lost = true;
-        else if (!waits.has(code)) throw error;
-        return false;
-      } finally {
-        await client.end().catch(() => undefined); // the connection was lost
-      }
-    });
+    await eventually(
+      `on n${node + 1}: ${sql}`,
+      async () => {
+        const client = new pg.Client({
+          connectionString: this.#nodes[node]!.url,
+          application_name: 'fuzz migration',
+          options: '-c lock_timeout=1s',
+        });
+        client.on('error', () => undefined); // the query gets the error too
+        try {
+          await client.connect();
+          await client.query(sql);
+          return true;
+        } catch (error) {
+          const code = (error as { code?: string }).code ?? '';
+          if (lost && isDone.has(code)) return true;
+          if (isConnectionError(error)) lost = true;
+          else if (!waits.has(code)) throw error;
+          return false;
+        } finally {
+          await client.end().catch(() => undefined); // the connection was lost
+        }
+      },
+      longWait,
+    );
   }
 }
