@@ -1,6 +1,6 @@
 /**
- * Compares docs/operating/footprint.md with the formulas and names in the code. footprint.slow.test.ts compares it with
- * a running cluster.
+ * Compares docs/operating/footprint.md with the formulas and names in the code. running-footprint.slow.test.ts
+ * compares it with a running cluster.
  */
 import { globSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';

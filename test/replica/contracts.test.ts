@@ -12,7 +12,6 @@ import { CollectionDirectory } from '#core/data/collections/directory.pg.ts';
 import { ReplicaRouter } from '#core/data/routing/replica-router.pg.ts';
 import { postgresTransactions } from '#core/data/transactions/replica.pg.ts';
 import { ShardPlacement } from '#core/cluster/topology/shard-placement.ts';
-import { startReplicator } from '../../apps/replicator/src/app.module.ts';
 import { settingsFor } from '../support/gateway-fixture.ts';
 
 const counter = { conflicts: { strategy: 'crdt', crdt: { views: 'g-counter' } } } as const;
@@ -31,7 +30,7 @@ describe('with Postgres,', () => {
     const settings = settingsFor(cluster.nodes, cluster.name);
     const placement = new ShardPlacement(nodes.all, settings);
     const router = new ReplicaRouter({ nodes, states, placement, directory: new CollectionDirectory(nodes) });
-    decide = async () => stack.adopt(await startReplicator(settings, logger), (one) => one.close());
+    decide = () => cluster.replicator.start();
     subject = {
       replicas: router.replicas,
       transactions: stack.adopt(postgresTransactions(router, states, 8), (one) => one.close()),

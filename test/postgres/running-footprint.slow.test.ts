@@ -7,25 +7,22 @@ import { join } from 'node:path';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { schemaChangeScript } from '#core/schema/changes/script.ts';
 import { query } from '#testing/query.pg.ts';
-import { startServers, type Servers, type TestServer } from '#testing/servers.pg.ts';
-import { eventually } from '#testing/wait.ts';
+import type { TestServer } from '#testing/servers.pg.ts';
+import { eventually, longWait } from '#testing/wait.ts';
 import { PgquorumClient } from '../../libs/client/client.ts';
 import { pgBin } from '../backup/taking.ts';
 import { jsonOfCli } from '../cli/run.ts';
-import { AppProcess } from '../harness/processes.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { untilHealthy } from '../health/health-fixture.ts';
-import { startGateway, type TestGateway } from '../support/gateway-fixture.ts';
+import type { TestGateway } from '../support/gateway-fixture.ts';
 import { namesOnPage, needOnPage } from './footprint-page.ts';
 
-const cluster = 'footprint';
-const running = new AsyncDisposableStack();
-let servers: Servers;
+let cluster: Cluster;
 let initialNodes: readonly TestServer[];
 let objectsBefore: string[];
 let gateways: TestGateway[];
 let clients: PgquorumClient[];
-let replicatorEnv: Record<string, string>;
-const replicators: AppProcess[] = [];
+let backupEnv: Record<string, string>;
 
 const asSuper = <R extends Record<string, unknown>>(node: TestServer, text: string) =>
   query<R>({ ...node, url: node.superUrl }, text);
@@ -56,53 +53,40 @@ const objectsOf = async (node: TestServer): Promise<string[]> =>
     ({ line }) => line,
   );
 
-function startReplicator(): void {
-  const process = new AppProcess(
-    'replicator',
-    replicatorEnv,
-    join(servers.folder, `replicator${replicators.length}`),
-  );
-  process.start();
-  replicators.push(process);
-  running.defer(async () => void (await process.kill('SIGKILL')));
-}
-
 beforeAll(async () => {
-  servers = await startServers({
-    count: 4,
+  cluster = await startCluster({
+    spare: 1,
+    started: false,
+    children: 'replicators',
     major: [18, 16, 18, 18],
     // The log includes notices, because pgquorum reports some refused commits with a notice and not an error.
-    settings: {
-      log_connections: 'on',
-      log_disconnections: 'on',
-      log_min_messages: 'notice',
-      log_line_prefix: '%m [%p] %a: ',
+    servers: {
+      settings: {
+        log_connections: 'on',
+        log_disconnections: 'on',
+        log_min_messages: 'notice',
+        log_line_prefix: '%m [%p] %a: ',
+      },
     },
   });
-  for (const node of servers.nodes)
+  for (const node of cluster.servers)
     await query(node, 'drop publication pgquorum, pgquorum_thin; drop schema pgquorum cascade');
-  initialNodes = servers.nodes.slice(0, 3);
+  initialNodes = cluster.servers.slice(0, 3);
   objectsBefore = await objectsOf(initialNodes[0]!);
-  const env = { PGQUORUM_BACKUP_TARGET: join(servers.folder, 'backups'), PGQUORUM_PG_BIN: pgBin };
-  const nodes = initialNodes.map(({ name, url, zone }) => ({ name, url, zone }));
-  replicatorEnv = { ...env, PGQUORUM_NODES: JSON.stringify(nodes), PGQUORUM_CLUSTER: cluster };
+  backupEnv = { PGQUORUM_BACKUP_TARGET: join(cluster.folder, 'backups'), PGQUORUM_PG_BIN: pgBin };
   // All processes start at once, on empty databases.
-  startReplicator();
-  gateways = await Promise.all(
-    initialNodes
+  [, ...gateways] = await Promise.all([
+    cluster.replicator.start(backupEnv),
+    ...initialNodes
       .slice(0, 2)
-      .map(({ zone }) => startGateway({ nodes, cluster, env: { ...env, PGQUORUM_ZONE: zone } })),
-  );
-  for (const gateway of gateways) running.use(gateway);
+      .map(({ zone }) => cluster.startGateway({ ...backupEnv, PGQUORUM_ZONE: zone })),
+  ]);
   clients = gateways.map((gateway) => new PgquorumClient({ url: urlOf(gateway) }));
   await untilHealthy(gateways[0]!);
   await clients[0]!.collections.put('docs', { dimension: 3 });
 });
 
-afterAll(async () => {
-  await running.disposeAsync();
-  await servers?.[Symbol.asyncDispose]();
-});
+afterAll(() => cluster[Symbol.asyncDispose]());
 
 const untilEqual = (nodes: readonly TestServer[]) =>
   eventually('all nodes have the same rows', async () => {
@@ -159,7 +143,7 @@ const namesOf = async (node: TestServer, sql: string): Promise<string[]> =>
 
 async function expectSlotsAndOrigins(nodes: readonly TestServer[]): Promise<void> {
   const patterns = namesOnPage('Slots and origins').map((name) =>
-    name.replace('<cluster>', cluster).replaceAll(/<\w+>/g, '[a-z0-9]+'),
+    name.replace('<cluster>', cluster.name).replaceAll(/<\w+>/g, '[a-z0-9]+'),
   );
   for (const node of nodes) {
     const slots = await namesOf(node, 'select slot_name as name from pg_replication_slots');
@@ -218,27 +202,32 @@ test('three nodes under load have the slots, origins and connections that the pa
 });
 
 test('a fourth node adds the slots and origins that the page says', async () => {
-  const { name, url, zone } = servers.nodes[3]!;
+  const { name, url, zone } = cluster.servers[3]!;
   await cli('nodes', 'add', name, url, '--zone', zone, '--yes');
-  await untilEqual(servers.nodes);
-  await expectSlotsAndOrigins(servers.nodes);
+  await untilEqual(cluster.servers);
+  await expectSlotsAndOrigins(cluster.servers);
 });
 
 test('all that, a standby that takes over, and the stop leave no error and no warning in the log', async () => {
-  startReplicator();
+  const standby = cluster.program('replicator');
+  await standby.start(backupEnv);
   const waits = new Set<string>();
-  await eventually('the standby has waited in vain', async () => {
-    const sql = `select pid || ' ' || query_start as name from pg_stat_activity
+  await eventually(
+    'the standby has waited in vain',
+    async () => {
+      const sql = `select pid || ' ' || query_start as name from pg_stat_activity
       where query ~ '^select pgquorum.wait_for_lock'`;
-    for (const wait of await namesOf(initialNodes[0]!, sql)) waits.add(wait);
-    return new Set([...waits].map((wait) => wait.split(' ')[0])).size < waits.size;
-  });
-  expect(await replicators[0]!.kill('SIGTERM')).toBe(0);
+      for (const wait of await namesOf(initialNodes[0]!, sql)) waits.add(wait);
+      return new Set([...waits].map((wait) => wait.split(' ')[0])).size < waits.size;
+    },
+    { ...longWait, everyMs: 250 },
+  );
+  await cluster.replicator.stop();
   await query(initialNodes[0]!, `insert into docs values ('after', '[1,2,3]')`);
-  await untilEqual(servers.nodes);
-  expect(await replicators[1]!.kill('SIGTERM')).toBe(0);
-  await running.disposeAsync();
-  const lines = servers.nodes.flatMap((node) => logOf(node).map((line) => `${node.name} ${line}`));
+  await untilEqual(cluster.servers);
+  await standby.stop();
+  for (const gateway of gateways) await gateway[Symbol.asyncDispose]();
+  const lines = cluster.servers.flatMap((node) => logOf(node).map((line) => `${node.name} ${line}`));
   // A gateway and the change log may race to insert the same row. The page mentions the resulting duplicate key in a
   // COPY. The later statements of that transaction then fail too.
   const sessionOf = (line: string): string => /^\w+ .*?\[\d+\]/.exec(line)![0].replace(/ .* /, ' ');
@@ -264,7 +253,7 @@ test('all that, a standby that takes over, and the stop leave no error and no wa
 });
 
 test('the page explains the name of each connection', () => {
-  const words = servers.nodes
+  const words = cluster.servers
     .flatMap((node) => connectionsOf(node).names)
     .map((name) => name.split(' ')[1]!.replace(/^pgquorum_.*/, '<slot>'));
   const listed = namesOnPage('Connections');

@@ -8,22 +8,15 @@ import { expect, test } from '@jest/globals';
 import { uninstall } from '#core/membership/uninstall/uninstall.pg.ts';
 import { addWitness } from '#core/membership/witness/witness.pg.ts';
 import { projectRoot } from '#core/platform/config/project-root.ts';
-import { createCollection } from '#core/schema/create/change.pg.ts';
 import { sqlStateOf } from '#core/postgres/sqlstate.ts';
-import { testDefinition } from '#testing/definition.ts';
 import { freshNodes } from '#testing/fresh-nodes.pg.ts';
-import { listeningLogger } from '#testing/logger.ts';
 import { query } from '#testing/query.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { startReplicator } from '../../apps/replicator/src/app.module.ts';
 import { rowsOf } from '../attach/attaching.ts';
 import { Taking } from '../backup/taking.ts';
 import { failpointsOf } from '../guarantees/failpoints/places.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
-import { settingsFor } from '../support/gateway-fixture.ts';
 import { blockWith, Shell, traces } from './pages.ts';
-
-const addressesOf = (cluster: Cluster) => cluster.numbered.map(({ address }) => address);
 
 /** Runs `pgquorum uninstall`. Only the first node is listed, so the command must find the others in the topology. */
 async function command(cluster: Cluster, args: readonly string[], failpoint = '') {
@@ -52,7 +45,7 @@ async function keepWriting(cluster: Cluster, place: number) {
   const writing = (async () => {
     for (let n = 0; !writer.isOver; n += 1)
       try {
-        await client.query('select pg_sleep(0.02)');
+        await client.query('select pg_sleep(0.1)');
         // The insert locks the table, so its triggers cannot be dropped before the commit.
         await client.query('begin');
         await client.query('insert into docs (id) values ($1)', [`k${n}`]);
@@ -74,7 +67,7 @@ async function keepWriting(cluster: Cluster, place: number) {
 }
 
 async function expectEverywhere(cluster: Cluster, keys: readonly string[]): Promise<void> {
-  for (const [place, server] of cluster.nodes.entries()) {
+  for (const [place, server] of cluster.members.entries()) {
     const present = new Set(await rowsOf(cluster, place, '(select id from docs)'));
     expect(keys.filter((key) => !present.has(key))).toEqual([]);
     expect(await traces(server)).toEqual([]);
@@ -86,21 +79,17 @@ test('beside a gateway, a replicator, a witness and a writer, no write is lost a
     count: 2,
     collections: ['docs'],
     originPrivileges: true,
-    started: 'nodes',
+    spare: 1,
+    gateways: 0,
   });
-  await using spare = await freshNodes({ count: 1 });
-  const witness = { ...spare.nodes[0]!, name: 'w', weight: 1 };
-  const { logger, lines } = listeningLogger();
-  const settings = settingsFor(cluster.nodes, cluster.name);
-  const replicator = await startReplicator(settings, logger);
-  await using _ = { [Symbol.asyncDispose]: () => replicator.close() };
+  const witness = { ...cluster.nodes[2]!, name: 'w', weight: 1 };
   // The first database is given to another role, as the database of an application would be.
   const owner = `owner_${cluster.name}`;
   await cluster.asSuper(
     0,
     `create role ${owner}; grant select on docs to ${owner}; alter database ${cluster.name}_n1 owner to ${owner}`,
   );
-  await addWitness(witness, { cluster: cluster.name, nodes: addressesOf(cluster) });
+  await addWitness(witness, { cluster: cluster.name, nodes: cluster.addresses() });
   await using gateway = await cluster.startGateway();
   const upsert = (id: string) =>
     gateway.send('POST', '/v1/collections/docs/vectors', {
@@ -126,13 +115,13 @@ test('beside a gateway, a replicator, a witness and a writer, no write is lost a
     end: 0,
     out: expect.stringMatching(/w: pgquorum is removed.*writing on n2\n.*each write stays on its node/s),
   });
-  const logged = lines.length;
+  const logged = cluster.log.length;
   await eventually('the writer goes on', () => writer.plain > 0);
   expect([...writer.errors].filter((state) => state !== 'PQ013')).toEqual([]);
 
   expect((await upsert('after')).status).toBeGreaterThanOrEqual(400);
-  await expect(startReplicator(settings, logger)).rejects.toMatchObject({ code: 'uninstalled' });
-  await eventually('the replicator has restarted a loop', () => lines.length > logged);
+  await expect(cluster.program('replicator').start()).rejects.toMatchObject({ code: 'uninstalled' });
+  await eventually('the replicator has restarted a loop', () => cluster.log.length > logged);
   await expectEverywhere(cluster, ['(before)', ...writer.versioned]);
   for (const place of [0, 1])
     expect(await cluster.query(place, `select from docs where id = 'after'`)).toEqual([]);
@@ -181,9 +170,8 @@ test('killed at each step, it can be cancelled at first, and is finished by the 
 
 test('it refuses a collection in parts, and with force it changes only the listed node', async () => {
   await using cluster = await startCluster({ count: 2, started: 'nodes' });
-  const nodes = addressesOf(cluster);
-  const definition = { ...testDefinition, shards: 2, replicationFactor: 1 };
-  await createCollection({ nodes, name: 'docs', definition, place: () => [['n1'], ['n2']] });
+  const nodes = cluster.addresses();
+  await cluster.create('docs', { shards: 2, replicationFactor: 1 });
   await expect(uninstall({ nodes, cluster: cluster.name })).rejects.toMatchObject({
     extra: { reason: 'partial' },
     detail: expect.stringMatching(/holds only 1 of the 2 shards.*remove nodes until the cluster has 1/),
@@ -230,7 +218,7 @@ test('a long reader refuses it before any node is closed', async () => {
   await using cluster = await startCluster({ count: 1, collections: ['docs'], started: 'nodes' });
   await (await cluster.session(0)).query('begin; select from docs');
   await expect(
-    uninstall({ nodes: addressesOf(cluster), cluster: cluster.name, waitMs: 0 }),
+    uninstall({ nodes: cluster.addresses(), cluster: cluster.name, waitMs: 0 }),
   ).rejects.toMatchObject({
     code: 'table_busy',
   });
