@@ -50,7 +50,10 @@ async function whileFarIsDown(work: () => Promise<unknown>): Promise<void> {
   } finally {
     await far.start();
   }
-  await eventually('it takes writes again', () => asApp(cluster, 2, 'delete from visit where false'));
+  // If a migration still runs, the write waits until it has ended.
+  await eventually('it takes writes again', () => asApp(cluster, 2, 'delete from visit where false'), {
+    withinMs: testMs,
+  });
   isFarDown = false;
 }
 
