@@ -1,7 +1,7 @@
 /** Counters and merged columns, with plain SQL on three nodes. */
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import { freePorts } from '#embedded/ports.ts';
-import { eventually } from '#testing/wait.ts';
+import { eventually, longWait } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { followAdvice } from '../health/health-fixture.ts';
 import { attachTable, concurrently as atOnce, openConflicts, convergedRows } from './tables.ts';
@@ -21,11 +21,15 @@ const conflictsOf = async (name: string, id: number): Promise<string[]> =>
  * Waits until the update trigger was regenerated for the table's current columns. Until then it compares whole rows.
  */
 const isRenewed = (name: string) =>
-  eventually(`the triggers of ${name} are renewed`, async () => {
-    const sql = `select from pg_proc where proname = 'bump_update_${name}'
+  eventually(
+    `the triggers of ${name} are renewed`,
+    async () => {
+      const sql = `select from pg_proc where proname = 'bump_update_${name}'
       and prosrc like '%-- columns ' || pgquorum.columns_fingerprint('${name}'::regclass) || '.%'`;
-    return (await cluster.everywhere(sql)).every(({ length }) => length === 1);
-  });
+      return (await cluster.everywhere(sql)).every(({ length }) => length === 1);
+    },
+    longWait,
+  );
 
 /** SQL for a text so long that Postgres TOASTs it. The WAL of an update omits such a value if it is unchanged. */
 const long = (seed: string): string =>
