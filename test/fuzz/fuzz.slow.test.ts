@@ -31,7 +31,7 @@ const seconds = askedSeconds ?? (isLong ? 1800 : 0);
 const firstSeed = seconds > 0 ? seedOr() : seedOr(480_602_131);
 const without = skipped;
 /** A round ends after this many transactions, however long they take on a busy machine. */
-const transactions = isLong || seconds > 0 ? 300 : 120;
+const transactions = isLong || seconds > 0 ? 300 : 200;
 
 const say = (line: string): boolean => process.stderr.write(`${line}\n`);
 
