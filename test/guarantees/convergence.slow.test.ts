@@ -4,6 +4,7 @@
  */
 import { test } from '@jest/globals';
 import { changeLogs } from '#testing/change-logs.ts';
+import { isLong } from '#testing/variables.ts';
 import { finish, play } from '../harness/chaos.ts';
 import { startCluster } from '../harness/cluster.ts';
 import { Run } from '../harness/run.ts';
@@ -23,7 +24,9 @@ test.each(await changeLogs())('without privileges, through %s, kills lose nothin
     env: { PGQUORUM_VERIFY_INTERVAL_MS: '1000' },
   });
   await cluster.ready();
-  const run = await Run.start(cluster, [contended({ truncates: true }), shop], { slowdown: 0.3 });
+  const run = await Run.start(cluster, [contended({ truncates: true }), shop], {
+    slowdown: isLong ? 0.3 : 0.7,
+  });
   const faults = [
     'replicator killed',
     'server killed',

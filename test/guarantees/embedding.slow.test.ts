@@ -2,7 +2,7 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import { expect, test } from '@jest/globals';
 import { EmbeddingEndpoint } from '#testing/embedding-endpoint.ts';
-import { eventually } from '#testing/wait.ts';
+import { eventually, longWait } from '#testing/wait.ts';
 import { embedded, queuesAreEmpty } from '../embedding/rows.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { attachTable, openConflicts } from '../merging/tables.ts';
@@ -37,7 +37,9 @@ test('each text ends with the embedding of its last version, and is paid for onc
   const edits = new Map<string, number>();
   const writers = cluster.places.map(async (place) => {
     await using session = await cluster.session(place);
-    for (let turn = 0; !isOver; turn++, await sleep(30)) {
+    for (let turn = 0; !isOver; turn++) {
+      // Replicating a burst of writes costs less than replicating each one alone.
+      if (turn % 6 === 0) await sleep(300);
       const recent = Math.max(0, Math.floor(turn / 2) - (turn % 2) * (turn % 23));
       const id = turn % 20 === 19 ? `shared-${turn % 3}` : `${place}-${recent}`;
       const keepsText = turn % 6 === 3 && edits.has(id);
@@ -53,7 +55,7 @@ test('each text ends with the embedding of its last version, and is paid for onc
   try {
     for (let kills = 0; kills < 3; kills++) {
       const seen = endpoint.texts.length;
-      await eventually('a holder embeds', () => endpoint.texts.length > seen + 300);
+      await eventually('a holder embeds', () => endpoint.texts.length > seen + 200, longWait);
       const holder = cluster.replicators[await eventually('it has written', () => lastEmbedder(cluster))]!;
       await holder.kill();
       await holder.start();

@@ -8,26 +8,29 @@ import { attachJob } from '#core/schema/attach/attach-progress.ts';
 import { parseAttach } from '#core/schema/attach/attach-request.ts';
 import { readJob, startJob } from '#core/jobs/job-store.pg.ts';
 import type { Job } from '#core/jobs/job.ts';
-import { eventually } from '#testing/wait.ts';
+import { eventually, longWait } from '#testing/wait.ts';
 import { withClient } from '../harness/checkers/states.ts';
 import { failpointsOf } from './failpoints/places.ts';
-import type { Cluster } from '../harness/cluster.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
 import type { Program } from '../harness/program.ts';
-import { definition, startUsers, stoppedCluster } from './failpoints/killing.ts';
+import { definition, startUsers } from './failpoints/killing.ts';
+
+const options = { count: 2, replicators: 'each', started: 'nodes' } as const;
 
 const start = (cluster: Cluster, kind: string, given: object): Promise<Job> =>
   withClient(cluster.nodes[0]!, (client) => startJob(client, { kind, arguments: given }));
 
-const done = (cluster: Cluster, id: string): Promise<Job> =>
-  eventually(
+async function done(cluster: Cluster, id: string): Promise<void> {
+  await using client = await cluster.session(0);
+  await eventually(
     'the job is done',
     async () => {
-      const job = (await withClient(cluster.nodes[0]!, (client) => readJob(client, id)))!;
-      if (['failed', 'cancelled'].includes(job.state)) throw new Error(JSON.stringify(job.error));
-      return job.state === 'done' ? job : null;
+      expect(await readJob(client, id)).toMatchObject({ state: 'done' });
+      return true;
     },
-    { everyMs: 100 },
+    longWait,
   );
+}
 
 /**
  * Creates a table with the same rows on both nodes, some rows on only one node, and two different rows with the same
@@ -91,9 +94,8 @@ async function insertLast(cluster: Cluster): Promise<void> {
 }
 
 test('an attach and a statement on all nodes are finished by whoever comes next', async () => {
-  await using cluster = await stoppedCluster(2);
+  await using cluster = await startCluster(options);
   const nodes = cluster.addresses();
-  await cluster.initialize();
   await existingTables(cluster);
   const second = cluster.replicators[1]!;
   await second.start();
@@ -117,13 +119,13 @@ test('an attach and a statement on all nodes are finished by whoever comes next'
 });
 
 test('purging that is cut off deletes no tombstone that somebody needs, and brings no row back', async () => {
-  await using cluster = await stoppedCluster(2, {
+  await using cluster = await startCluster({
+    ...options,
     env: {
-      PGQUORUM_VERIFY_INTERVAL_MS: '200',
+      PGQUORUM_VERIFY_INTERVAL_MS: '500',
       PGQUORUM_TOMBSTONE_GRACE_MS: '0',
     },
   });
-  await cluster.initialize();
   for (const name of ['docs', 'busy']) await cluster.create(name, definition);
   const [first, second] = cluster.replicators as [Program, Program];
   await second.start();
@@ -162,9 +164,7 @@ test('purging that is cut off deletes no tombstone that somebody needs, and brin
 });
 
 test('a node whose replicator dies at each step of joining has everything in the end', async () => {
-  await using cluster = await stoppedCluster(3);
-  cluster.places = [0, 1];
-  await cluster.initialize();
+  await using cluster = await startCluster({ ...options, spare: 1 });
   const indexed = { ...definition, index: { type: 'hnsw', m: 8, efConstruction: 32 } } as const;
   await cluster.create('docs', indexed);
   const users = startUsers(cluster, 'docs');
@@ -180,9 +180,9 @@ test('a node whose replicator dies at each step of joining has everything in the
     'insert into papers select i, array_fill(i, array[8])::vector from generate_series(1, 20) i',
   );
   cluster.places = [0, 1, 2];
-  const third = cluster.replicators[2]!;
+  const third = cluster.program('replicator', { beside: 2 });
   await third.dies('join-collections-made');
-  await Promise.all(cluster.replicators.slice(0, 2).map((other) => other.start()));
+  await Promise.all(cluster.replicators.map((other) => other.start()));
   await third.dies('join-copied');
   await third.dies('join-index-built');
   await third.dies('join-horizons-taken');

@@ -8,9 +8,9 @@ import { kafkaAvailable } from '#testing/kafka-jars.ts';
 import { eventually } from '#testing/wait.ts';
 import { withClient } from '../harness/checkers/states.ts';
 import { failpointsOf } from './failpoints/places.ts';
-import type { Cluster } from '../harness/cluster.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
 import type { Program } from '../harness/program.ts';
-import { definition, startUsers, stoppedCluster } from './failpoints/killing.ts';
+import { definition, startUsers } from './failpoints/killing.ts';
 
 const kafka = await kafkaAvailable();
 if (kafka.kind === 'unavailable') process.stderr.write(`skipped: Kafka (${kafka.reason})\n`);
@@ -73,7 +73,7 @@ async function dropSlot(cluster: Cluster): Promise<void> {
 
 describe('a process that dies and comes back', () => {
   test('loses and doubles nothing on its way from slot to slot, through the WAL', async () => {
-    await using cluster = await stoppedCluster(2);
+    await using cluster = await startCluster({ count: 2, replicators: 'each', started: false });
     const first = cluster.replicators[0]!;
     const second = cluster.replicators[1]!;
     await first.dies('source-announced');
@@ -117,8 +117,12 @@ describe('a process that dies and comes back', () => {
 
   const throughKafka = kafka.kind === 'available' ? test : test.skip;
   throughKafka('loses and doubles nothing between slot and topic, and between topic and node', async () => {
-    await using cluster = await stoppedCluster(2, { log: 'kafka' });
-    await cluster.initialize();
+    await using cluster = await startCluster({
+      count: 2,
+      replicators: 'each',
+      log: 'kafka',
+      started: 'nodes',
+    });
     await cluster.create(collection, definition);
     const users = startUsers(cluster, collection);
     const first = cluster.replicators[0]!;

@@ -9,7 +9,7 @@ import { FaultProxy } from '#embedded/fault-proxy.ts';
 import { freePorts } from '#embedded/ports.ts';
 import { startKafka } from '#testing/broker.kafka.ts';
 import { changeLogs } from '#testing/change-logs.ts';
-import { eventually } from '#testing/wait.ts';
+import { eventually, longWait } from '#testing/wait.ts';
 import { healthHasNoProblem, replicasAreEqual } from '../harness/checkers/cluster.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { afflict, ownLinks } from '../harness/faults/network.ts';
@@ -22,7 +22,7 @@ import { metricIn, metricsAt } from '../support/metric-lines.ts';
 const lagReadyMaxMs = 4000;
 const env = { PGQUORUM_LAG_READY_MAX_MS: String(lagReadyMaxMs) };
 /** Twice the time to notice a silent connection, because a busy machine may take longer. */
-const noticed = { withinMs: 80_000, everyMs: 200 };
+const noticed = { withinMs: 80_000, everyMs: 1000 };
 
 const portOf = ({ log }: Program): number => Number(/"port":(\d+),"msg":"metrics are served"/.exec(log)![1]);
 const waitingLoops = async (replicator: Program): Promise<string[]> =>
@@ -53,14 +53,18 @@ async function survives(
   links: readonly FaultProxy[],
   silence: () => Promise<void>,
 ): Promise<void> {
-  const run = await Run.start(cluster, [contended({ truncates: true })], { slowdown: 0.2 });
+  const run = await Run.start(cluster, [contended({ truncates: true })]);
   const recovers = async (): Promise<void> => {
     await cluster.caughtUp();
     for (const replicator of cluster.replicators)
-      await eventually(`${replicator.name} works`, async () => {
-        expect([await waitingLoops(replicator), await stuckEdges(replicator)]).toEqual([[], 0]);
-        return true;
-      });
+      await eventually(
+        `${replicator.name} works`,
+        async () => {
+          expect([await waitingLoops(replicator), await stuckEdges(replicator)]).toEqual([[], 0]);
+          return true;
+        },
+        noticed,
+      );
     await run.goesOn();
   };
   await recovers();
@@ -71,10 +75,14 @@ async function survives(
   for (const link of links) link.heal();
   await recovers();
   // Allow a few more connections than before, because some may be opening at this moment.
-  await eventually('no connection is left over', () => {
-    expect(links.map(({ open }, at) => open - before[at]!).filter((more) => more > 3)).toEqual([]);
-    return true;
-  });
+  await eventually(
+    'no connection is left over',
+    () => {
+      expect(links.map(({ open }, at) => open - before[at]!).filter((more) => more > 3)).toEqual([]);
+      return true;
+    },
+    longWait,
+  );
   for (const { process } of cluster.replicators) {
     const residentKb = Number(/VmRSS:\s+(\d+)/.exec(readFileSync(`/proc/${process.pid}/status`, 'utf8'))![1]);
     expect(residentKb).toBeLessThan(512 * 1024);

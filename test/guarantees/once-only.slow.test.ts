@@ -2,45 +2,29 @@
 import { afterAll, afterEach, beforeAll, expect, test } from '@jest/globals';
 import { allOperations } from '#api/catalog.ts';
 import { batchRows } from '#core/data/rows/changer.pg.ts';
-import { initCluster } from '#core/membership/startup/initialize.pg.ts';
-import { createLogger } from '#core/platform/observability/logger.ts';
 import { query } from '#testing/query.pg.ts';
-import { startServers, type Servers, type TestServer } from '#testing/servers.pg.ts';
-import { eventually } from '#testing/wait.ts';
-import { startReplicator } from '../../apps/replicator/src/embedded.ts';
-import { settingsFor, startGateway, type Answer, type TestGateway } from '../support/gateway-fixture.ts';
+import type { TestServer } from '#testing/servers.pg.ts';
+import { eventually, longWait } from '#testing/wait.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
+import type { Answer, TestGateway } from '../support/gateway-fixture.ts';
 
-const cluster = 'once';
-const env = { PGQUORUM_FAILURE_TIMEOUT_MS: '2000' };
-const stack = new AsyncDisposableStack();
-let servers: Servers;
+let cluster: Cluster;
 let gateway: TestGateway;
 
 beforeAll(async () => {
-  servers = stack.use(await startServers());
-  const settings = settingsFor(servers.nodes, cluster, env);
-  await initCluster({ nodes: settings.nodes!, cluster, log: 'wal' });
-  const replicator = await startReplicator(settings, createLogger({ app: 'test', level: 'silent' }));
-  stack.defer(() => replicator.close());
-  gateway = stack.use(await startGateway({ nodes: servers.nodes, cluster, env }));
+  cluster = await startCluster({ servers: true, env: { PGQUORUM_FAILURE_TIMEOUT_MS: '2000' } });
+  gateway = cluster.gateway;
   const conflicts = { strategy: 'crdt', crdt: { views: 'pn-counter' } };
-  for (const [name, more] of Object.entries({ docs: {}, counted: { conflicts } })) {
-    const body = { dimension: 2, ...more };
-    await eventually(
-      `${name} is made`,
-      async () => (await gateway.send('PUT', `/v1/collections/${name}`, { body })).status < 300,
-    );
-  }
-  for (const node of servers.nodes)
-    await query(
-      node,
-      `create function skip() returns trigger language plpgsql as $$ begin return null; end $$;
+  for (const [name, more] of Object.entries({ docs: {}, counted: { conflicts } }))
+    await cluster.insist('PUT', `/v1/collections/${name}`, { dimension: 2, ...more });
+  await cluster.everywhere(
+    `create function skip() returns trigger language plpgsql as $$ begin return null; end $$;
        create trigger skip before update on docs for each row
          when (new.id like 'skipped%' and new.metadata = old.metadata) execute function skip()`,
-    );
+  );
 });
-afterEach(() => Promise.all(servers.nodes.flatMap((node) => (node.isRunning ? [] : node.start()))));
-afterAll(() => stack.disposeAsync());
+afterEach(() => Promise.all(cluster.servers.flatMap((node) => (node.isRunning ? [] : node.start()))));
+afterAll(() => cluster?.[Symbol.asyncDispose]());
 
 const docs = '/v1/collections/docs';
 const row = (id: string, metadata: object) => ({ id, embedding: [1, 2], metadata });
@@ -48,12 +32,16 @@ const post = (path: string, body?: unknown, headers = {}) => gateway.send('POST'
 
 /** Writes rows to all nodes, without an idempotency key. */
 const put = (ids: readonly string[], metadata: object, collection = 'docs') =>
-  eventually('all nodes have the rows', async () => {
-    const vectors = ids.map((id) => row(id, metadata));
-    const answer = await post(`/v1/collections/${collection}/vectors?consistency=all`, { vectors });
-    expect(answer).toMatchObject({ status: 200 });
-    return true;
-  });
+  eventually(
+    'all nodes have the rows',
+    async () => {
+      const vectors = ids.map((id) => row(id, metadata));
+      const answer = await post(`/v1/collections/${collection}/vectors?consistency=all`, { vectors });
+      expect(answer).toMatchObject({ status: 200 });
+      return true;
+    },
+    longWait,
+  );
 
 type Headers = Record<string, string>;
 
@@ -190,7 +178,7 @@ const viewsOf = async (id: string) =>
 const allAreUp = () =>
   put(['probe'], {}).then(() =>
     eventually('no node lags', async () => {
-      const [first, ...others] = await Promise.all(servers.nodes.map(stateOf));
+      const [first, ...others] = await Promise.all(cluster.servers.map(stateOf));
       return others.every((one) => one.join() === first!.join());
     }),
   );
@@ -221,9 +209,9 @@ test('a repeat gets the first answer with each node down in turn, and fails with
   // If a repeated request were executed again, it would change these rows.
   for (const { id } of tries) await put([id], { id, by: 'a later write' });
   const others = async (node: TestServer) => (await stateOf(node)).filter((one) => !one.startsWith('probe '));
-  const state = await others(servers.nodes[0]!);
+  const state = await others(cluster.servers[0]!);
 
-  for (const node of servers.nodes) {
+  for (const node of cluster.servers) {
     await node.stop();
     for (const { id, send } of tries) {
       // Only the node that stores a job can return it.
@@ -244,7 +232,7 @@ test('a repeat gets the first answer with each node down in turn, and fails with
   for (const id of ['increment-1', 'deposit-1']) expect(await viewsOf(id)).toEqual({ views: 1 });
 
   // The remaining node has no request records, as if the change log had not delivered them yet.
-  const [left, ...down] = servers.nodes;
+  const [left, ...down] = cluster.servers;
   await query(left!, 'delete from pgquorum.request_record');
   await Promise.all(down.map((node) => node.stop()));
   for (const { id, send } of tries.filter((one) =>

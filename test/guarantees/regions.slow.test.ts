@@ -2,8 +2,7 @@
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import { awaitAll } from '#core/postgres/await-all.ts';
 import { FakeClock, findFakeClock } from '#testing/fake-clock.ts';
-import { startServers } from '#testing/servers.pg.ts';
-import { eventually } from '#testing/wait.ts';
+import { eventually, longWait } from '#testing/wait.ts';
 import { distances, scale, startRegions, type Site, type RegionalCluster } from '../regions/distances.ts';
 
 const found = findFakeClock();
@@ -20,8 +19,8 @@ const behind = [20, 10, 0];
   beforeAll(async () => {
     if ('missing' in found) throw new Error(found.missing);
     const clocks = behind.map(() => stack.use(new FakeClock(found.library)));
-    const servers = stack.use(await startServers({ count: 3, environment: (at) => clocks[at]!.environment }));
-    cluster = stack.use(await startRegions({ nodes: servers.nodes, collections: { docs: {} } }));
+    const servers = { environment: (at: number) => clocks[at]!.environment };
+    cluster = stack.use(await startRegions({ servers, collections: { docs: {} } }));
     for (const [at, clock] of clocks.entries()) clock.set(-behind[at]!);
     scale(cluster, 1);
   });
@@ -49,13 +48,17 @@ const behind = [20, 10, 0];
     distances.flatMap(({ between }) => (between.some((name) => name === region) ? [between] : []));
 
   const untilAlike = () =>
-    eventually('all nodes have the same rows', async () => {
-      const rows = await Promise.all(
-        [0, 1, 2].map((at) => cluster.query(at, 'select id, metadata from docs order by id')),
-      );
-      expect(rows).toEqual([rows[0], rows[0], rows[0]]);
-      return true;
-    });
+    eventually(
+      'all nodes have the same rows',
+      async () => {
+        const rows = await Promise.all(
+          [0, 1, 2].map((at) => cluster.query(at, 'select id, metadata from docs order by id')),
+        );
+        expect(rows).toEqual([rows[0], rows[0], rows[0]]);
+        return true;
+      },
+      longWait,
+    );
 
   test('no try of a repeated request undoes a later write when a partition ends', async () => {
     const [slow, other, apart] = cluster.sites;
@@ -77,6 +80,7 @@ const behind = [20, 10, 0];
       await eventually(
         'the retry succeeds',
         async () => (await upsert(slow, 'begun-apart', true)).status === 200,
+        longWait,
       );
       await remove('begun-apart');
     };

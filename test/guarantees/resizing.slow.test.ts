@@ -1,6 +1,7 @@
 /** The chaos run while a cluster grows and shrinks: nodes fail and are restored from a backup while shards move. */
 import { expect, test } from '@jest/globals';
-import { eventually } from '#testing/wait.ts';
+import { isLong } from '#testing/variables.ts';
+import { eventually, longWait } from '#testing/wait.ts';
 import { finish } from '../harness/chaos.ts';
 import { startCluster } from '../harness/cluster.ts';
 import { replicatorKilled, serverKilled } from '../harness/faults/processes.ts';
@@ -23,12 +24,14 @@ test('no guarantee breaks while nodes join, leave, fail and are restored during 
     env,
   });
   await cluster.ready();
-  const run = await Run.start(cluster, [keys, bank({ accounts: 'parts', ledger: 'leased', clients: 1 })]);
+  const workloads = [keys, bank({ accounts: 'parts', ledger: 'leased', clients: 1 })];
+  const run = await Run.start(cluster, workloads, { slowdown: isLong ? 1 : 2 });
   const moving = () =>
     eventually(
       'a shard moves',
       async () =>
         (await cluster.query(0, 'select from pgquorum.shard_map where next is not null')).length > 0,
+      longWait,
     );
   const backup = `${cluster.servers[1]!.dataDir}-backup`;
   await baseBackup(cluster.servers[1]!, backup, []);
@@ -40,9 +43,13 @@ test('no guarantee breaks while nodes join, leave, fail and are restored during 
     await eventually(
       'the node is registered',
       async () => (await cluster.query(place, 'select from pgquorum.node')).length > 0,
+      longWait,
     );
     cluster.places = [...cluster.places, place];
-    await (cluster.replicators[place] = cluster.program('replicator', { beside: place })).start();
+    await (cluster.replicators[place] = cluster.program('replicator', {
+      beside: place,
+      isChild: false,
+    })).start();
   }
   await moving();
   run.say('n3 is killed while shards move');

@@ -2,6 +2,7 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import { expect } from '@jest/globals';
 import { testDefinition } from '#testing/definition.ts';
+import { eventually } from '#testing/wait.ts';
 import { startCluster, type Cluster, type ClusterOptions } from '../../harness/cluster.ts';
 import { Ledger } from '../../harness/checkers/ledger.ts';
 import { readFinal } from '../../harness/checkers/states.ts';
@@ -13,8 +14,17 @@ export const definition = { ...testDefinition, dimension: 8, shards: 4 };
 export const stoppedCluster = (count: number, options: ClusterOptions = {}): Promise<Cluster> =>
   startCluster({ count, replicators: 'each', children: 'all', started: false, ...options });
 
+interface UserOptions {
+  /** Default: false, because a truncate would remove rows that a test needs to reach its failpoints. */
+  readonly truncates?: boolean;
+  readonly pauseMs?: number;
+  /** The audit waits for more acknowledged writes than this. */
+  readonly writesMin?: number;
+}
+
 /** Starts users who write on the databases that are nodes now. A ledger has all writes that were acknowledged. */
-export function startUsers(cluster: Cluster, collection: string) {
+export function startUsers(cluster: Cluster, collection: string, options: UserOptions = {}) {
+  const { truncates = false, pauseMs = 150, writesMin = 20 } = options;
   const ledger = new Ledger();
   const writer = new RandomWriter({
     servers: cluster.members,
@@ -23,14 +33,13 @@ export function startUsers(cluster: Cluster, collection: string) {
     collection,
     keys: 80,
     dimension: definition.dimension,
-    // A truncate would remove rows that the test needs to reach its failpoints.
-    truncates: false,
+    truncates,
     gateway: null,
     numbers: new Map(),
   });
   let isWriting = true;
   const work = async (): Promise<void> => {
-    for (; isWriting; await sleep(10)) await writer.one();
+    for (; isWriting; await sleep(pauseMs)) await writer.one();
   };
   const run = async (): Promise<void> => {
     try {
@@ -49,8 +58,11 @@ export function startUsers(cluster: Cluster, collection: string) {
    * Stops the users. Checks that all nodes are the same, and that every acknowledged write is accounted for on each.
    */
   const audit = async (): Promise<void> => {
+    await Promise.race([
+      workers,
+      eventually('the users have written', () => writer.counts.acknowledged > writesMin),
+    ]);
     await stop();
-    expect(writer.counts.acknowledged).toBeGreaterThan(20);
     await cluster.converged(collection);
     for (const node of cluster.members)
       expect(ledger.audit(await readFinal(node, collection)).slice(0, 10)).toEqual([]);

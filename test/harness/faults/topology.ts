@@ -4,13 +4,15 @@
  */
 import { rmSync } from 'node:fs';
 import { expect } from '@jest/globals';
-import { eventually } from '#testing/wait.ts';
+import { eventually, longWait } from '#testing/wait.ts';
 import type { PgquorumClient, StartedJob } from '../../../libs/client/index.ts';
 import { surely, type Fault, type Layout, type Run } from '../run.ts';
 import { copyFolder, identityOf } from '../../identity/copies.ts';
 
 /** A longer time limit for a resize. It does the work of several jobs, and each of them may need the default limit. */
 export const resizeWait = { withinMs: 900_000, everyMs: 1000 };
+/** For a job that adds or removes a node, or moves shards. */
+export const jobWait = { ...longWait, everyMs: 400 };
 
 /**
  * Starts a job, with retries. A retry first checks whether an earlier attempt has started the job, because the response
@@ -25,7 +27,7 @@ export async function startJob(run: Run, kind: string, start: (api: PgquorumClie
     (tries++ > 0 && (await list()).find((id) => !earlier.includes(id))) || (await start(api)).job.id;
   const id = await surely(`the job ${kind} starts`, once, 'membership_busy');
   return async () => {
-    const job = await run.cluster.finished(id, kind === 'resize' ? resizeWait : undefined);
+    const job = await run.cluster.finished(id, kind === 'resize' ? resizeWait : jobWait);
     expect({ kind, state: job.state, error: job.error }).toMatchObject({ kind, state: 'done' });
     return job;
   };

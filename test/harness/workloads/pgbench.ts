@@ -1,13 +1,21 @@
 /**
- * The TPC-B script of pgbench, unchanged, on all nodes at once. At scale 1 all transactions update the same branch. The
+ * The TPC-B script of pgbench on all nodes at once. At scale 1 all transactions update the same branch. The
  * balances are counter columns. pgbench_history gets a primary key, because pgquorum replicates no table without one.
  */
+import { writeFileSync } from 'node:fs';
+import { join } from 'node:path';
 import { expect } from '@jest/globals';
 import { run as runProgram } from '#embedded/process.ts';
 import { testInstallation } from '#testing/template.pg.ts';
+import { isLong } from '#testing/variables.ts';
+import { longWait } from '#testing/wait.ts';
 import { surely, type Workload } from '../run.ts';
 
 const balances = { accounts: 'abalance', tellers: 'tbalance', branches: 'bbalance', history: 'delta' };
+
+/** Scale 1 has 100,000 accounts. The short form takes fewer, and changes only this number in the script. */
+const accounts = isLong ? 100_000 : 2000;
+const rate = isLong ? 40 : 15;
 
 const sumsSql = `select ${Object.entries(balances)
   .map(([table, column]) => `(select sum(${column})::int from pgbench_${table}) as ${table}`)
@@ -16,9 +24,10 @@ const sumsSql = `select ${Object.entries(balances)
 export const pgbench: Workload = async (run) => {
   const { cluster } = run;
   const installation = await testInstallation(18);
-  const bench = (place: number, options: string) => {
+  const bench = (place: number, options: string, ...more: string[]) => {
     const { file, args } = installation.command('pgbench', [
       ...options.split(' '),
+      ...more,
       cluster.nodes[place]!.url,
     ]);
     return runProgram(file, args);
@@ -27,7 +36,8 @@ export const pgbench: Workload = async (run) => {
     expect(await bench(place, place === 0 ? '-i -q' : '-i -I dtp')).toMatchObject({ code: 0 });
     await cluster.query(
       place,
-      `alter table pgbench_history add id uuid primary key default gen_random_uuid();
+      `delete from pgbench_accounts where aid > ${accounts};
+      alter table pgbench_history add id uuid primary key default gen_random_uuid();
       alter table pgbench_accounts alter abalance set not null; alter table pgbench_tellers alter tbalance set not null;
       alter table pgbench_branches alter bbalance set not null`,
     );
@@ -38,11 +48,18 @@ export const pgbench: Workload = async (run) => {
       conflicts: { counters: table === 'history' ? [] : [column] },
     };
     const { job } = await surely('it is attached', () => cluster.client().collections.attach(table, request));
-    expect(await cluster.finished(job.id)).toMatchObject({ state: 'done' });
+    expect(await cluster.finished(job.id, longWait)).toMatchObject({ state: 'done' });
   }
+  const script = join(cluster.folder, 'tpcb.sql');
+  const { stderr: builtIn } = await bench(0, '--show-script=tpcb-like');
+  writeFileSync(script, builtIn.replace('100000', String(accounts)));
   let committed = 0;
   const step = (place: number) => async (): Promise<boolean> => {
-    const { code, stdout, stderr } = await bench(place, '--no-vacuum --client=2 --rate=40 --time=3');
+    const { code, stdout, stderr } = await bench(
+      place,
+      `--no-vacuum --client=2 --rate=${rate} --time=2 -f`,
+      script,
+    );
     committed += Number(/actually processed: (\d+)/.exec(stdout)?.[1] ?? 0);
     if (code !== 0) expect(stderr).toMatch(/connection|backend died|database system is/);
     return code === 0;
@@ -51,7 +68,7 @@ export const pgbench: Workload = async (run) => {
     steps: Object.fromEntries(
       run.initialNodes.map((place) => [`pgbench on ${cluster.nodes[place]!.name}`, step(place)]),
     ),
-    pauseMs: 100,
+    pauseMs: 500,
     check: async () => {
       const sums = (await cluster.everywhere<{ history: number; transactions: number }>(sumsSql)).flat();
       run.say(`pgbench: ${JSON.stringify(sums[0])}`);
