@@ -21,7 +21,7 @@ const count = async (at: number, table: string): Promise<number> =>
 
 test("cleaning is no deletion of a user: users' triggers are not fired", async () => {
   const { clients, gateway } = cluster;
-  await createSharded(cluster, 'parents', { shards: 1 });
+  await createSharded(cluster, 'parents', { shards: 1 }, 'refuse');
   const body = { dimension: 3, shards: 1 };
   expect((await gateway.send('PUT', '/v1/collections/notes', { body })).status).toBe(201);
   for (const client of clients)
@@ -44,7 +44,7 @@ test("cleaning is no deletion of a user: users' triggers are not fired", async (
 test('a row that a foreign key names keeps neither its shard nor any other from being cleaned away', async () => {
   const { clients } = cluster;
   for (const name of ['named', 'other']) {
-    await createSharded(cluster, name, { shards: 1 });
+    await createSharded(cluster, name, { shards: 1 }, 'refuse');
     await clients[0]!.query(`insert into ${name} values ('k', '[1,2,3]')`);
   }
   await clients[0]!.query(
@@ -70,15 +70,7 @@ test('a deep verification finds rows that were written with triggers off, and se
     body: { collection: 'hidden', deep: true, repair: 'merge' },
   });
   const { id } = (asked.body as { job: { id: string } }).job;
-  const job = await eventually(
-    'the verification ends',
-    async () => {
-      const found = (await gateway.send('GET', `/v1/jobs/${id}`)).body as { state: string };
-      return ['done', 'failed'].includes(found.state) ? found : null;
-    },
-    { everyMs: 200 },
-  );
-  expect(job).toMatchObject({ state: 'done' });
+  expect(await cluster.finished(id)).toMatchObject({ state: 'done' });
   expect([await count(0, 'hidden'), await count(1, 'hidden')]).toEqual([keys, keys]);
   await untilPlaced(cluster, 'hidden');
 });

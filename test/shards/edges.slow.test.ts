@@ -7,8 +7,9 @@ import { randomUUID } from 'node:crypto';
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import { shardOf } from '#core/model/placement/partitioning.ts';
 import { changeLogs } from '#testing/change-logs.ts';
-import { eventually } from '#testing/wait.ts';
+import { eventually, longWait } from '#testing/wait.ts';
 import { type Cluster } from '../harness/cluster.ts';
+import { jobWait } from '../harness/faults/topology.ts';
 import { baseBackup, copyFolder, identityOf } from '../identity/copies.ts';
 import { docs, done, resize, rowsOf, startWithDocs, untilEdges } from './sets.ts';
 
@@ -33,7 +34,7 @@ test.each(logs)(
     const moving = done(cluster, api.cluster.moveShard('docs', shard, { from, to: 'n6' })).finally(
       () => (isMoved = true),
     );
-    for (; !isMoved && keys.length > 0; await sleep(100))
+    for (; !isMoved && keys.length > 0; await sleep(200))
       await cluster.query(0, `insert into docs values ($1, '[1,2,3]')`, [keys.pop()]);
     await moving;
     await cluster.converged('docs');
@@ -70,7 +71,7 @@ test('a node that is restored to a time before a move hands over what only it ha
   await api.vectors.delete('docs', deleted!.id, { consistency: 'all' });
   const versions = async () =>
     (await cluster.everywhere('select from pgquorum.version_docs where id = $1', [deleted!.id])).flat();
-  await eventually('the tombstone is purged', async () => (await versions()).length === 0);
+  await eventually('the tombstone is purged', async () => (await versions()).length === 0, jobWait);
 
   await cluster.replicator.stop();
   await restored.kill9();
@@ -84,12 +85,13 @@ test('a node that is restored to a time before a move hands over what only it ha
   await open.query('begin; select pg_current_xact_id()');
   await cluster.replicator.start();
   const leaving = `select from pgquorum.shard_map where 'n4' = any (replicas)`;
-  await eventually('it has the new map', async () => (await cluster.query(2, leaving)).length > 0);
+  await eventually('it has the new map', async () => (await cluster.query(2, leaving)).length > 0, longWait);
   await sleep(10_000);
   await open.query('commit');
   await eventually(
     'it goes on under its spare number',
     async () => (await identityOf(restored)).number === before.spare,
+    longWait,
   );
   await cluster.converged('docs');
   expect(await versions()).toEqual([]);
@@ -131,6 +133,7 @@ describe('two sets without an edge between them', () => {
     await eventually(
       'the part is ended',
       async () => (await cluster.query(0, 'select from pg_prepared_xacts')).length === 0,
+      longWait,
     );
     expect(await cluster.query(0, 'select id from docs')).toEqual([{ id: row.id }]);
   });

@@ -5,16 +5,15 @@
 import { expect, test } from '@jest/globals';
 import { readJob, startJob } from '#core/jobs/job-store.pg.ts';
 import { moveJob } from '#core/shards/moves/jobs.ts';
-import { eventually } from '#testing/wait.ts';
-import { withClient } from '../harness/checkers/states.ts';
+import { eventually, longWait } from '#testing/wait.ts';
 import { failpointsOf } from '../guarantees/failpoints/places.ts';
 import { placedExactly } from '../harness/checkers/placed.ts';
+import { startCluster } from '../harness/cluster.ts';
 import { ShardUsers } from './users.ts';
-import { definition, stoppedCluster } from '../guarantees/failpoints/killing.ts';
+import { definition } from '../guarantees/failpoints/killing.ts';
 
 test('a move whose replicator dies at each step is finished by the next one', async () => {
-  await using cluster = await stoppedCluster(3);
-  await cluster.initialize();
+  await using cluster = await startCluster({ replicators: 'each', started: 'nodes' });
   const parts = { ...definition, shards: 2, replicationFactor: 2, nonHostWrites: 'accept' } as const;
   await cluster.create('docs', parts);
   const names = cluster.nodes.map(({ name }) => name);
@@ -26,22 +25,21 @@ test('a move whose replicator dies at each step is finished by the next one', as
   );
   const users = new ShardUsers(cluster.nodes, 'docs');
   try {
-    const { id } = await withClient(cluster.nodes[0]!, (client) =>
-      startJob(client, {
-        kind: moveJob.kind,
-        arguments: { collection: 'docs', shard: 0, from: names[0], to: names[2] },
-      }),
-    );
+    const client = await cluster.session(0);
+    const { id } = await startJob(client, {
+      kind: moveJob.kind,
+      arguments: { collection: 'docs', shard: 0, from: names[0], to: names[2] },
+    });
     for (const point of failpointsOf('shards')) await first!.dies(point);
     await first!.start();
     await eventually(
       'the shard has moved',
       async () => {
-        const job = (await withClient(cluster.nodes[0]!, (client) => readJob(client, id)))!;
+        const job = (await readJob(client, id))!;
         if (['failed', 'cancelled'].includes(job.state)) throw new Error(JSON.stringify(job.error));
         return job.state === 'done';
       },
-      { everyMs: 100 },
+      { ...longWait, everyMs: 100 },
     );
   } finally {
     await users.stop();

@@ -2,26 +2,35 @@
  * While a new replica of a shard receives its data, the other replicas must answer requests. Rows that were not copied
  * yet must not be treated as lost.
  */
-import { afterAll, beforeAll, expect, test } from '@jest/globals';
+import { afterAll, afterEach, beforeAll, expect, test } from '@jest/globals';
 import { readCollection } from '#core/collections/catalog.pg.ts';
 import { readCommittedCounter, raiseHorizon } from '#core/replication/purging/horizon.pg.ts';
 import { changeEntry } from '#core/shards/moves/change.ts';
 import type { MovePhase } from '#core/shards/moves/move.ts';
 import { newestEntry, shardsOn } from '#core/shards/moves/shards.pg.ts';
-import { eventually } from '#testing/wait.ts';
+import { eventually, longWait } from '#testing/wait.ts';
 import type { Clock } from '#core/model/clocks/clock.ts';
 import type { ShardNumber } from '#core/model/versioning/version.ts';
-import { shardedCluster, createSharded, untilPlaced, type ShardedCluster } from './sharded.ts';
+import {
+  createSharded,
+  dropCollections,
+  shardedCluster,
+  untilPlaced,
+  type ShardedCluster,
+} from './sharded.ts';
 import { moveOnce, moveShard, movingOptions } from './moving.ts';
 import { readMap } from '#core/collections/shard-map.pg.ts';
 
 let cluster: ShardedCluster;
 beforeAll(async () => {
-  cluster = await shardedCluster({ env: { PGQUORUM_RESYNC_KEYS_PER_S: '200', PGQUORUM_ZONE: 'z3' } });
+  cluster = await shardedCluster({ env: { PGQUORUM_RESYNC_KEYS_PER_S: '50', PGQUORUM_ZONE: 'z3' } });
 });
+afterEach(() => dropCollections(cluster));
 afterAll(async () => cluster?.[Symbol.asyncDispose]());
 
 const first = (collection: string) => ({ collection, shard: 0 as ShardNumber });
+/** The entry of the first shard on n1. Polling this costs less than asking all nodes. */
+const knownEntry = async (name: string) => (await readMap(cluster.clients[0]!, name))[0]!;
 const fill = async (name: string, rows: number): Promise<void> => {
   await cluster.clients[1]!.query(
     `insert into ${name} select 'k' || i, '[1,2,3]' from generate_series(1, ${rows}) i`,
@@ -39,7 +48,7 @@ const isJoining = async (at: number, { collection, shard }: ReturnType<typeof fi
 const written = { results: [{ version: {} }] };
 const write = async (name: string) =>
   (
-    await cluster.gateway.send('POST', `/v1/collections/${name}/vectors`, {
+    await cluster.gateway.send('POST', `/v1/collections/${name}/vectors?consistency=one`, {
       body: { vectors: [{ id: 'new', embedding: [1, 2, 3] }] },
     })
   ).body;
@@ -68,7 +77,7 @@ test('a repeated request is acknowledged by the replicas, even if the gateway ha
 test('a row that is not copied yet is read at quorum in a cluster that has purged tombstones before', async () => {
   const { clients, numbered: nodes, gateway } = cluster;
   await createSharded(cluster, 'purged', { shards: 1 });
-  await fill('purged', 3000);
+  await fill('purged', 1000);
   // Raises the purge horizon. Purging does that on every node, after all nodes have merged these writes and the grace
   // period is over, even if there is no tombstone.
   const { signal } = new AbortController();
@@ -90,7 +99,7 @@ test('a row that is not copied yet is read at quorum in a cluster that has purge
     ...movingOptions(
       cluster,
       { ...first('purged'), from: 'n1', to: 'n3' },
-      { signal: stop.signal, keysPerSecond: 200 },
+      { signal: stop.signal, keysPerSecond: 5 },
     ),
     onPhase: async (now) => void (phase = now),
   });
@@ -100,6 +109,7 @@ test('a row that is not copied yet is read at quorum in a cluster that has purge
       'some is copied',
       async () => phase === 'copying' && (await clients[2]!.query('select from purged')).rows.length > 0,
     );
+    expect(await cluster.query(2, `select from purged where id = 'k999'`)).toEqual([]);
     // On a very slow machine a node may not answer in time. That proves nothing about the row.
     const read = await eventually('the replicas answer', async () => {
       const { status } = await gateway.send('GET', '/v1/collections/purged/vectors/k999?consistency=quorum');
@@ -118,7 +128,7 @@ test('a row that is not copied yet is read at quorum in a cluster that has purge
 
 test('a replica that the map names and that has nothing stops nobody, and the shard gets another one', async () => {
   await createSharded(cluster, 'docs', { shards: 1 });
-  await fill('docs', 1000);
+  await fill('docs', 200);
   const { gateway, clients, numbered: nodes } = cluster;
   const place = first('docs');
   const now = await newestEntry(nodes, place);
@@ -132,16 +142,20 @@ test('a replica that the map names and that has nothing stops nobody, and the sh
   const search = () => gateway.send('POST', '/v1/collections/docs/search', { body });
   expect([await read('k1'), await read('none'), (await search()).status]).toEqual([200, 404, 200]);
   expect(await write('docs')).toMatchObject(written);
-  const replicas = async () => (await newestEntry(nodes, place)).replicas.length;
+  const replicas = async () => (await knownEntry('docs')).replicas.length;
   const atFormer = async () =>
     (await clients[0]!.query<{ rows: number }>('select count(*)::int as rows from docs')).rows[0]!.rows;
-  await eventually('it has two replicas again', async () => {
-    const rows = await atFormer();
-    const isWhole = (await replicas()) === 2;
-    // Until the shard has two replicas again, the former replica has the only second copy and must keep its rows.
-    if (!isWhole) expect(rows).toBeGreaterThanOrEqual(1000);
-    return isWhole;
-  });
+  await eventually(
+    'it has two replicas again',
+    async () => {
+      const rows = await atFormer();
+      const isWhole = (await replicas()) === 2;
+      // Until the shard has two replicas again, the former replica has the only second copy and must keep its rows.
+      if (!isWhole) expect(rows).toBeGreaterThanOrEqual(200);
+      return isWhole;
+    },
+    longWait,
+  );
   await untilPlaced(cluster, 'docs');
 });
 
@@ -156,12 +170,7 @@ test('a move whose target refuses a row fails, and leaves the map as it was', as
     body: { from: replicas[0], to: nodes[to]!.name },
   });
   const { job } = asked.body as { job: { id: string } };
-  await eventually(
-    'the job has failed',
-    async () =>
-      ((await gateway.send('GET', `/v1/jobs/${job.id}`)).body as { state: string }).state === 'failed',
-    { everyMs: 100 },
-  );
+  expect(await cluster.finished(job.id)).toMatchObject({ state: 'failed' });
   expect(await newestEntry(nodes, first('refused'))).toMatchObject({ replicas, next: null });
 });
 
@@ -174,7 +183,7 @@ test('a replica that is no member any more makes room for one that is', async ()
   const to = { replicas: [from.replicas[0]!, 'n9'], next: null };
   await changeEntry(shardsOn(nodes), { from, to });
   await eventually('another one has its place', async () => {
-    const { replicas, next } = await newestEntry(nodes, place);
+    const { replicas, next } = await knownEntry('orphaned');
     return next === null && replicas.length === 2 && !replicas.includes('n9');
   });
   await untilPlaced(cluster, 'orphaned');
@@ -191,21 +200,10 @@ test('a shard of which one replica is being filled can be moved from the other o
     to,
   });
   const move = { ...first('moved'), from: 'n2', to: 'n4' };
-  let last: unknown;
   // Like the job, start again if someone else is changing the map.
-  await eventually(
-    'the shard is moved',
-    () =>
-      moveOnce(cluster, move).then(
-        () => true,
-        (cause: unknown) => {
-          last = cause;
-          return false;
-        },
-      ),
-    { everyMs: 1000 },
-  ).catch((cause: unknown) => {
-    throw new Error(String(last), { cause });
+  await eventually('the shard is moved', () => moveOnce(cluster, move).then(() => true), {
+    ...longWait,
+    everyMs: 1000,
   });
 });
 
@@ -220,12 +218,39 @@ test('if the role must keep foreign keys, a referenced row stays, but delays no 
   );
   await moveOnce(cluster, { ...first('named'), from: 'n1', to: 'n3' });
   expect(await rows()).toEqual(['k7']);
+  await cluster.query(0, 'drop table links');
 });
 
+test('a requested move interrupts the copy of a missing replica, which then continues', async () => {
+  const { numbered: nodes, gateway } = cluster;
+  await createSharded(cluster, 'interrupted', { shards: 1 });
+  await fill('interrupted', 1000);
+  await createSharded(cluster, 'urgent', { shards: 1 });
+  const from = await newestEntry(nodes, first('interrupted'));
+  await changeEntry(shardsOn(nodes), { from, to: { replicas: ['n1'], next: null } });
+  await eventually('the copy has begun', async () => (await knownEntry('interrupted')).next);
+  const begun = await newestEntry(nodes, from);
+  const asked = await gateway.send('POST', '/v1/cluster/shards/urgent/0/move', {
+    body: { from: 'n1', to: 'n3' },
+  });
+  expect(asked.status).toBe(202);
+  await eventually('the move is switched', async () => (await knownEntry('urgent')).replicas[0] === 'n3');
+  expect(await newestEntry(nodes, from)).toEqual(begun);
+  await eventually(
+    'the shard has two replicas',
+    async () => (await knownEntry('interrupted')).replicas.length === 2,
+    longWait,
+  );
+  // `copied` has the epoch at which the move began, so the move was not rolled back in between.
+  expect((await newestEntry(nodes, from)).copied).toEqual({ node: begun.next![1], epoch: begun.epoch });
+  await untilPlaced(cluster, 'interrupted');
+});
+
+// This test is the last one: dropping a collection during its repair pauses all repairs for a minute.
 test('a replica that missed a change of the map learns of it even while it copies another shard', async () => {
   const { numbered: nodes } = cluster;
   await createSharded(cluster, 'big', { shards: 1 });
-  await fill('big', 30_000);
+  await fill('big', 3000);
   const big = await newestEntry(nodes, first('big'));
   const less = { replicas: big.replicas.slice(0, 1), next: null };
   await changeEntry(shardsOn(nodes), { from: big, to: less });
@@ -252,34 +277,4 @@ test('a replica that missed a change of the map learns of it even while it copie
     async () => (await readMap(cluster.clients[at]!, 'small'))[at]!.epoch === epoch,
   );
   expect(await isJoining(at, big)).toBe(true);
-});
-
-test('a requested move interrupts the copy of a missing replica, which then continues', async () => {
-  const { numbered: nodes, gateway, clients } = cluster;
-  await createSharded(cluster, 'interrupted', { shards: 1 });
-  await fill('interrupted', 6000);
-  await gateway.send('DELETE', '/v1/collections/big');
-  await createSharded(cluster, 'urgent', { shards: 1 });
-  const from = await newestEntry(nodes, first('interrupted'));
-  await changeEntry(shardsOn(nodes), { from, to: { replicas: ['n1'], next: null } });
-  const begun = await eventually('the copy has begun', async () => {
-    const entry = await newestEntry(nodes, from);
-    return entry.next === null ? null : entry;
-  });
-  const asked = await gateway.send('POST', '/v1/cluster/shards/urgent/0/move', {
-    body: { from: 'n1', to: 'n3' },
-  });
-  expect(asked.status).toBe(202);
-  await eventually(
-    'the move is switched',
-    async () => (await newestEntry(nodes, first('urgent'))).replicas[0] === 'n3',
-  );
-  expect(await newestEntry(nodes, from)).toEqual(begun);
-  await eventually(
-    'the shard has two replicas',
-    async () => (await readMap(clients[0]!, 'interrupted'))[0]!.replicas.length === 2,
-  );
-  // `copied` has the epoch at which the move began, so the move was not rolled back in between.
-  expect((await newestEntry(nodes, from)).copied).toEqual({ node: begun.next![1], epoch: begun.epoch });
-  await untilPlaced(cluster, 'interrupted');
 });

@@ -14,7 +14,6 @@ import { eventually } from '#testing/wait.ts';
 import { CollectionPass } from '#core/replication/verify/collection-pass.pg.ts';
 import { emptyReport } from '#core/replication/verify/report.ts';
 import { FaultProxy } from '#embedded/fault-proxy.ts';
-import { startGateway } from '../support/gateway-fixture.ts';
 import { failure, GrpcClient } from '../support/grpc-client.ts';
 import { shardedCluster, createSharded, holdersOf, untilPlaced, type ShardedCluster } from './sharded.ts';
 import { moveOnce } from './moving.ts';
@@ -98,7 +97,12 @@ test.each([
 });
 
 test('each row is on the replicas of its shard and nowhere else, and is read and found there', async () => {
-  const map = await createSharded(cluster, 'parts', { index: { type: 'hnsw', m: 8, efConstruction: 32 } });
+  const map = await createSharded(
+    cluster,
+    'parts',
+    { index: { type: 'hnsw', m: 8, efConstruction: 32 } },
+    'refuse',
+  );
   const items = vectors(60);
   const results = await write('parts', items);
   for (const { id, coordinator } of results)
@@ -139,7 +143,7 @@ test('each row is on the replicas of its shard and nowhere else, and is read and
 });
 
 test('an exact search finds what one database with all rows finds, also of those that are equally near', async () => {
-  await createSharded(cluster, 'exact', { index: { type: 'hnsw', m: 8, efConstruction: 32 } });
+  await createSharded(cluster, 'exact', { index: { type: 'hnsw', m: 8, efConstruction: 32 } }, 'refuse');
   // Only 27 different vectors for 300 rows.
   const items = vectors(300).map((item, at) => ({
     ...item,
@@ -167,7 +171,7 @@ test('an exact search finds what one database with all rows finds, also of those
 });
 
 test('what a late node should have found is found by the other replicas of its shards', async () => {
-  await createSharded(cluster, 'late');
+  await createSharded(cluster, 'late', {}, 'refuse');
   await write('late', vectors(40));
   await untilPlaced(cluster, 'late');
   const [user] = cluster.clients;
@@ -188,19 +192,18 @@ test('what a late node should have found is found by the other replicas of its s
 });
 
 test('without both replicas of a shard a search is refused, or answered in part when it allows that', async () => {
-  const map = await createSharded(cluster, 'partial');
+  const map = await createSharded(cluster, 'partial', {}, 'refuse');
   await write('partial', vectors(40));
   await untilPlaced(cluster, 'partial');
-  const [first, second, ...others] = cluster.gateway.nodes;
+  const [first, second, ...others] = cluster.addresses();
   await using firstProxy = await FaultProxy.beforeUrl(first!.url);
   await using secondProxy = await FaultProxy.beforeUrl(second!.url);
-  await using gateway = await startGateway({
-    nodes: [
+  await using gateway = await cluster.startGateway({
+    PGQUORUM_NODES: JSON.stringify([
       { ...first!, url: firstProxy.through(first!.url) },
       { ...second!, url: secondProxy.through(second!.url) },
       ...others,
-    ],
-    cluster: cluster.name,
+    ]),
   });
   using client = new GrpcClient(gateway.gateway.grpcPort);
   const search = (given: object = {}) =>
@@ -264,7 +267,7 @@ test('what a node has of a shard that is not its own is neither read nor found',
 });
 
 test('a gateway whose map is old is refused by the node, takes the new map and goes on', async () => {
-  const map = await createSharded(cluster, 'stale');
+  const map = await createSharded(cluster, 'stale', {}, 'refuse');
   await write('stale', [{ id: 'a', embedding: [1, 2, 3] }]);
   const entry = map[shardOf('a', testDefinition)]!;
   const at = cluster.nodes.findIndex(({ name }) => name === entry.replicas[0]);
@@ -336,7 +339,7 @@ test('an entry is changed while there is always somebody who writes the shard', 
 });
 
 test('of a shard that moves while it is compared nothing is told as a difference', async () => {
-  const map = await createSharded(cluster, 'compared');
+  const map = await createSharded(cluster, 'compared', {}, 'refuse');
   await write('compared', vectors(60));
   await untilPlaced(cluster, 'compared');
   const report = emptyReport();

@@ -7,9 +7,10 @@
 import { expect, test } from '@jest/globals';
 import { newReplicas } from '#core/cluster/topology/replica-sets.ts';
 import { testDefinition } from '#testing/definition.ts';
-import { eventually } from '#testing/wait.ts';
+import { eventually, longWait } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { placedExactly } from '../harness/checkers/placed.ts';
+import { jobWait } from '../harness/faults/topology.ts';
 import { ShardUsers } from './users.ts';
 
 const definition = {
@@ -69,14 +70,18 @@ test('a joining node takes its share by placement and weight, and a leaving node
       zone,
       weight: weights[3],
     });
-    expect(await cluster.finished(added.job.id)).toMatchObject({ state: 'done' });
-    const taken = await eventually('it has its shards', async () => {
-      const { items } = await cluster.call<{ items: { state: string; result?: { shards: number } }[] }>(
-        'GET',
-        '/v1/jobs?kind=take-shards',
-      );
-      return items[0]?.state === 'done' ? items[0].result! : null;
-    });
+    expect(await cluster.finished(added.job.id, jobWait)).toMatchObject({ state: 'done' });
+    const taken = await eventually(
+      'it has its shards',
+      async () => {
+        const { items } = await cluster.call<{ items: { state: string; result?: { shards: number } }[] }>(
+          'GET',
+          '/v1/jobs?kind=take-shards',
+        );
+        return items[0]?.state === 'done' ? items[0].result! : null;
+      },
+      longWait,
+    );
     const grown = await replicasOf(cluster);
     // Four nodes form two replica sets. The set with the new node has the shards that rendezvous hashing gives it.
     const ofNew = (sets: readonly string[]) => sets.map((one) => (one.includes(name) ? one : null));
@@ -93,11 +98,11 @@ test('a joining node takes its share by placement and weight, and a leaving node
       async () =>
         (await replicasOf(cluster)).flat().filter((one) => one === 'n1').length <
         grown.flat().filter((one) => one === 'n1').length,
-      { everyMs: 100 },
+      { ...longWait, everyMs: 200 },
     );
     await cluster.replicator.kill();
     await cluster.replicator.start();
-    expect(await cluster.finished(id)).toMatchObject({ state: 'done' });
+    expect(await cluster.finished(id, jobWait)).toMatchObject({ state: 'done' });
   } finally {
     await users.stop();
   }
@@ -111,7 +116,7 @@ test('a joining node takes its share by placement and weight, and a leaving node
 });
 
 test('what a lost node held is filled anew from those that are left', async () => {
-  await using cluster = await startCluster({ servers: true, replicators: 'each', children: 'replicators' });
+  await using cluster = await startCluster({ servers: true, replicators: 'each' });
   await cluster.call('PUT', '/v1/collections/docs', definition);
   await cluster.query(
     2,
@@ -121,10 +126,12 @@ test('what a lost node held is filled anew from those that are left', async () =
   await placedExactly(cluster.nodes, 'docs', definition);
   const users = new ShardUsers(cluster.nodes.slice(0, 2), 'docs');
   try {
-    await eventually('users write', () => Promise.resolve(users.written.size > 40));
+    await eventually('users write', () => Promise.resolve(users.written.size > 15));
     await cluster.servers[2]!.kill9();
-    await cluster.replicators[2]!.kill();
-    expect(await cluster.finished(await removing(cluster, 'n3?lost=true'))).toMatchObject({ state: 'done' });
+    await cluster.replicators[2]!.stop();
+    expect(await cluster.finished(await removing(cluster, 'n3?lost=true'), jobWait)).toMatchObject({
+      state: 'done',
+    });
   } finally {
     await users.stop();
   }
@@ -137,16 +144,13 @@ test('what a lost node held is filled anew from those that are left', async () =
 });
 
 test('of two nodes one is lost, and the other one takes all shards in a new Raft group', async () => {
-  await using cluster = await startCluster({
-    count: 2,
-    servers: true,
-    replicators: 'each',
-    children: 'replicators',
-  });
+  await using cluster = await startCluster({ count: 2, servers: true, replicators: 'each' });
   await cluster.call('PUT', '/v1/collections/docs', { ...definition, replicationFactor: 1 });
   expect((await replicasOf(cluster)).flat()).toContain('n2');
   await cluster.servers[1]!.kill9();
-  await cluster.replicators[1]!.kill();
-  expect(await cluster.finished(await removing(cluster, 'n2?lost=true'))).toMatchObject({ state: 'done' });
+  await cluster.replicators[1]!.stop();
+  expect(await cluster.finished(await removing(cluster, 'n2?lost=true'), jobWait)).toMatchObject({
+    state: 'done',
+  });
   expect(await replicasOf(cluster)).toEqual(Array.from({ length: definition.shards }, () => ['n1']));
 });

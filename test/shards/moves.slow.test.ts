@@ -1,20 +1,33 @@
 /**
- * Shards move between nodes while clients write all the time, while the move is interrupted, and while two processes
- * change the same shard.
+ * Shards move between nodes: while clients write all the time, while the move is interrupted, while two processes
+ * change the same shard, and on request through the API.
  */
-import { afterAll, beforeAll, expect, test } from '@jest/globals';
+import { setTimeout as sleep } from 'node:timers/promises';
+import { afterAll, afterEach, beforeAll, expect, test } from '@jest/globals';
+import { Limiters } from '#core/platform/bandwidth/limiter.ts';
 import { isPgquorumError } from '#core/platform/errors/error.ts';
 import { shardOf } from '#core/model/placement/partitioning.ts';
+import { createLogger } from '#core/platform/observability/logger.ts';
 import { changeEntry } from '#core/shards/moves/change.ts';
 import type { ShardEntry } from '#core/model/shards/entry.ts';
+import type { JobView } from '#core/jobs/job.ts';
 import type { MoveArguments } from '#core/shards/moves/jobs.ts';
 import { cancelMove, type MovePhase } from '#core/shards/moves/move.ts';
+import { Mover, type MoverOptions } from '#core/shards/moves/mover.pg.ts';
 import { newestEntry, shardsOn } from '#core/shards/moves/shards.pg.ts';
 import { testDefinition } from '#testing/definition.ts';
 import { isLong } from '#testing/variables.ts';
 import { eventually } from '#testing/wait.ts';
 import type { ShardNumber } from '#core/model/versioning/version.ts';
-import { shardedCluster, createSharded, holdersOf, untilPlaced, type ShardedCluster } from './sharded.ts';
+import { GrpcClient } from '../support/grpc-client.ts';
+import {
+  createSharded,
+  dropCollections,
+  holdersOf,
+  shardedCluster,
+  untilPlaced,
+  type ShardedCluster,
+} from './sharded.ts';
 import { moveShard, movingOptions } from './moving.ts';
 import { TopologyStore } from '#core/cluster/control/store.pg.ts';
 import { entryOf } from '#core/cluster/topology/collection-commands.ts';
@@ -23,6 +36,7 @@ let cluster: ShardedCluster;
 beforeAll(async () => {
   cluster = await shardedCluster();
 });
+afterEach(() => dropCollections(cluster));
 afterAll(async () => cluster?.[Symbol.asyncDispose]());
 
 interface Moved {
@@ -79,7 +93,7 @@ test('nothing that was acknowledged is lost while shards move, and each row ends
       for (const { id, error } of (body as { results: { id: string; error?: { status: number } }[] }).results)
         if (error === undefined) acknowledged.set(id, at);
         else expect([503, 504]).toContain(error.status);
-      await new Promise((resolve) => setTimeout(resolve, 20));
+      await sleep(80);
     }
   };
   const bySql = async (place: number): Promise<void> => {
@@ -90,7 +104,7 @@ test('nothing that was acknowledged is lost while shards move, and each row ends
         [id, JSON.stringify({ at })],
       );
       acknowledged.set(id, at);
-      await new Promise((resolve) => setTimeout(resolve, 20));
+      await sleep(80);
     }
   };
   const searching = async (): Promise<void> => {
@@ -102,7 +116,7 @@ test('nothing that was acknowledged is lost while shards move, and each row ends
       expect({ status, body }).toMatchObject({ status: 200, body: { shardsSearched: 2, partial: false } });
       const ids = (body as { matches: { id: string }[] }).matches.map(({ id }) => id);
       expect(new Set(ids).size).toBe(ids.length);
-      await new Promise((resolve) => setTimeout(resolve, 50));
+      await sleep(150);
     }
   };
   const writing = Promise.all([throughGateway(), ...clients.map((_, place) => bySql(place)), searching()]);
@@ -245,4 +259,118 @@ test('of two changes of one entry one is done, and a node that was left out take
     );
     return epochs.every((epoch) => Number(epoch) === alone.epoch);
   });
+});
+
+test('a write by SQL where the shard is not held reaches the replicas, and then is theirs alone', async () => {
+  await createSharded(cluster, 'guests');
+  for (const [place, client] of cluster.clients.entries())
+    for (let at = 0; at < 10; at += 1)
+      await client.query(`insert into guests values ($1, '[1,2,3]')`, [`n${place}-${at}`]);
+  await cluster.clients[0]!.query(`delete from guests where id = 'n0-0'`);
+  await untilPlaced(cluster, 'guests');
+  const places = await holdersOf(cluster, 'guests');
+  expect([...places.values()].filter(({ rows }) => rows.length === 2).length).toBeGreaterThanOrEqual(39);
+});
+
+test('a gateway makes such collections and moves their shards, and refuses what makes no sense', async () => {
+  const { gateway, clients } = cluster;
+  const body = {
+    dimension: 3,
+    shards: 2,
+    nonHostWrites: 'accept',
+    replicationFactor: 2,
+  };
+  expect(await gateway.send('PUT', '/v1/collections/asked', { body })).toMatchObject({
+    status: 201,
+    body: { definition: { replicationFactor: 2 } },
+  });
+  expect((await gateway.send('PUT', '/v1/collections/asked', { body })).status).toBe(200);
+  await clients[0]!.query(`insert into asked values ('a', '[1,2,3]'), ('b', '[1,2,3]')`);
+  const [entry] = await cluster.map('asked');
+  expect(entry!.replicas).toHaveLength(2);
+  const args = { from: entry!.replicas[0]!, to: elsewhere(entry!) };
+  const move = (path: string, given: object) =>
+    gateway.send('POST', `/v1/cluster/shards/${path}/move`, { body: given });
+  const asked = await move('asked/0', args);
+  expect(asked.status).toBe(202);
+  expect(await cluster.finished((asked.body as { job: { id: string } }).job.id)).toMatchObject({
+    state: 'done',
+    result: { collection: 'asked', shard: 0, ...args },
+  });
+  await untilPlaced(cluster, 'asked');
+  const shards = (await gateway.send('GET', '/v1/cluster/shards/asked')).body as {
+    items: { rows: number; writesPerSecond: number }[];
+  };
+  expect(shards).toMatchObject({
+    items: [{ replicas: [args.to, entry!.replicas[1]], status: 'active' }, { status: 'active' }],
+  });
+  expect(shards.items.reduce((sum, { rows }) => sum + rows, 0)).toBe(2);
+  using client = new GrpcClient(gateway.gateway.grpcPort);
+  const again = await client.call('Cluster', 'MoveShard', { collection: 'asked', shard: 0, ...args });
+  expect(again).toMatchObject({ kind: 'move-shard', home: expect.stringMatching(/^n\d$/) });
+  expect(await cluster.finished(again['id'] as string)).toMatchObject({
+    state: 'done',
+    arguments: { collection: 'asked', shard: 0, ...args },
+  });
+  const wrong = await move('asked/0', { from: args.to, to: entry!.replicas[1] });
+  expect(await cluster.finished((wrong.body as { job: { id: string } }).job.id)).toMatchObject({
+    state: 'failed',
+    error: { code: 'invalid_request' },
+  });
+  expect(await move('asked/2', args)).toMatchObject({ status: 400, body: { code: 'invalid_request' } });
+  expect(await move('asked/0', { ...args, to: 'n9' })).toMatchObject({
+    status: 404,
+    body: { code: 'node_not_found' },
+  });
+  await gateway.send('PUT', '/v1/collections/whole', { body: { dimension: 3 } });
+  expect(await move('whole/0', args)).toMatchObject({ status: 400, body: { code: 'invalid_request' } });
+  expect(
+    await gateway.send('PATCH', '/v1/collections/asked', {
+      body: { conflicts: { strategy: 'crdt', crdt: { seen: 'g-counter' } } },
+    }),
+  ).toMatchObject({ status: 400, body: { code: 'not_supported' } });
+});
+
+test('a move waits for a more urgent task, and takes the lease away from a less urgent one', async () => {
+  const { gateway } = cluster;
+  const [entry] = await createSharded(cluster, 'ranked', { shards: 1 });
+  const move = { collection: 'ranked', shard: 0, from: 'n1', to: 'n3' };
+  const moverFor = (task: MoverOptions['task']) =>
+    new Mover({
+      cluster: cluster.name,
+      nodes: cluster.numbered,
+      logger: createLogger({ app: 'test', level: 'silent' }),
+      signal: new AbortController().signal,
+      task,
+      owner: 'test',
+      placement: { placement: 'rendezvous' },
+      keysPerSecond: 0,
+      limiters: new Limiters({ bytesPerSecond: null, totalBytesPerSecond: null }, () => performance.now()),
+    });
+  const start = async (from: string, to: string) => {
+    const { body } = await gateway.send('POST', '/v1/cluster/shards/ranked/0/move', { body: { from, to } });
+    const { id } = (body as { job: JobView }).job;
+    return (holds: (job: JobView) => boolean) =>
+      eventually('the job is that far', async () => {
+        const job = (await gateway.send('GET', `/v1/jobs/${id}`)).body as JobView;
+        return holds(job) || ['done', 'failed'].includes(job.state) ? job : null;
+      });
+  };
+
+  await using urgent = moverFor('leaving-node');
+  await urgent.acquire();
+  const waiting = await start('n1', 'n3');
+  expect(await waiting(({ error }) => error?.detail.includes('leaving-node test') === true)).toMatchObject({
+    error: { code: 'not_ready' },
+  });
+  expect(await cluster.map('ranked')).toEqual([entry]);
+  await urgent.release();
+  expect(await waiting(() => false)).toMatchObject({ state: 'done' });
+
+  await using rebalance = moverFor('rebalance');
+  await rebalance.acquire();
+  expect(await (await start('n3', 'n1'))(() => false)).toMatchObject({ state: 'done' });
+  const moved = await cluster.map('ranked');
+  await expect(rebalance.run({ kind: 'move', move })).rejects.toMatchObject({ extra: { waits: true } });
+  expect(await cluster.map('ranked')).toEqual(moved);
 });

@@ -2,9 +2,10 @@
 import { expect, test } from '@jest/globals';
 import type { RebalancePlan } from '#core/shards/plan/plan.ts';
 import { shardOf } from '#core/model/placement/partitioning.ts';
-import { eventually } from '#testing/wait.ts';
+import { eventually, longWait } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { placedExactly } from '../harness/checkers/placed.ts';
+import { jobWait } from '../harness/faults/topology.ts';
 
 const definition = {
   dimension: 3,
@@ -19,10 +20,14 @@ interface Reported {
 }
 
 const reported = (cluster: Cluster, node: number, cause: string): Promise<Reported> =>
-  eventually(`there is an event because ${cause}`, async () => {
-    const sql = `select body from pgquorum.event where type = 'rebalance' and body -> 'causes' ? $1`;
-    return (await cluster.query<{ body: Reported }>(node, sql, [cause]))[0]?.body;
-  });
+  eventually(
+    `there is an event because ${cause}`,
+    async () => {
+      const sql = `select body from pgquorum.event where type = 'rebalance' and body -> 'causes' ? $1`;
+      return (await cluster.query<{ body: Reported }>(node, sql, [cause]))[0]?.body;
+    },
+    longWait,
+  );
 
 const replicasOn = async (cluster: Cluster, node: number): Promise<string[][]> =>
   (
@@ -65,7 +70,7 @@ test('after a join, `suggest` reports a plan and moves nothing, and `on` execute
 
   await setMode(cluster, 0, 'on');
   const { job } = await reported(cluster, 1, 'the mode is now on');
-  expect(await cluster.finished(job!)).toMatchObject({ state: 'done', result: { moved: 3 } });
+  expect(await cluster.finished(job!, jobWait)).toMatchObject({ state: 'done', result: { moved: 3 } });
   expect((await placedExactly(cluster.nodes, 'docs', definition)).size).toBe(30);
   for (const replicas of await replicasOn(cluster, 0)) expect(replicas).toContain(name);
 });
@@ -77,7 +82,6 @@ test('a node that is down for long is replaced, and its successor later gets wha
     servers: true,
     replicators: 'each',
     env,
-    children: 'replicators',
   });
   await fill(cluster);
   await placedExactly(cluster.servers, 'docs', definition);
@@ -90,7 +94,7 @@ test('a node that is down for long is replaced, and its successor later gets wha
   await setMode(cluster, target, 'off');
 
   // The target skips a write that the other replica never receives.
-  await cluster.replicators[source]!.kill();
+  await cluster.replicators[source]!.stop();
   const id = 'abcdefghijklm'.split('').find((key) => shardOf(key, definition) === 0)!;
   await cluster.query(failing, `insert into docs (id, embedding) values ($1, '[3,2,1]')`, [id]);
   const [written] = await cluster.query<{ lsn: string }>(
@@ -103,16 +107,20 @@ test('a node that is down for long is replaced, and its successor later gets wha
   });
   await cluster.servers[failing]!.kill9();
   await cluster.replicators[source]!.start();
-  await eventually('the leader has seen the failure', async () => {
-    const sql = `select from pgquorum.topology_setting where value -> 'failed' ? $1`;
-    return (await cluster.query(target, sql, [name])).length === 1;
-  });
+  await eventually(
+    'the leader has seen the failure',
+    async () => {
+      const sql = `select from pgquorum.topology_setting where value -> 'failed' ? $1`;
+      return (await cluster.query(target, sql, [name])).length === 1;
+    },
+    longWait,
+  );
   expect(await cluster.call('GET', '/v1/jobs?kind=rebalance')).toMatchObject({ items: [] });
 
   await setMode(cluster, target, 'on');
   const { job, plan } = await reported(cluster, target, 'the mode is now on');
   expect(plan.steps[0]).toMatchObject({ from: name, cause: 'failure' });
-  expect(await cluster.finished(job!)).toMatchObject({ state: 'done', result: { skipped: 0 } });
+  expect(await cluster.finished(job!, jobWait)).toMatchObject({ state: 'done', result: { skipped: 0 } });
   expect((await replicasOn(cluster, target)).flat()).not.toContain(name);
   expect(await cluster.query(target, 'select from docs where id = $1', [id])).toEqual([]);
   expect(await cluster.query(target, 'select origin from pgquorum.pause where missed')).toEqual([

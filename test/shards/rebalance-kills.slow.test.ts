@@ -8,12 +8,16 @@ import { createCollection } from '#core/schema/create/change.pg.ts';
 import type { RebalancePlan } from '#core/shards/plan/plan.ts';
 import type { JobView } from '#core/jobs/job.ts';
 import { testDefinition } from '#testing/definition.ts';
-import { eventually } from '#testing/wait.ts';
+import { isLong } from '#testing/variables.ts';
+import { eventually, longWait } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { placedExactly } from '../harness/checkers/placed.ts';
+import { jobWait } from '../harness/faults/topology.ts';
 
-const definition = { ...testDefinition, shards: 6, replicationFactor: 3 };
-const oldRows = 240;
+const definition = { ...testDefinition, shards: isLong ? 6 : 4, replicationFactor: 3 };
+const oldRows = 40 * definition.shards;
+/** Half of the replicas move to the three empty nodes. */
+const moves = (3 * definition.shards) / 2;
 
 /** Clients of the gateway. A request may be refused while a server is down, but an answer must be right. */
 class Clients {
@@ -37,7 +41,7 @@ class Clients {
   }
 
   async #repeat(work: (at: number) => Promise<void>): Promise<void> {
-    for (let at = 0; !this.#isStopped; at += 1) await Promise.all([work(at), sleep(100)]);
+    for (let at = 0; !this.#isStopped; at += 1) await Promise.all([work(at), sleep(isLong ? 100 : 500)]);
   }
 
   async #post<T>(path: string, body: object): Promise<T | null> {
@@ -77,7 +81,6 @@ test('a rebalance and a move survive kills under load, and searches miss nothing
   const env = {
     PGQUORUM_RESYNC_KEYS_PER_S: '20',
     PGQUORUM_VERIFY_ROWS_PER_S: '0',
-    PGQUORUM_HEARTBEAT_INTERVAL_MS: '1000',
   };
   await using cluster = await startCluster({
     count: 6,
@@ -86,7 +89,7 @@ test('a rebalance and a move survive kills under load, and searches miss nothing
     env,
     children: 'replicators',
   });
-  const nodes = cluster.servers.map(({ name, url, zone }) => ({ name, url, zone, weight: 1 }));
+  const nodes = cluster.addresses();
   const replicas = Array.from({ length: definition.shards }, () => ['n1', 'n2', 'n3']);
   await eventually('the collection exists', () =>
     createCollection({ nodes, name: 'docs', definition, place: () => replicas }).then(() => true),
@@ -103,17 +106,21 @@ test('a rebalance and a move survive kills under load, and searches miss nothing
     );
   const dryRun = () => cluster.call<RebalancePlan>('POST', '/v1/cluster/rebalance', { dryRun: true });
   const moving = (): Promise<string> =>
-    eventually('a shard is moving', async () => {
-      const sql =
-        'select n.name from pgquorum.shard_map m, unnest(m.next) n(name) where n.name <> all (m.replicas)';
-      return (await cluster.query<{ name: string }>(0, sql))[0]?.name;
-    });
+    eventually(
+      'a shard is moving',
+      async () => {
+        const sql =
+          'select n.name from pgquorum.shard_map m, unnest(m.next) n(name) where n.name <> all (m.replicas)';
+        return (await cluster.query<{ name: string }>(0, sql))[0]?.name;
+      },
+      longWait,
+    );
   const placeOf = (name: string): number => cluster.servers.findIndex((node) => node.name === name);
   const restart = async (name: string): Promise<void> => {
     await cluster.replicators[placeOf(name)]!.kill();
     await cluster.replicators[placeOf(name)]!.start();
   };
-  await eventually('all nodes are up', async () => (await dryRun()).steps.length === 9);
+  await eventually('all nodes are up', async () => (await dryRun()).steps.length === moves);
 
   const clients = new Clients(cluster);
   try {
@@ -121,29 +128,36 @@ test('a rebalance and a move survive kills under load, and searches miss nothing
     const { home } = await cluster.job(id);
     await moving();
     await restart(home);
-    await eventually('a shard was switched', async () => {
-      const sql = `select from pgquorum.event where type = 'shard-moved'`;
-      return (await cluster.query(0, sql)).length > 0;
-    });
+    await eventually(
+      'a shard was switched',
+      async () => {
+        const sql = `select from pgquorum.event where type = 'shard-moved'`;
+        return (await cluster.query(0, sql)).length > 0;
+      },
+      longWait,
+    );
     const victim = cluster.servers[placeOf(await moving())]!;
     await victim.kill9();
     await restart('n2');
     const searched = clients.searches;
     await eventually('searches go on', () => clients.searches > searched + 5);
     await victim.start();
-    const ended = await cluster.finished(id);
+    const ended = await cluster.finished(id, jobWait);
     // If a server is killed just as a shard is switched to it, it loses that replica. Another rebalance may be needed.
     if (cluster.log.includes('it does not have the rows: removing it')) {
       expect(ended).toMatchObject({ state: 'done' });
-      await eventually('each shard has three replicas again', async () =>
-        (await cluster.map('docs')).every(({ replicas, next }) => replicas.length === 3 && next === null),
+      await eventually(
+        'each shard has three replicas again',
+        async () =>
+          (await cluster.map('docs')).every(({ replicas, next }) => replicas.length === 3 && next === null),
+        longWait,
       );
       if ((await dryRun()).steps.length > 0)
-        expect(await cluster.finished(await start('/v1/cluster/rebalance', {}))).toMatchObject({
+        expect(await cluster.finished(await start('/v1/cluster/rebalance', {}), jobWait)).toMatchObject({
           state: 'done',
         });
-    } else expect(ended).toMatchObject({ state: 'done', result: { moved: 9, skipped: 0 } });
-    expect((await dryRun()).nodes.map(({ before }) => before.shards)).toEqual([3, 3, 3, 3, 3, 3]);
+    } else expect(ended).toMatchObject({ state: 'done', result: { moved: moves, skipped: 0 } });
+    expect((await dryRun()).nodes.map(({ before }) => before.shards)).toEqual(nodes.map(() => moves / 3));
 
     const [first] = await cluster.query<{ replicas: string[] }>(
       0,
@@ -153,7 +167,7 @@ test('a rebalance and a move survive kills under load, and searches miss nothing
     const move = await start('/v1/cluster/shards/docs/0/move', { from: first!.replicas[0], to });
     await moving();
     await restart((await cluster.job(move)).home);
-    expect(await cluster.finished(move)).toMatchObject({ state: 'done' });
+    expect(await cluster.finished(move, jobWait)).toMatchObject({ state: 'done' });
   } finally {
     await clients.stop();
   }

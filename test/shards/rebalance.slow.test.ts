@@ -16,29 +16,32 @@ import { shardOf } from '#core/model/placement/partitioning.ts';
 import { testDefinition } from '#testing/definition.ts';
 import { eventually } from '#testing/wait.ts';
 import { GrpcClient } from '../support/grpc-client.ts';
-import { shardedCluster, createSharded, holdersOf, untilPlaced, type ShardedCluster } from './sharded.ts';
+import {
+  createSharded,
+  dropCollections,
+  holdersOf,
+  shardedCluster,
+  untilPlaced,
+  type ShardedCluster,
+} from './sharded.ts';
 
 let cluster: ShardedCluster;
 beforeAll(async () => {
   cluster = await shardedCluster({ count: 3, env: { PGQUORUM_REBALANCE: 'off' } });
 });
-afterEach(async () => {
-  for (const name of made.splice(0)) await cluster.gateway.send('DELETE', `/v1/collections/${name}`);
-});
+afterEach(() => dropCollections(cluster));
 afterAll(async () => cluster?.[Symbol.asyncDispose]());
 
 const path = '/v1/cluster/rebalance';
-const made: string[] = [];
 
 /** Creates a collection whose shards are all on n1 and n2, with n1 as their primary. */
 async function uneven(name: string, shards: number, rows: number): Promise<void> {
   await createCollection({
     nodes: cluster.addresses(),
     name,
-    definition: { ...testDefinition, shards, replicationFactor: 2 },
+    definition: { ...testDefinition, shards, replicationFactor: 2, index: { type: 'none' } },
     place: () => Array.from({ length: shards }, () => ['n1', 'n2']),
   });
-  made.push(name);
   await cluster.clients[0]!.query(
     `insert into ${name} select 'k' || i, '[1,2,3]' from generate_series(1, ${rows}) i`,
   );
@@ -98,7 +101,6 @@ test('a dry run changes nothing, the job does what it has shown, and an older pl
 test('a rebalance takes the place of one whose job is gone, and undoes the move that it had begun', async () => {
   const { numbered: nodes } = cluster;
   await createSharded(cluster, 'left', { shards: 3 });
-  made.push('left');
   await decideOn(nodes, storing(await newestTopology(nodes), 'rebalance-job', { job: 'gone', ended: false }));
   const [from] = await cluster.map('left');
   await changeEntry(shardsOn(nodes), { from: from!, to: { replicas: ['n1', 'n2'], next: ['n3', 'n2'] } });
@@ -108,7 +110,7 @@ test('a rebalance takes the place of one whose job is gone, and undoes the move 
 
 test('a throttled rebalance shows the time left, keeps others out, and is taken back when cancelled', async () => {
   const { gateway } = cluster;
-  await uneven('slow', 3, 6000);
+  await uneven('slow', 3, 4500);
   const throttle = (bytesPerSecond: number | null) =>
     gateway.send('PUT', '/v1/replication/throttle', { body: { bytesPerSecond } });
   await throttle(20_000);

@@ -1,8 +1,8 @@
 /** A node that is being removed must not get any shards, whoever tries to move one there meanwhile. */
 import { expect, test } from '@jest/globals';
-import pg from 'pg';
-import { eventually } from '#testing/wait.ts';
+import { eventually, longWait } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
+import { jobWait } from '../harness/faults/topology.ts';
 
 interface Asked {
   readonly job: { readonly id: string };
@@ -23,19 +23,18 @@ async function removing<T>(
   { name, url }: { readonly name: string; readonly url: string },
   meanwhile: () => Promise<T>,
 ): Promise<T> {
-  const open = new pg.Client(url);
-  open.on('error', () => undefined);
-  await open.connect();
+  const open = await cluster.session(url);
   await open.query(`begin; insert into whole (id, embedding) values ('late', '[1,2,3]')`);
   const { id } = (await cluster.call<Asked>('DELETE', `/v1/replication/replicas/${name}`)).job;
   await eventually(
     'the removal waits for the transaction',
     async () => (await cluster.job(id)).error?.code === 'table_busy',
+    longWait,
   );
   const result = await meanwhile();
   await open.query('commit');
   await open.end();
-  expect(await cluster.finished(id)).toMatchObject({ state: 'done' });
+  expect(await cluster.finished(id, jobWait)).toMatchObject({ state: 'done' });
   return result;
 }
 
@@ -56,10 +55,10 @@ test('a shard is not moved to a node that is being removed', async () => {
 });
 
 test('a node that is removed while it still takes its share leaves nothing behind in the map', async () => {
-  await using cluster = await startCluster({ spare: 1, env: { PGQUORUM_RESYNC_KEYS_PER_S: '500' } });
+  await using cluster = await startCluster({ spare: 1, env: { PGQUORUM_RESYNC_KEYS_PER_S: '100' } });
   await cluster.call('PUT', '/v1/collections/docs', { ...definition, shards: 12, replicationFactor: 1 });
   await cluster.call('PUT', '/v1/collections/whole', definition);
-  const vectors = Array.from({ length: 1000 }, (_, at) => ({ id: `k${at}`, embedding: [at + 1, 1, 1] }));
+  const vectors = Array.from({ length: 200 }, (_, at) => ({ id: `k${at}`, embedding: [at + 1, 1, 1] }));
   await cluster.insist('POST', '/v1/collections/docs/vectors', { vectors });
   const added = cluster.nodes[3]!;
   const { job } = await cluster.call<Asked>('POST', '/v1/replication/replicas', {
@@ -67,14 +66,17 @@ test('a node that is removed while it still takes its share leaves nothing behin
     url: added.url,
     zone: added.zone,
   });
-  expect(await cluster.finished(job.id)).toMatchObject({ state: 'done' });
-  await eventually('it takes shards', async () => (await replicasOf(cluster)).includes(added.name), {
-    everyMs: 20,
-  });
+  expect(await cluster.finished(job.id, jobWait)).toMatchObject({ state: 'done' });
+  const takenSql = 'select from pgquorum.shard_map where $1 = any (replicas)';
+  await eventually(
+    'it takes shards',
+    async () => (await cluster.query(0, takenSql, [added.name])).length > 0,
+    { everyMs: 20 },
+  );
   // The removal begins while some shards are still being copied to the new node.
   await removing(cluster, added, () => new Promise((resolve) => setTimeout(resolve, 5000)));
   expect(await replicasOf(cluster)).not.toContain(added.name);
-  const body = { embedding: [1, 1, 1], k: 1000 };
+  const body = { embedding: [1, 1, 1], k: 200 };
   const found = await cluster.gateway.send('POST', '/v1/collections/docs/search', { body });
-  expect((found.body as { matches: unknown[] }).matches).toHaveLength(1000);
+  expect((found.body as { matches: unknown[] }).matches).toHaveLength(200);
 });

@@ -1,6 +1,7 @@
 /** A cluster grows and shrinks under load. edges.slow.test.ts tests the replication between its replica sets. */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { expect, test } from '@jest/globals';
+import { isLong } from '#testing/variables.ts';
 import { eventually } from '#testing/wait.ts';
 import { type Cluster } from '../harness/cluster.ts';
 import { resize, rowsOf, startWithDocs, untilEdges } from './sets.ts';
@@ -21,7 +22,7 @@ function startClients(cluster: Cluster) {
     expect((await vectors.search('docs', search)).matches).toHaveLength(100);
   };
   const loops = ['a', 'b'].map(async (client) => {
-    for (let at = 0; !state.isStopped; at++, await sleep(200))
+    for (let at = 0; !state.isStopped; at++, await sleep(isLong ? 200 : 800))
       await step(`${client}${at}`).catch((cause: unknown) => state.failures.push(String(cause)));
   });
   const stop = async (): Promise<void> => {

@@ -1,5 +1,4 @@
 /** Collections whose shards are on some of the nodes only. */
-import { expect } from '@jest/globals';
 import type pg from 'pg';
 import type { CollectionDefinition } from '#core/collections/definition.ts';
 import type { ShardMap } from '#core/model/shards/entry.ts';
@@ -12,7 +11,6 @@ export type ShardedCluster = Cluster & { readonly clients: readonly pg.Client[] 
 export async function shardedCluster(options: ClusterOptions = {}): Promise<ShardedCluster> {
   const cluster = await startCluster({ count: 4, ...options });
   const clients = await Promise.all(cluster.places.map((at) => cluster.session(at)));
-  for (const client of clients) await client.query('set pgquorum.scope = node');
   return Object.assign(cluster, { clients });
 }
 
@@ -65,17 +63,21 @@ export async function untilPlaced(cluster: Cluster, name: string): Promise<void>
   await eventually(
     'each key is on the replicas of its shard',
     async () => {
-      const map = await cluster.map(name);
+      const sql = 'select replicas from pgquorum.shard_map where collection = $1 order by shard';
+      const map = await cluster.query<{ replicas: string[] }>(cluster.places[0]!, sql, [name]);
       for (const [key, { shard, rows, versions }] of await holdersOf(cluster, name)) {
-        const replicas = map[shard]?.replicas.toSorted() ?? [];
-        expect({ key, rows, versions }).toEqual({
-          key,
-          rows: rows.length > 0 ? replicas : [],
-          versions: replicas,
-        });
+        const replicas = map[shard]?.replicas.toSorted().join() ?? '';
+        if (versions.join() !== replicas || (rows.length > 0 && rows.join() !== replicas))
+          throw new Error(JSON.stringify({ key, replicas, rows, versions }));
       }
       return true;
     },
-    { everyMs: 100 },
+    { everyMs: 200 },
   );
+}
+
+/** For tests that share a cluster: each collection that is left keeps the replicators busy. */
+export async function dropCollections(cluster: Cluster): Promise<void> {
+  for (const { name } of await cluster.query<{ name: string }>(0, 'select name from pgquorum.collection'))
+    await cluster.call('DELETE', `/v1/collections/${name}`);
 }

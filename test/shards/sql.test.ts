@@ -17,7 +17,7 @@ beforeAll(async () => {
     docs: { shards: 3, replicationFactor: 2 },
     whole: { shards: 3, replicationFactor: 3 },
   };
-  cluster = await startCluster({ collections, env: { PGQUORUM_REBALANCE: 'off' } });
+  cluster = await startCluster({ collections, started: 'gateways' });
   const vectors = [0, 1, 2].map((shard) => ({
     id: keyOf(shard),
     embedding: [1, 2, 3],

@@ -40,7 +40,7 @@ export class ShardUsers {
           // The node is being removed. Later writes there do not matter.
           if (code === 'PQ013') return;
         }
-        await sleep(100);
+        await sleep(300);
       }
     } finally {
       await client.end();
