@@ -1,4 +1,4 @@
-/** Adds a node through the API. For a busy cluster and processes that die, see add-node.slow.test.ts. */
+/** Adds a node through the API. For a busy cluster and processes that die, see add-under-load.slow.test.ts. */
 import { expect, test } from '@jest/globals';
 import { eventually } from '#testing/wait.ts';
 import { startCluster } from '../harness/cluster.ts';
@@ -66,7 +66,7 @@ test('what is in the way is told before anything is registered', async () => {
       );
       return found ?? null;
     },
-    { everyMs: 5 },
+    { everyMs: 20 },
   );
   expect(built.rows).toBe(50);
   expect(await cluster.finished(again.job.id)).toMatchObject({ state: 'done' });

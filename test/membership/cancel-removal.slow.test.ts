@@ -4,6 +4,7 @@
  * added and removed through gRPC.
  */
 import { expect, test } from '@jest/globals';
+import { jobWait } from '../harness/faults/topology.ts';
 import { GrpcClient } from '../support/grpc-client.ts';
 import { eventually } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
@@ -29,7 +30,7 @@ test('a removal that is cancelled leaves the node as it was, and beyond the last
   const ask = async (name: string, request: object): Promise<string> =>
     ((await grpc.call('Replication', name, request)) as { id: string }).id;
   const { name, url, zone } = cluster.nodes[2]!;
-  expect(await cluster.finished(await ask('AddReplica', { name, url, zone }))).toMatchObject({
+  expect(await cluster.finished(await ask('AddReplica', { name, url, zone }), jobWait)).toMatchObject({
     state: 'done',
     result: { node: 'n3' },
   });
@@ -45,7 +46,7 @@ test('a removal that is cancelled leaves the node as it was, and beyond the last
     body: { job: { id: cancelled, state: 'running' } },
   });
   await cluster.replicator.start();
-  expect(await cluster.finished(cancelled)).toMatchObject({ state: 'cancelled' });
+  expect(await cluster.finished(cancelled, jobWait)).toMatchObject({ state: 'cancelled' });
   expect(await cluster.query(2, closedSql)).toEqual([]);
   for (const node of [0, 1, 2])
     expect(await cluster.query(node, 'select number from pgquorum.member where change is not null ')).toEqual(
@@ -67,7 +68,7 @@ test('a removal that is cancelled leaves the node as it was, and beyond the last
   jobs.push(await startAnother(cluster));
   await cluster.replicator.start();
   const ended = [];
-  for (const id of jobs) ended.push(await cluster.finished(id));
+  for (const id of jobs) ended.push(await cluster.finished(id, jobWait));
   expect(ended.map(({ state }) => state).toSorted()).toEqual(['done', 'failed']);
   const failed = ended.find(({ state }) => state === 'failed')!;
   expect(['membership_busy', 'node_removed', 'node_not_found']).toContain(failed.error?.code);

@@ -3,34 +3,24 @@
  * needs, such as a type. This must not affect the other nodes.
  */
 import { expect, test } from '@jest/globals';
-import { connect } from '#core/postgres/connect.pg.ts';
-import { testDefinition } from '#testing/definition.ts';
-import { freshNodes } from '#testing/fresh-nodes.pg.ts';
-import { initCluster } from '#core/membership/startup/initialize.pg.ts';
-import { createCollection } from '#core/schema/create/change.pg.ts';
+import { startCluster } from '../harness/cluster.ts';
 
 test('a column whose type is missing on a new node is left out there, and the cluster begins', async () => {
-  await using fresh = await freshNodes({ count: 3 });
-  const addresses = fresh.nodes.map(({ name, url, zone }) => ({ name, url, zone, weight: 1 }));
-  const found = (count: number) =>
-    initCluster({ nodes: addresses.slice(0, count), cluster: fresh.cluster, log: 'wal' });
-  await found(2);
-  for (const name of ['docs', 'chunks'])
-    await createCollection({ nodes: addresses.slice(0, 2), name, definition: testDefinition });
-  const clients = await Promise.all(fresh.nodes.map((node) => connect(node, { application: 'test' })));
-  try {
-    for (const client of clients.slice(0, 2)) {
-      await client.query(`create type mood as enum ('good')`);
-      await client.query('alter table docs add column mood mood');
-      await client.query('alter table chunks add column note text');
-    }
-    expect((await found(3)).map(({ joining }) => joining)).toEqual([false, false, true]);
-    const { rows } = await clients[2]!.query(
-      `select attrelid::regclass::text || '.' || attname as name from pg_attribute
+  await using cluster = await startCluster({
+    count: 2,
+    spare: 1,
+    collections: ['docs', 'chunks'],
+    started: 'nodes',
+  });
+  await cluster.everywhere(`create type mood as enum ('good');
+    alter table docs add column mood mood; alter table chunks add column note text`);
+  cluster.places = [0, 1, 2];
+  await cluster.initialize();
+  expect(cluster.numbered.map(({ joining }) => joining)).toEqual([false, false, true]);
+  const rows = await cluster.query(
+    2,
+    `select attrelid::regclass::text || '.' || attname as name from pg_attribute
         where attrelid in ('docs'::regclass, 'chunks'::regclass) and attnum > 3`,
-    );
-    expect(rows).toEqual([{ name: 'chunks.note' }]);
-  } finally {
-    await Promise.all(clients.map((client) => client.end()));
-  }
+  );
+  expect(rows).toEqual([{ name: 'chunks.note' }]);
 });

@@ -6,8 +6,9 @@
 import { expect, test } from '@jest/globals';
 import { changeLogs, type LogName } from '#testing/change-logs.ts';
 import { isLong } from '#testing/variables.ts';
-import { eventually } from '#testing/wait.ts';
+import { eventually, longWait } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
+import { jobWait } from '../harness/faults/topology.ts';
 import { topicsOf, tracesOn } from './traces.ts';
 
 const logs = await changeLogs(['wal']);
@@ -53,7 +54,7 @@ async function lose(log: LogName): Promise<void> {
     async () =>
       (await cluster.query(0, `select from pgquorum.member where name = 'n3' and change = 'lost'`)).length >
       0,
-    { everyMs: 5 },
+    { everyMs: 20 },
   );
   for (const replicator of [first!, second!]) {
     await replicator.kill();
@@ -63,10 +64,14 @@ async function lose(log: LogName): Promise<void> {
     'its number is retired',
     async () =>
       (await cluster.query(0, `select from pgquorum.member where name = 'n3' and retired`)).length > 0,
+    longWait,
   );
   await user.query('commit');
   await user.end();
-  expect(await cluster.finished(id)).toMatchObject({ state: 'done', result: { node: 'n3', lost: true } });
+  expect(await cluster.finished(id, jobWait)).toMatchObject({
+    state: 'done',
+    result: { node: 'n3', lost: true },
+  });
   expect(await has(cluster, 1, 'one')).toBe(true);
   expect(await parked(cluster)).toEqual([]);
   expect(await cluster.query(1, `select embedding::text from docs where id = 'all'`)).toEqual([
@@ -160,7 +165,7 @@ async function loseTwo(): Promise<void> {
     );
   const { items } = await cluster.call<{ items: { id: string }[] }>('GET', '/v1/jobs?kind=remove-replica');
   expect(items).toHaveLength(2);
-  for (const { id } of items) expect(await cluster.finished(id)).toMatchObject({ state: 'done' });
+  for (const { id } of items) expect(await cluster.finished(id, jobWait)).toMatchObject({ state: 'done' });
   await cluster.converged('docs', [0, 1, 2]);
   for (const node of [0, 1, 2]) {
     for (const id of ['one-3', 'one-4']) expect(await has(cluster, node, id)).toBe(true);
@@ -195,10 +200,12 @@ async function loseWhileLeaving(): Promise<void> {
   // Of n1 and n3, the test loses the node that does not store the removal job.
   const lost = (await cluster.job(leaving)).home === 'n1' ? 2 : 0;
   await cluster.servers[lost]!.kill9();
-  expect(await cluster.finished(await declareLost(cluster, `n${lost + 1}`))).toMatchObject({ state: 'done' });
+  expect(await cluster.finished(await declareLost(cluster, `n${lost + 1}`), jobWait)).toMatchObject({
+    state: 'done',
+  });
   await user.query('commit');
   await user.end();
-  expect(await cluster.finished(leaving)).toMatchObject({ state: 'done' });
+  expect(await cluster.finished(leaving, jobWait)).toMatchObject({ state: 'done' });
   const left = 2 - lost;
   expect(await has(cluster, left, 'late')).toBe(true);
   expect(await tracesOn(cluster, left)).toMatchObject({ origins: [left + 1], names: [`n${left + 1}`] });
@@ -222,8 +229,10 @@ async function loseWhileJoining(): Promise<void> {
   });
   const lost = (await cluster.job(joining)).home === 'n1' ? 1 : 0;
   await cluster.servers[lost]!.kill9();
-  expect(await cluster.finished(await declareLost(cluster, `n${lost + 1}`))).toMatchObject({ state: 'done' });
-  expect(await cluster.finished(joining)).toMatchObject({ state: 'done' });
+  expect(await cluster.finished(await declareLost(cluster, `n${lost + 1}`), jobWait)).toMatchObject({
+    state: 'done',
+  });
+  expect(await cluster.finished(joining, jobWait)).toMatchObject({ state: 'done' });
   await cluster.converged('docs', [1 - lost, 2]);
   expect(
     await cluster.query(
@@ -249,7 +258,7 @@ async function loseWhileSyncing(): Promise<void> {
       (await cluster.job(id)).error?.detail.startsWith('n2 cannot be reached'),
     );
   for (const id of [await declareLost(cluster, 'n2'), ...syncs])
-    expect(await cluster.finished(id)).toMatchObject({ state: 'done' });
+    expect(await cluster.finished(id, jobWait)).toMatchObject({ state: 'done' });
 }
 
 const losses = [

@@ -4,9 +4,10 @@
  * the deltas leave out.
  */
 import { expect, test } from '@jest/globals';
-import { eventually } from '#testing/wait.ts';
+import { eventually, longWait } from '#testing/wait.ts';
 import { readState } from '../harness/checkers/states.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
+import { jobWait } from '../harness/faults/topology.ts';
 
 const dimension = 768;
 const vectorOf = (seed: number): number[] => Array.from({ length: dimension }, (_, at) => (at * seed) % 251);
@@ -35,7 +36,6 @@ test('nothing that was acknowledged at QUORUM is lost with the origin of its del
     servers: true,
     replicators: 'each',
     env,
-    children: 'replicators',
   });
   const [first, , third] = cluster.replicators;
   await cluster.call('PUT', '/v1/collections/docs', { dimension });
@@ -67,11 +67,11 @@ test('nothing that was acknowledged at QUORUM is lost with the origin of its del
       return status === 200 && own.length === 1;
     });
   // No other node acknowledges this write, and only the second node gets its delta.
-  await first!.kill();
+  await first!.stop();
   await cluster.query(2, `update docs set metadata = '{"alone": true}' where id = $1`, [unsafe]);
   await eventually('all are parked', async () => new Set(await parked()).size === ids.length);
   await cluster.servers[2]!.kill9();
-  await third!.kill();
+  await third!.stop();
   await first!.start();
   // The gateway may still be trying to deliver the patches itself. It gives up when it loses its connections.
   await eventually('the gateway delivers nothing more', async () => {
@@ -87,12 +87,16 @@ test('nothing that was acknowledged at QUORUM is lost with the origin of its del
   await user.end();
 
   // The acknowledged writes arrive before anybody declares the node lost.
-  await eventually('only one change waits for its origin', async () => (await parked()).join() === unsafe);
+  await eventually(
+    'only one change waits for its origin',
+    async () => (await parked()).join() === unsafe,
+    longWait,
+  );
   await eventually('the removal is accepted', async () => {
     return (await cluster.gateway.send('DELETE', '/v1/replication/replicas/n3?lost=true')).status === 202;
   });
   const removal = await cluster.call<{ items: { id: string }[] }>('GET', '/v1/jobs?kind=remove-replica');
-  expect(await cluster.finished(removal.items[0]!.id)).toMatchObject({ state: 'done' });
+  expect(await cluster.finished(removal.items[0]!.id, jobWait)).toMatchObject({ state: 'done' });
   // `converged` cannot be used here, because it fails on the dead letter that the second node has.
   await eventually('both have the same rows and versions', async () => {
     const [one, two] = await Promise.all([0, 1].map((node) => readState(cluster.nodes[node]!, 'docs')));

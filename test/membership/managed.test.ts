@@ -1,16 +1,16 @@
 /**
- * Tests the differences of managed servers one at a time. managed.slow.test.ts tests whole clusters that imitate the
- * rights of each provider.
+ * Tests the differences of managed servers one at a time. providers.slow.test.ts tests whole clusters that imitate
+ * the rights of each provider.
  */
 import { expect, test } from '@jest/globals';
 import { initCluster } from '#core/membership/startup/initialize.pg.ts';
 import { freshNodes } from '#testing/fresh-nodes.pg.ts';
 import { query } from '#testing/query.pg.ts';
-import { startGateway } from '../support/gateway-fixture.ts';
+import { startCluster } from '../harness/cluster.ts';
 
 test('the rows of a new partition run no trigger, although the catalog denies the right to that', async () => {
-  await using fresh = await freshNodes({ count: 1, originPrivileges: true });
-  const node = fresh.nodes[0]!;
+  await using cluster = await startCluster({ count: 1, originPrivileges: true, started: false });
+  const node = cluster.nodes[0]!;
   await query(
     { url: node.superUrl },
     `alter function has_parameter_privilege(text, text) rename to true_parameter_privilege;
@@ -22,7 +22,7 @@ test('the rows of a new partition run no trigger, although the catalog denies th
     `create table pay (id int primary key) partition by range (id);
     create table pay_1 partition of pay for values from (0) to (10)`,
   );
-  await using gateway = await startGateway(fresh);
+  await using gateway = await cluster.startGateway();
   const attached = await gateway.send('POST', '/v1/collections/pay/attach', {
     body: { table: 'public.pay' },
   });

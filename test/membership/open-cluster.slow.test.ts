@@ -2,7 +2,7 @@
  * Opens an existing cluster while a node stops and returns. A process that starts then must work with the available
  * nodes. A node that was removed as lost must be told so when it returns.
  */
-import { describe, expect, test } from '@jest/globals';
+import { describe, expect, jest, test } from '@jest/globals';
 import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
 import { readTopology } from '#core/cluster/control/tables.pg.ts';
 import { refuseAnswering } from '#core/membership/leaving/removable.pg.ts';
@@ -14,16 +14,22 @@ import { query } from '#testing/query.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { initCluster } from '#core/membership/startup/initialize.pg.ts';
 import { openCluster } from '#core/membership/startup/open-cluster.pg.ts';
-import { startReplicator } from '../../apps/replicator/src/app.module.ts';
 import { FaultProxy } from '#embedded/fault-proxy.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { confirming } from '../identity/confirming.ts';
-import { settingsFor, startGateway } from '../support/gateway-fixture.ts';
+import type { NodeUrl, TestGateway } from '../support/gateway-fixture.ts';
 import { TopologyStore } from '#core/cluster/control/store.pg.ts';
 import { edgeSlot } from '#core/model/names.ts';
 import { followAdvice } from '../health/health-fixture.ts';
 
 const logger = createLogger({ app: 'test', level: 'silent' });
+
+/** Starts the replicator and a gateway with another list of nodes. */
+async function startPrograms(cluster: Cluster, nodes: readonly NodeUrl[]): Promise<TestGateway> {
+  const env = { PGQUORUM_NODES: JSON.stringify(nodes.map(({ name, url, zone }) => ({ name, url, zone }))) };
+  await cluster.replicator.start(env);
+  return cluster.startGateway(env);
+}
 
 test('a node that is lost again and again while a process starts keeps it from nothing', async () => {
   await using fresh = await freshNodes({ count: 2 });
@@ -50,9 +56,14 @@ test('a node that is lost again and again while a process starts keeps it from n
     ['n2', 2],
   ]);
 
-  // Now every attempt loses its connection, including the last one.
-  proxy.toServer.cutWithin = (piece) => piece.includes('pgquorum initialize');
-  expect(await openCluster(options)).toMatchObject({ nodes: [{ number: 1 }, { number: 2 }], waiting: [] });
+  {
+    // Now every attempt loses its connection, including the last one. Each seems to take a second.
+    lost = 0;
+    const now = performance.now.bind(performance);
+    using _ = jest.spyOn(performance, 'now').mockImplementation(() => now() + 1000 * lost);
+    proxy.toServer.cutWithin = (piece) => piece.includes('pgquorum initialize') && (lost += 1) > 0;
+    expect(await openCluster(options)).toMatchObject({ nodes: [{ number: 1 }, { number: 2 }], waiting: [] });
+  }
 
   proxy.heal();
   proxy.refuse = true;
@@ -123,80 +134,64 @@ test('a node whose database is gone, new or closed delays no other; only an oper
   const untouched = `select h.at::text, (select count(*)::int from docs) as rows from pgquorum.heartbeat h
     where h.number = 3`;
   const before = await foreign.query(2, untouched);
-  const replicator = await startReplicator(settingsFor(nodes, cluster.name), logger);
-  await using gateway = await startGateway({ nodes, cluster: cluster.name });
-  try {
-    await cluster.query(0, `insert into docs (id, embedding) values ('k', '[1,2,3]')`);
-    await eventually(
-      'the others go on',
-      async () => (await cluster.query(1, 'select from docs')).length === 1,
-    );
-    await eventually('it is named, with the reason', async () =>
-      JSON.stringify((await gateway.send('GET', '/v1/cluster/health')).body).includes(
-        `node n3 cannot be reached: the database at its address belongs to cluster ${foreign.name}`,
-      ),
-    );
-    for (let at = 0; at < 9; at += 1)
-      expect(
-        await gateway.send('POST', '/v1/collections/docs/vectors', {
-          body: { vectors: [{ id: `g${at}`, embedding: [1, 2, 3] }] },
-        }),
-      ).toMatchObject({ status: 200 });
-  } finally {
-    await replicator.close();
-  }
+  await using gateway = await startPrograms(cluster, nodes);
+  await cluster.query(0, `insert into docs (id, embedding) values ('k', '[1,2,3]')`);
+  await eventually('the others go on', async () => (await cluster.query(1, 'select from docs')).length === 1);
+  await eventually('it is named, with the reason', async () =>
+    JSON.stringify((await gateway.send('GET', '/v1/cluster/health')).body).includes(
+      `node n3 cannot be reached: the database at its address belongs to cluster ${foreign.name}`,
+    ),
+  );
+  for (let at = 0; at < 9; at += 1)
+    expect(
+      await gateway.send('POST', '/v1/collections/docs/vectors', {
+        body: { vectors: [{ id: `g${at}`, embedding: [1, 2, 3] }] },
+      }),
+    ).toMatchObject({ status: 200 });
+  await cluster.replicator.stop();
   expect(await foreign.query(2, untouched)).toEqual(before);
 });
 
 test('a new node that can not join holds up no start, and joins when it can', async () => {
-  await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
-  await using fresh = await freshNodes({ count: 1 });
+  await using cluster = await startCluster({ count: 2, spare: 1, collections: ['docs'], started: 'nodes' });
   const [first, second] = cluster.nodes;
-  await using proxy = await FaultProxy.beforeUrl(second!.url);
-  const joiner = { ...fresh.nodes[0]!, name: 'n3', zone: 'z3' };
+  const proxy = cluster.outlasting(await FaultProxy.beforeUrl(second!.url));
+  const joiner = cluster.nodes[2]!;
   const nodes = [first!, { ...second!, url: proxy.through(second!.url) }, joiner];
   // It also has its own table with the name of a collection.
   await query(joiner, 'create table docs (id text primary key)');
   proxy.refuse = true;
-  const settings = settingsFor(nodes, cluster.name);
-  const replicator = await startReplicator(settings, logger);
-  try {
-    await using gateway = await startGateway({ nodes, cluster: cluster.name });
-    const names = (problem: string) =>
-      eventually(`health says ${problem}`, async () =>
-        JSON.stringify((await gateway.send('GET', '/v1/cluster/health')).body).includes(problem),
-      );
-    await names('node n3 is listed but cannot join: node n2: ECONNRESET');
-    expect(gateway.log.join('')).toContain('started without node n3');
-    await cluster.query(0, `insert into docs (id, embedding) values ('k', '[1,2,3]')`);
-    proxy.heal();
-    proxy.refuse = false;
-    await names('node n3 is listed but cannot join: node n3 has a relation');
-    await eventually(
-      'the others go on',
-      async () => (await cluster.query(1, 'select from docs')).length === 1,
+  await using gateway = await startPrograms(cluster, nodes);
+  const names = (problem: string) =>
+    eventually(
+      `health says ${problem}`,
+      async () => JSON.stringify((await gateway.send('GET', '/v1/cluster/health')).body).includes(problem),
+      { everyMs: 500 },
     );
+  await names('node n3 is listed but cannot join: node n2: ECONNRESET');
+  expect(gateway.log.join('')).toContain('started without node n3');
+  await cluster.query(0, `insert into docs (id, embedding) values ('k', '[1,2,3]')`);
+  proxy.heal();
+  proxy.refuse = false;
+  await names('node n3 is listed but cannot join: node n3 has a relation');
+  await eventually('the others go on', async () => (await cluster.query(1, 'select from docs')).length === 1);
 
-    await followAdvice(gateway, { code: 'node_cannot_join', node: 'n3' }, ({ says, why }) => {
-      says(/remove the cause, and the node joins by itself/);
-      expect(why).toContain('docs');
-      return query(joiner, 'drop table docs');
-    });
-    await eventually('it has joined', async () => {
-      const answer = await gateway.send('GET', '/v1/cluster/nodes');
-      const { items } = answer.body as { items: { status: string }[] };
-      return items.filter(({ status }) => status === 'alive').length === 3;
-    });
-    expect(await query(joiner, 'select id from docs')).toEqual([{ id: 'k' }]);
-    expect((await gateway.send('GET', '/v1/cluster/health')).body).toMatchObject({ problems: [] });
-  } finally {
-    await replicator.close();
-  }
+  await followAdvice(gateway, { code: 'node_cannot_join', node: 'n3' }, ({ says, why }) => {
+    says(/remove the cause, and the node joins by itself/);
+    expect(why).toContain('docs');
+    return query(joiner, 'drop table docs');
+  });
+  await eventually('it has joined', async () => {
+    const answer = await gateway.send('GET', '/v1/cluster/nodes');
+    const { items } = answer.body as { items: { status: string }[] };
+    return items.filter(({ status }) => status === 'alive').length === 3;
+  });
+  expect(await query(joiner, 'select id from docs')).toEqual([{ id: 'k' }]);
+  expect((await gateway.send('GET', '/v1/cluster/health')).body).toMatchObject({ problems: [] });
 });
 
 test('a node that was declared lost is told when it is back, also where no settings list it', async () => {
-  await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
-  await using fresh = await freshNodes({ count: 1 });
+  await using cluster = await startCluster({ count: 2, spare: 1, collections: ['docs'], started: 'nodes' });
   const [first, second] = cluster.numbered.map(({ address }) => address);
   const insert = `insert into docs (id, embedding) values ('late', '[1,2,3]')`;
   {
@@ -211,7 +206,7 @@ test('a node that was declared lost is told when it is back, also where no setti
     nodes: [{ number: 1 }],
     removed: [{ name: 'n2' }],
   });
-  const again = { ...second!, url: fresh.nodes[0]!.url };
+  const again = { ...second!, url: cluster.nodes[2]!.url };
   await expect(initCluster({ ...opening, nodes: [first!, again], adding: 'n2' })).rejects.toMatchObject({
     code: 'node_exists',
   });
@@ -251,8 +246,7 @@ test('a node that was declared lost is told when it is back, also where no setti
 });
 
 test('the old database of a node that has left does not take the place of a new node with its name', async () => {
-  await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
-  await using fresh = await freshNodes({ count: 1 });
+  await using cluster = await startCluster({ count: 2, spare: 1, collections: ['docs'], started: 'nodes' });
   const [first, second] = cluster.numbered.map(({ address }) => address);
   {
     await using store = new TopologyStore([first!]);
@@ -262,7 +256,11 @@ test('the old database of a node that has left does not take the place of a new 
   }
   const opening = { cluster: cluster.name, log: 'wal' } as const;
   await cluster.dropSlot(1, edgeSlot(cluster.name, cluster.numbered[1]!.number, cluster.numbered[0]!.number));
-  await initCluster({ ...opening, nodes: [first!, { ...second!, url: fresh.nodes[0]!.url }], adding: 'n2' });
+  await initCluster({
+    ...opening,
+    nodes: [first!, { ...second!, url: cluster.nodes[2]!.url }],
+    adding: 'n2',
+  });
   expect(await openCluster({ ...opening, nodes: [first!, second!] })).toMatchObject({
     nodes: [{ number: 1 }, { number: 5 }],
     unreachable: [{ name: 'n2', problem: expect.stringContaining('a removed node') }],
@@ -290,9 +288,8 @@ describe('a new node with the name and the address of a node that has left', () 
   }
 
   test('is not closed by a process that knows only of the removal', async () => {
-    await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
-    await using fresh = await freshNodes({ count: 1 });
-    const { address, before } = await replaceSecond(cluster, fresh.nodes[0]!.url);
+    await using cluster = await startCluster({ count: 2, spare: 1, collections: ['docs'], started: 'nodes' });
+    const { address, before } = await replaceSecond(cluster, cluster.nodes[2]!.url);
     const lookAt = async (place: NodeAddress): Promise<void> => {
       const end = new AbortController();
       let rounds = 0;
@@ -306,26 +303,25 @@ describe('a new node with the name and the address of a node that has left', () 
       );
     };
     await lookAt(address);
-    await query(fresh.nodes[0]!, insert);
+    await cluster.query(2, insert);
     // The database of the removed node still refuses writes.
     await lookAt(cluster.numbered[1]!.address);
     await expect(cluster.query(1, insert)).rejects.toMatchObject({ code: 'PQ013' });
   });
 
   test('is not closed because a peer knows only of the removal', async () => {
-    await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
-    await using fresh = await freshNodes({ count: 1 });
-    const { address } = await replaceSecond(cluster, fresh.nodes[0]!.url);
+    await using cluster = await startCluster({ count: 2, spare: 1, collections: ['docs'], started: 'nodes' });
+    const { address } = await replaceSecond(cluster, cluster.nodes[2]!.url);
     // A new node gets its identity before its peers are told of it.
     await cluster.query(0, `delete from pgquorum.member where name = 'n2' and not retired`);
     {
       await using _ = confirming({ ...cluster.numbered[1]!, address }, [cluster.numbered[0]!]);
       await eventually('the peer was asked', async () => {
         const sql = 'select from pgquorum.node where identity_problem is not null';
-        return (await query(fresh.nodes[0]!, sql)).length === 1;
+        return (await cluster.query(2, sql)).length === 1;
       });
     }
-    await query(fresh.nodes[0]!, insert);
+    await cluster.query(2, insert);
   });
 });
 

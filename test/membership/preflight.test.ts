@@ -10,13 +10,10 @@ import { projectRoot } from '#core/platform/config/project-root.ts';
 import type { Finding } from '#core/membership/preflight/facts.ts';
 import { preflight } from '#core/membership/preflight/preflight.pg.ts';
 import type { PreflightReport } from '#core/membership/preflight/preflight.ts';
-import { createLogger } from '#core/platform/observability/logger.ts';
 import { freshNodes } from '#testing/fresh-nodes.pg.ts';
 import { startServers, type TestServer, type TestNode } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { startReplicator } from '../../apps/replicator/src/app.module.ts';
 import { startCluster } from '../harness/cluster.ts';
-import { settingsFor, startGateway } from '../support/gateway-fixture.ts';
 import { GrpcClient } from '../support/grpc-client.ts';
 import { pgbouncerPath, startPgBouncer } from './preflight/pgbouncer.ts';
 import { PoolingProxy } from './preflight/pooling-proxy.ts';
@@ -260,34 +257,26 @@ test('a pooler in transaction mode is seen, by what the protocol shows', async (
 );
 
 test('the route makes a job whose result is the report; so does gRPC', async () => {
-  await using fresh = await freshNodes({ count: 2 });
-  await using gateway = await startGateway({ nodes: fresh.nodes, cluster: fresh.cluster });
-  const replicator = await startReplicator(
-    settingsFor(fresh.nodes, fresh.cluster),
-    createLogger({ app: 'test', level: 'silent' }),
-  );
-  try {
-    const answer = await gateway.send('POST', '/v1/preflight');
-    expect(answer.status).toBe(202);
-    const { job } = answer.body as { job: { id: string; state: string; progress: object } };
-    expect(job).toEqual({ id: job.id, state: 'waiting', progress: { done: 0, total: null, unit: 'nodes' } });
-    const done = await eventually('it is done', async () => {
-      const { body } = await gateway.send('GET', `/v1/jobs/${job.id}`);
-      return (body as { state: string }).state === 'done' ? (body as { result: PreflightReport }) : null;
-    });
-    expect(done.result.nodes.map(({ name, reached, initialized }) => [name, reached, initialized])).toEqual([
-      ['n1', true, true],
-      ['n2', true, true],
-    ]);
-    expect(checks(done.result)).toContain('fsync');
-    using client = new GrpcClient(gateway.gateway.grpcPort);
-    expect(await client.call('Cluster', 'Preflight', {})).toMatchObject({ kind: 'preflight' });
-    expect((await gateway.send('POST', '/v1/preflight', { body: { nodes: [] } })).body).toMatchObject({
-      code: 'unknown_field',
-    });
-  } finally {
-    await replicator.close();
-  }
+  await using cluster = await startCluster({ count: 2 });
+  const { gateway } = cluster;
+  const answer = await gateway.send('POST', '/v1/preflight');
+  expect(answer.status).toBe(202);
+  const { job } = answer.body as { job: { id: string; state: string; progress: object } };
+  expect(job).toEqual({ id: job.id, state: 'waiting', progress: { done: 0, total: null, unit: 'nodes' } });
+  const done = await eventually('it is done', async () => {
+    const { body } = await gateway.send('GET', `/v1/jobs/${job.id}`);
+    return (body as { state: string }).state === 'done' ? (body as { result: PreflightReport }) : null;
+  });
+  expect(done.result.nodes.map(({ name, reached, initialized }) => [name, reached, initialized])).toEqual([
+    ['n1', true, true],
+    ['n2', true, true],
+  ]);
+  expect(checks(done.result)).toContain('fsync');
+  using client = new GrpcClient(gateway.gateway.grpcPort);
+  expect(await client.call('Cluster', 'Preflight', {})).toMatchObject({ kind: 'preflight' });
+  expect((await gateway.send('POST', '/v1/preflight', { body: { nodes: [] } })).body).toMatchObject({
+    code: 'unknown_field',
+  });
 });
 
 test('pgquorum doctor prints the findings with their statements, and fails while there are errors', async () => {

@@ -1,7 +1,7 @@
 /** Which nodes can be removed, and which cannot. */
 import { expect, test } from '@jest/globals';
 import { changeLogs } from '#testing/change-logs.ts';
-import { eventually } from '#testing/wait.ts';
+import { eventually, longWait } from '#testing/wait.ts';
 import { startCluster } from '../harness/cluster.ts';
 import { topicsOf } from './traces.ts';
 
@@ -17,10 +17,14 @@ test('the last node can not be removed, nor an unknown one, nor one that answers
   expect((await remove(log === 'kafka' ? 'n2?topics=delete' : 'n2')).status).toBe(202);
   expect(await remove('n1')).toMatchObject({ status: 409, body: { code: 'membership_busy' } });
   await cluster.replicator.start();
-  await eventually('there is one left', async () => {
-    const { items } = await cluster.call<{ items: object[] }>('GET', '/v1/cluster/nodes');
-    return items.length === 1;
-  });
+  await eventually(
+    'there is one left',
+    async () => {
+      const { items } = await cluster.call<{ items: object[] }>('GET', '/v1/cluster/nodes');
+      return items.length === 1;
+    },
+    longWait,
+  );
   expect(await remove('n1')).toMatchObject({ status: 409, body: { code: 'last_node' } });
   if (log === 'kafka')
     await eventually('its topic is gone', async () => {

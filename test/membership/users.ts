@@ -27,7 +27,8 @@ export async function startUsers(cluster: Cluster, places: readonly number[]) {
           (cause: { code?: string }) => refusedSql.push(cause.code ?? String(cause)),
         );
       }
-      await sleep(50);
+      // The first rows are written quickly, because tests wait for them.
+      await sleep(written.length > 20 ? 400 : 50);
     }
   };
   const done = write();

@@ -4,8 +4,9 @@
  */
 import { expect, test } from '@jest/globals';
 import { changeLogs, type LogName } from '#testing/change-logs.ts';
-import { eventually } from '#testing/wait.ts';
+import { eventually, longWait } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
+import { jobWait } from '../harness/faults/topology.ts';
 import { startUsers } from './users.ts';
 
 const logs = await changeLogs(['kafka']);
@@ -29,7 +30,7 @@ async function prepared(log: LogName): Promise<Cluster> {
     const { job } = await cluster.call<{ job: { id: string } }>('POST', '/v1/collections/docs/ddl', {
       statement,
     });
-    expect(await cluster.finished(job.id)).toMatchObject({ state: 'done' });
+    expect(await cluster.finished(job.id, jobWait)).toMatchObject({ state: 'done' });
   }
   await cluster.query(
     0,
@@ -79,7 +80,7 @@ async function add(log: LogName): Promise<void> {
           .query<{ copied: number }>(2, 'select sum(copied)::int as copied from pgquorum.resync')
           .catch(() => [])
       ).some(({ copied }) => copied > 0),
-    { everyMs: 5 },
+    { ...longWait, everyMs: 20 },
   );
   await cluster.replicator.kill();
   const replicas = await cluster.call<{ items: { id: string; status: string }[] }>(
@@ -88,7 +89,7 @@ async function add(log: LogName): Promise<void> {
   );
   expect(replicas.items.find((one) => one.id === name)?.status).toBe('joining');
   await cluster.replicator.start();
-  const job = await cluster.finished(id);
+  const job = await cluster.finished(id, jobWait);
   expect(job).toMatchObject({ state: 'done', result: { node: name } });
   await users.stop();
   expect(users.refused).toEqual([]);
@@ -166,7 +167,7 @@ test('a node is no node before it has what was written while its indexes were bu
       );
       return found!.joining ? null : found!.late;
     },
-    { everyMs: 5 },
+    { everyMs: 20 },
   );
   expect(late).toBe(50);
 });

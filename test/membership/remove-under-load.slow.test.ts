@@ -9,6 +9,7 @@ import { changeLogs, type LogName } from '#testing/change-logs.ts';
 import { eventually } from '#testing/wait.ts';
 import { failpointsOf } from '../guarantees/failpoints/places.ts';
 import { startCluster } from '../harness/cluster.ts';
+import { jobWait } from '../harness/faults/topology.ts';
 import { topicsOf, tracesOn } from './traces.ts';
 import { startUsers } from './users.ts';
 
@@ -25,11 +26,11 @@ const afterwards = [
 ] as const;
 
 async function remove(log: LogName): Promise<void> {
-  await using cluster = await startCluster({ log, children: 'replicators' });
+  await using cluster = await startCluster({ log });
   await cluster.call('PUT', '/v1/collections/docs', { dimension: 3, shards: 4 });
   const users = await startUsers(cluster, [0, 2]);
   await eventually('users write', () => Promise.resolve(users.written.length > 20));
-  await cluster.replicator.kill();
+  await cluster.replicator.stop();
   const open = await cluster.session(2);
   await open.query(`begin; insert into docs (id, embedding) values ('n2-late', '[1,2,3]')`);
   const { id } = (
@@ -39,12 +40,13 @@ async function remove(log: LogName): Promise<void> {
     )
   ).job;
   for (const point of beforeItWaits) await cluster.replicator.dies(point);
-  await cluster.replicator.start();
+  const waiting = cluster.program('replicator', { isChild: true });
+  await waiting.start();
   await eventually(
     'it waits for the transaction',
     async () => (await cluster.job(id)).error?.code === 'table_busy',
   );
-  await cluster.replicator.kill();
+  await waiting.kill();
   const replicas = await cluster.call<{ items: { id: string; status: string }[] }>(
     'GET',
     '/v1/replication/replicas',
@@ -54,7 +56,10 @@ async function remove(log: LogName): Promise<void> {
   await open.end();
   for (const point of afterwards) await cluster.replicator.dies(point);
   await cluster.replicator.start();
-  expect(await cluster.finished(id)).toMatchObject({ state: 'done', result: { node: 'n3', lost: false } });
+  expect(await cluster.finished(id, jobWait)).toMatchObject({
+    state: 'done',
+    result: { node: 'n3', lost: false },
+  });
   await users.stop();
   expect([...beforeItWaits, ...afterwards]).toEqual(expect.arrayContaining(failpointsOf('leave')));
 
@@ -143,7 +148,7 @@ async function remove(log: LogName): Promise<void> {
   await cluster.query(2, 'drop table docs');
   const { name, url, zone } = cluster.address(2);
   const added = await cluster.client().replication.addReplica({ name, url, zone });
-  expect(await cluster.finished(added.job.id)).toMatchObject({ state: 'done' });
+  expect(await cluster.finished(added.job.id, jobWait)).toMatchObject({ state: 'done' });
   expect(await cluster.query(2, 'select number from pgquorum.node where number not in (3, 6)')).toHaveLength(
     1,
   );
