@@ -42,6 +42,7 @@ export async function baseBackup(server: TestServer, to: string, flags: readonly
     server.superUrl,
     '-c',
     'fast',
+    '--no-sync',
     ...flags,
   ]);
   const answer = await run(file, args);
@@ -58,10 +59,14 @@ export async function promote(server: TestServer): Promise<void> {
 }
 
 /** Starts a copy of a node under the same name. This simulates a node address that points to a copy by mistake. */
-export async function cloneOf(cluster: Cluster, server: TestServer): Promise<TestServer> {
+export async function cloneOf(
+  cluster: Cluster,
+  server: TestServer,
+  flags: readonly string[] = [],
+): Promise<TestServer> {
   const [clone] = cluster.use(await startServers({ count: 1 })).nodes as [TestServer];
   await clone.stop('immediate');
-  await baseBackup(server, clone.dataDir, []);
+  await baseBackup(server, clone.dataDir, flags);
   await clone.start();
   return clone;
 }

@@ -3,51 +3,33 @@
  * (node number and counter). Only writes that other nodes cannot know get new dots.
  */
 import { randomUUID } from 'node:crypto';
-import { rmSync, writeFileSync } from 'node:fs';
+import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { expect, jest, test } from '@jest/globals';
-import pg from 'pg';
 import { WalBudget } from '#core/changelog/wal/wal-budget.pg.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
-import { testDefinition } from '#testing/definition.ts';
-import { startServers, withServers, type Servers, type TestServer } from '#testing/servers.pg.ts';
+import type { TestServer } from '#testing/servers.pg.ts';
 import { query } from '#testing/query.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
-import { initCluster } from '#core/membership/startup/initialize.pg.ts';
 import { rememberSql } from '#core/membership/identity/identity.pg.ts';
 import { finishRenumbering, startRenumbering } from '#core/membership/identity/renumber.pg.ts';
 import type { NodeNumber } from '#core/model/clocks/dot.ts';
 import { copying } from '#testing/copier.pg.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { confirming } from './confirming.ts';
-import { baseBackup, copyFolder, identityOf, promote } from './copies.ts';
-import { createCollection } from '#core/schema/create/change.pg.ts';
-import { startGateway } from '../support/gateway-fixture.ts';
+import { cloneOf, copyFolder, identityOf, promote } from './copies.ts';
 import { followAdvice } from '../health/health-fixture.ts';
 
-const cluster = `renumbering-${Math.random().toString(36).slice(2, 8)}`;
 const logger = createLogger({ app: 'test', level: 'silent' });
 
-/** Creates two nodes with a collection that has counters. */
-async function withTwo(
-  work: (scene: { servers: Servers; first: ClusterNode; second: ClusterNode }) => Promise<void>,
-): Promise<void> {
-  await withServers({ count: 2 }, async (servers) => {
-    const nodes = servers.nodes.map(({ name, url, zone }) => ({ name, url, zone, weight: 1 }));
-    const [first, second] = (await initCluster({ nodes, cluster, log: 'wal' })) as [ClusterNode, ClusterNode];
-    await createCollection({
-      nodes,
-      name: 'docs',
-      definition: {
-        ...testDefinition,
-        shards: 1,
-        conflicts: { strategy: 'crdt', crdt: { hits: 'g-counter' } },
-      },
-    });
-    await work({ servers, first, second });
-  });
-}
+/** Two nodes with a collection that has counters. */
+const withCounters = {
+  count: 2,
+  servers: true,
+  started: 'nodes',
+  collections: { docs: { shards: 1, conflicts: { strategy: 'crdt', crdt: { hits: 'g-counter' } } } },
+} as const;
 
 const insert = (server: TestServer, id: string) =>
   query(server, `insert into docs (id, embedding) values ($1, '[1,2,3]')`, [id]);
@@ -60,7 +42,7 @@ const counted = (server: TestServer) =>
   );
 
 /** Copies everything from one node, as a resync does. */
-async function copyAll(source: ClusterNode, target: ClusterNode): Promise<void> {
+async function copyAll({ name: cluster }: Cluster, source: ClusterNode, target: ClusterNode): Promise<void> {
   const signal = new AbortController().signal;
   for await (const _ of copying({ cluster, source, target, logger, signal }, (copy) =>
     copy.from('docs', { shard: 0, after: null }),
@@ -88,45 +70,39 @@ const renumbered = (server: TestServer, number: number) =>
   });
 
 test('a standby that followed for long is promoted: what it was sent keeps its names, and counts once', async () => {
-  await withTwo(async ({ servers, first, second }) => {
-    const [before, other] = servers.nodes as [TestServer, TestServer];
-    await using more = await startServers({ count: 1 });
-    const [standby] = more.nodes as [TestServer];
-    await standby.stop('immediate');
-    await baseBackup(before, join(servers.folder, 'copy'), ['-R']);
-    rmSync(standby.dataDir, { recursive: true, force: true });
-    await copyFolder(join(servers.folder, 'copy'), standby.dataDir);
-    await standby.start();
+  await using cluster = await startCluster(withCounters);
+  const [first, second] = cluster.numbered as [ClusterNode, ClusterNode];
+  const [before, other] = cluster.servers as [TestServer, TestServer];
+  const standby = await cloneOf(cluster, before, ['-R']);
 
-    for (const id of ['a', 'b']) {
-      await insert(before, id);
-      await count(before, id);
-    }
-    await copyAll(first, second);
-    await eventually('the standby has it', async () => {
-      const rows = await counted(standby);
-      return rows.length === 2 && JSON.stringify(rows) === JSON.stringify(await counted(before));
-    });
-    const { spare } = await identityOf(before);
-    await before.stop('immediate');
-    await promote(standby);
-    await eventually('it is promoted', async () => {
-      await insert(standby, 'promoted');
-      return true;
-    });
-    await count(standby, 'a');
-
-    const promoted: ClusterNode = { ...first, address: { ...first.address, url: standby.url } };
-    await using _ = confirming(promoted, [second]);
-    await renumbered(standby, spare!);
-    await copyAll({ ...promoted, number: spare as NodeNumber }, second);
-    expect(await query(other, 'select key, kind from pgquorum.conflict')).toEqual([]);
-    expect(await counted(other)).toEqual([
-      { id: 'a', hits: 2 },
-      { id: 'b', hits: 1 },
-      { id: 'promoted', hits: 0 },
-    ]);
+  for (const id of ['a', 'b']) {
+    await insert(before, id);
+    await count(before, id);
+  }
+  await copyAll(cluster, first, second);
+  await eventually('the standby has it', async () => {
+    const rows = await counted(standby);
+    return rows.length === 2 && JSON.stringify(rows) === JSON.stringify(await counted(before));
   });
+  const { spare } = await identityOf(before);
+  await before.stop('immediate');
+  await promote(standby);
+  await eventually('it is promoted', async () => {
+    await insert(standby, 'promoted');
+    return true;
+  });
+  await count(standby, 'a');
+
+  const promoted: ClusterNode = { ...first, address: { ...first.address, url: standby.url } };
+  await using _ = confirming(promoted, [second]);
+  await renumbered(standby, spare!);
+  await copyAll(cluster, { ...promoted, number: spare as NodeNumber }, second);
+  expect(await query(other, 'select key, kind from pgquorum.conflict')).toEqual([]);
+  expect(await counted(other)).toEqual([
+    { id: 'a', hits: 2 },
+    { id: 'b', hits: 1 },
+    { id: 'promoted', hits: 0 },
+  ]);
 });
 
 test('writes of a confirmed node keep their dots, and later writes have others, whatever their snapshot', async () => {
@@ -150,76 +126,69 @@ test('writes of a confirmed node keep their dots, and later writes have others, 
 });
 
 test('health names the open transaction for which a new number waits', async () => {
-  await withTwo(async ({ servers, second }) => {
-    const env = { PGQUORUM_FAILURE_TIMEOUT_MS: '600000' }; // no replicator runs
-    await using gateway = await startGateway({ nodes: servers.nodes, cluster, env });
-    const [user, worker] = [new pg.Client(second.address.url), new pg.Client(second.address.url)];
-    user.on('error', () => undefined); // the test terminates this session
-    await Promise.all([user.connect(), worker.connect()]);
-    try {
-      await user.query('begin; select pg_current_xact_id()');
-      const { name, number, spare, address } = second;
-      const next = { number: spare!, former: [], reason: 'it was restored' };
-      await startRenumbering(worker, { name, number, spare, zone: address.zone }, next);
-      const finished = finishRenumbering(worker, new AbortController().signal, () => Promise.resolve());
-      await followAdvice(gateway, { code: 'edge_down', node: 'n2', cause: 'lock' }, async ({ says, why }) => {
-        expect(why).toContain('on node n2');
-        await gateway.sql(1, says(/select pg_terminate_backend\(\d+\)/));
-        await finished;
-      });
-      expect(await gateway.sql(1, 'select reason from pgquorum.resync')).toEqual([{ reason: next.reason }]);
-    } finally {
-      await Promise.all([user.end(), worker.end()]);
-    }
+  const env = { PGQUORUM_FAILURE_TIMEOUT_MS: '600000' }; // no replicator runs
+  await using cluster = await startCluster({ ...withCounters, env, started: 'gateways' });
+  const { gateway } = cluster;
+  const [user, worker] = [await cluster.session(1), await cluster.session(1)];
+  await user.query('begin; select pg_current_xact_id()');
+  const { name, number, spare, address } = cluster.numbered[1]!;
+  const next = { number: spare!, former: [], reason: 'it was restored' };
+  await startRenumbering(worker, { name, number, spare, zone: address.zone }, next);
+  const finished = finishRenumbering(worker, new AbortController().signal, () => Promise.resolve());
+  await followAdvice(gateway, { code: 'edge_down', node: 'n2', cause: 'lock' }, async ({ says, why }) => {
+    expect(why).toContain('on node n2');
+    await gateway.sql(1, says(/select pg_terminate_backend\(\d+\)/));
+    await finished;
   });
+  expect(await gateway.sql(1, 'select reason from pgquorum.resync')).toEqual([{ reason: next.reason }]);
 });
 
 test('a node that is put back to one copy again and again takes a number that nobody has had each time', async () => {
-  await withTwo(async ({ servers, first, second }) => {
-    const [server, other] = servers.nodes as [TestServer, TestServer];
-    const copy = join(servers.folder, 'copy');
-    await server.stop();
-    await copyFolder(server.dataDir, copy);
+  await using cluster = await startCluster(withCounters);
+  const [first, second] = cluster.numbered as [ClusterNode, ClusterNode];
+  const [server, other] = cluster.servers as [TestServer, TestServer];
+  const copy = `${server.dataDir}-copy`;
+  await server.stop();
+  await copyFolder(server.dataDir, copy);
+  await server.start();
+  await using _ = confirming(second, [first]);
+  {
+    await using __ = confirming(first, [second]);
+    const remembered = () => query(other, 'select from pgquorum.remembered');
+    await eventually('the other one remembers it', async () => (await remembered()).length > 0);
+  }
+  await server.kill9();
+  const known = async (on = other) => {
+    const sql = 'select number from pgquorum.member where name = $1 and not spare order by number';
+    return (await query<{ number: number }>(on, sql, [server.name])).map(({ number }) => number);
+  };
+  for (const writesUnder of ['its number', 'its spare number, which is used', 'its number']) {
+    await copyFolder(copy, server.dataDir);
+    const isPromoted = writesUnder !== 'its number';
+    if (isPromoted) writeFileSync(join(server.dataDir, 'standby.signal'), '');
     await server.start();
-    await using _ = confirming(second, [first]);
-    {
-      await using __ = confirming(first, [second]);
-      const remembered = () => query(other, 'select from pgquorum.remembered');
-      await eventually('the other one remembers it', async () => (await remembered()).length > 0);
-    }
-    await server.kill9();
-    const known = async (on = other) => {
-      const sql = 'select number from pgquorum.member where name = $1 and not spare order by number';
-      return (await query<{ number: number }>(on, sql, [server.name])).map(({ number }) => number);
-    };
-    for (const writesUnder of ['its number', 'its spare number, which is used', 'its number']) {
-      await copyFolder(copy, server.dataDir);
-      const isPromoted = writesUnder !== 'its number';
-      if (isPromoted) writeFileSync(join(server.dataDir, 'standby.signal'), '');
-      await server.start();
-      if (isPromoted) await promote(server);
-      const { number, spare } = await identityOf(server);
-      await eventually('it takes writes', () => insert(server, 'unconfirmed'));
-      const origin = async () =>
-        (await query<{ origin: number }>(server, 'select origin from pgquorum.version_docs'))[0]!.origin;
-      expect(await origin()).toBe(isPromoted ? spare : number);
+    if (isPromoted) await promote(server);
+    const { number, spare } = await identityOf(server);
+    await eventually('it takes writes', () => insert(server, 'unconfirmed'));
+    const origin = async () =>
+      (await query<{ origin: number }>(server, 'select origin from pgquorum.version_docs'))[0]!.origin;
+    expect(await origin()).toBe(isPromoted ? spare : number);
 
-      const before = await known();
-      {
-        await using __ = confirming(first, [second], { aliveMs: 1 });
-        await eventually('it goes on', async () => {
-          const now = await identityOf(server);
-          return now.confirmed && now.number !== number;
-        });
-        await eventually('the other one knows', async () => (await known()).length > before.length);
-      }
-      const taken = (await identityOf(server)).number;
-      expect(before).not.toContain(taken);
-      expect(await origin()).toBe(taken);
-      expect(await known(server)).toEqual(await known());
-      await server.kill9();
+    const before = await known();
+    {
+      await using __ = confirming(first, [second], { aliveMs: 1 });
+      await eventually('it goes on', async () => {
+        const now = await identityOf(server);
+        return now.confirmed && now.number !== number;
+      });
+      await eventually('the other one knows', async () => (await known()).length > before.length);
     }
-  });
+    const taken = (await identityOf(server)).number;
+    expect(before).not.toContain(taken);
+    expect(await origin()).toBe(taken);
+    expect(await known(server)).toEqual(await known());
+    await server.kill9();
+  }
 });
 
 test('a token that reaches another node late does not take the place of a newer one', async () => {

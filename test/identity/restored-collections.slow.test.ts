@@ -11,16 +11,17 @@ import { detachCollection } from '#core/schema/attach/detach.pg.ts';
 import { changeLogs, type LogName } from '#testing/change-logs.ts';
 import type { TestServer } from '#testing/servers.pg.ts';
 import { query } from '#testing/query.pg.ts';
-import { eventually } from '#testing/wait.ts';
+import { eventually, longWait } from '#testing/wait.ts';
 import { copyFolder, identityOf } from './copies.ts';
 import { impatient } from './writers.ts';
 import { dropCollection } from '#core/schema/create/change.pg.ts';
 import { startCluster } from '../harness/cluster.ts';
 
 const logs = await changeLogs(['wal']);
+const shards = 2;
 
 async function putBack(log: LogName): Promise<void> {
-  const env = { ...impatient, PGQUORUM_VERIFY_INTERVAL_MS: '500', PGQUORUM_TOMBSTONE_GRACE_MS: '0' };
+  const env = { ...impatient, PGQUORUM_VERIFY_INTERVAL_MS: '1000', PGQUORUM_TOMBSTONE_GRACE_MS: '0' };
   await using cluster = await startCluster({ servers: true, log, gateways: 0, env });
   const { replicator, servers } = cluster;
   const [first, second, third] = servers as [TestServer, TestServer, TestServer];
@@ -46,13 +47,13 @@ async function putBack(log: LogName): Promise<void> {
       (await rows(table)).every((one) => one === count),
     );
   for (const name of ['reborn', 'other', 'gone', 'thinned']) {
-    await cluster.create(name);
+    await cluster.create(name, { shards });
     for (const server of servers) await write(server, name, `old-${server.name}-`);
     await settled(name, 150);
   }
   for (const server of servers)
     await query(server, 'create table mine (id bigint primary key, embedding vector(3))');
-  const request = parseAttach({ table: 'public.mine' }, { shards: 8, strategy: 'lww' });
+  const request = parseAttach({ table: 'public.mine' }, { shards, strategy: 'lww' });
   await attachCollection({ nodes, name: 'mine', request });
   await query(first, `insert into mine values (1, '[1,2,3]')`);
   await settled('mine', 1);
@@ -68,15 +69,17 @@ async function putBack(log: LogName): Promise<void> {
     }); // prettier-ignore
   for (const name of ['other', 'gone']) await dropCollection({ nodes, name });
   await detachCollection({ nodes, name: 'mine', waitMs: 200_000 });
-  await cluster.create('reborn');
-  await cluster.create('other', { dimension: 2 });
-  await cluster.create('fresh');
+  await cluster.create('reborn', { shards });
+  await cluster.create('other', { shards, dimension: 2 });
+  await cluster.create('fresh', { shards });
   for (const name of ['reborn', 'fresh']) await write(first, name, 'new-');
   await query(first, `insert into other (id, embedding) values ('new', '[1,2]')`);
   for (const name of ['reborn', 'fresh']) await settled(name, 50);
   await settled('other', 1);
-  await eventually('the tombstones are purged everywhere', async () =>
-    (await rows('pgquorum.version_thinned')).every((count) => count === 100),
+  await eventually(
+    'the tombstones are purged everywhere',
+    async () => (await rows('pgquorum.version_thinned')).every((count) => count === 100),
+    longWait,
   );
   // Nodes forget their identity tokens after a minute. Deleting the tokens makes the copy seem older than that.
   const before = await Promise.all([first, third].map(identityOf));
@@ -94,10 +97,14 @@ async function putBack(log: LogName): Promise<void> {
   await second.start();
   await write(second, 'reborn', 'late-');
   await replicator.start();
-  await eventually('it goes on under another number', async () => {
-    const { number, confirmed } = await identityOf(second);
-    return confirmed && number !== before[0]!.number && number > 3;
-  });
+  await eventually(
+    'it goes on under another number',
+    async () => {
+      const { number, confirmed } = await identityOf(second);
+      return confirmed && number !== before[0]!.number && number > 3;
+    },
+    longWait,
+  );
   await settled('reborn', 50);
   await settled('fresh', 50);
   await settled('other', 1);

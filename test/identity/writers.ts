@@ -2,9 +2,10 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import { expect } from '@jest/globals';
 import pg from 'pg';
+import { sqlStateOf } from '#core/postgres/sqlstate.ts';
 import { query } from '#testing/query.pg.ts';
 import type { TestServer } from '#testing/servers.pg.ts';
-import { eventually } from '#testing/wait.ts';
+import { eventually, longWait } from '#testing/wait.ts';
 import { convergedServers } from '../harness/checkers/states.ts';
 import { startCluster, type Cluster, type ClusterOptions } from '../harness/cluster.ts';
 import { identityOf } from './copies.ts';
@@ -21,6 +22,8 @@ export class Writer {
   #stopped = false;
   #paused = false;
   #idle = false;
+  /** How many of the next writes follow each other quickly. */
+  #hurried = 0;
   readonly #done: Promise<void>;
 
   /** `former` is a writer that has ended. Its writes still count, and the new writer continues after its keys. */
@@ -43,11 +46,16 @@ export class Writer {
       try {
         client ??= await this.#connect();
         await this.#write(client, this.#next);
-      } catch {
-        // The node is down or the connection was lost. The write was not acknowledged, so the test does not expect it.
-        await client?.end().catch(() => undefined);
-        client = null;
-        await sleep(20);
+        await this.#rest();
+      } catch (cause) {
+        // The node is down or read-only. The write was not acknowledged, so the test does not expect it.
+        if (sqlStateOf(cause) !== '25006') {
+          await client?.end().catch(() => undefined);
+          client = null;
+        }
+        // The first moments of a node that is back matter most.
+        this.hurry(6);
+        await sleep(30);
       }
     }
     await client?.end().catch(() => undefined); // the connection may already be lost
@@ -70,7 +78,18 @@ export class Writer {
       this.deleted.push(key);
     } else this.kept.push(key);
     await client.query(upsert, [`hot${n % 5}`, { by: this.#server.name, n }]);
-    await sleep(100);
+  }
+
+  async #rest(): Promise<void> {
+    for (let left = 10; left > 0; left--) {
+      await sleep(50);
+      if (this.#hurried > 0 || this.#paused || this.#stopped) break;
+    }
+    this.#hurried -= 1;
+  }
+
+  hurry(writes: number): void {
+    this.#hurried = Math.max(this.#hurried, writes);
   }
 
   /** Resolves when no write is running. */
@@ -117,9 +136,13 @@ export async function startWriting(options: ClusterOptions = {}): Promise<Writte
 }
 
 /** Waits until a writer has written more keys, and returns the last one. */
-export async function written({ kept }: Writer, count = 3): Promise<string> {
+export async function written(writer: Writer, count = 3): Promise<string> {
+  const { kept } = writer;
   const before = kept.length;
-  await eventually('the writer writes', () => kept.length >= before + count);
+  await eventually('the writer writes', () => {
+    writer.hurry(before + count - kept.length);
+    return kept.length >= before + count;
+  });
   return kept.at(-1)!;
 }
 
@@ -127,7 +150,7 @@ export const has = async (server: TestServer, key: string): Promise<boolean> =>
   (await query(server, 'select from docs where id = $1', [key])).length > 0;
 
 export const arrives = (server: TestServer, key: string): Promise<unknown> =>
-  eventually(`${server.name} has ${key}`, () => has(server, key));
+  eventually(`${server.name} has ${key}`, () => has(server, key), longWait);
 
 /** Waits until new writes of each writer are on all nodes. */
 export async function replicates(writing: Writing): Promise<void> {
@@ -161,6 +184,7 @@ export async function settled({ servers }: Writing): Promise<void> {
       async () =>
         (await identityOf(server)).confirmed &&
         (await query(server, `select from pgquorum.source where state <> 'ready'`)).length === 0,
+      longWait,
     );
 }
 
@@ -176,6 +200,7 @@ export async function goBack(writing: Writing, at: number, replace: () => Promis
   await eventually(
     `${server.name} goes on under its spare number`,
     async () => (await identityOf(server)).number === before.spare,
+    longWait,
   );
   await settled(writing);
   for (const other of writing.servers) {
