@@ -3,7 +3,7 @@ import { expect, test } from '@jest/globals';
 import { dirname, join } from 'node:path';
 import { kafkaAvailable } from '#testing/kafka-jars.ts';
 import { query } from '#testing/query.pg.ts';
-import { eventually } from '#testing/wait.ts';
+import { eventually, longWait } from '#testing/wait.ts';
 import { withClient } from '../harness/checkers/states.ts';
 import { copyFolder, identityOf } from '../identity/copies.ts';
 import { drained, replicates, written } from '../identity/writers.ts';
@@ -25,6 +25,8 @@ const availability = await kafkaAvailable();
 const testWithKafka = availability.kind === 'available' ? test : test.skip;
 
 const done = { code: 0 };
+/** For a condition whose check starts a process. */
+const byCommand = { ...longWait, everyMs: 1500 };
 
 async function upgrade({ first, cli }: Stage): Promise<void> {
   expect(await cli('prepare-pg-upgrade', 'n1')).toMatchObject(done);
@@ -68,7 +70,7 @@ test('pg_upgrade refuses a node that is not prepared; a preparation can fail, be
 
     await withClient(first, async (client) => {
       await client.query(`begin; insert into docs (id, embedding) values ('open', '[1,2,3]')`);
-      expect(await cli('prepare-pg-upgrade', 'n1', '--wait-ms', '10000')).toMatchObject({
+      expect(await cli('prepare-pg-upgrade', 'n1', '--wait-ms', '5000')).toMatchObject({
         code: 1,
         stderr: expect.stringContaining('has not ended'),
       });
@@ -93,7 +95,7 @@ test('pg_upgrade refuses a node that is not prepared; a preparation can fail, be
     expect(await copiesOf(stage)).toEqual([]);
   }));
 
-test('a write that passes the closed node is copied to the others', () =>
+test('a write that passes the closed node is copied to the others, also while its slots are created', () =>
   withStage({ major: [16, 18, 18] }, async (stage) => {
     const { first, servers, writers, cli } = stage;
     await withClient(first, async (client) => {
@@ -107,11 +109,7 @@ test('a write that passes the closed node is copied to the others', () =>
     expect(await copiesOf(stage)).toContainEqual(expect.stringContaining('is missing'));
     for (const server of servers)
       expect(await query(server, `select from docs where id = 'passed'`)).toHaveLength(1);
-  }));
 
-test('a write that passes the closed node while its slots are created is copied to the others', () =>
-  withStage({ major: [16, 18, 18] }, async (stage) => {
-    const { first, servers, writers, cli } = stage;
     await withClient(first, async (client) => {
       await client.query('begin isolation level repeatable read; select 1');
       expect(await cli('prepare-pg-upgrade', 'n1')).toMatchObject(done);
@@ -122,13 +120,13 @@ test('a write that passes the closed node while its slots are created is copied 
         'a slot is being created',
         async () => (await query(first, 'select from pg_replication_slots')).length > 0,
       );
-      await client.query(`insert into docs (id, embedding) values ('passed', '[1,2,3]'); commit`);
-      writers[0]!.kept.push('passed');
+      await client.query(`insert into docs (id, embedding) values ('later', '[1,2,3]'); commit`);
+      writers[0]!.kept.push('later');
       expect(await cancelled).toMatchObject(done);
     });
     await replicates(stage);
     for (const server of servers)
-      expect(await query(server, `select from docs where id = 'passed'`)).toHaveLength(1);
+      expect(await query(server, `select from docs where id = 'later'`)).toHaveLength(1);
   }));
 
 test('a peer that cannot write does not keep the node closed', () =>
@@ -178,13 +176,19 @@ test('doctor names each missing setting, and a standby that lacks what a peer ha
     const { first, standby, servers, writers, replicator, cli } = stage;
     const watched = [...Object.keys({ ...onPrimary, ...onStandby }), 'primary_slot_name', 'standby_absent'];
     const untilMissing = (...checks: string[]) =>
-      eventually(`doctor names ${checks.join(', ')}`, async () => {
-        const { findings } = JSON.parse((await cli('--json', 'doctor')).stdout) as {
-          findings: { check: string }[];
-        };
-        expect(findings.map(({ check }) => check).filter((check) => watched.includes(check))).toEqual(checks);
-        return true;
-      });
+      eventually(
+        `doctor names ${checks.join(', ')}`,
+        async () => {
+          const { findings } = JSON.parse((await cli('--json', 'doctor')).stdout) as {
+            findings: { check: string }[];
+          };
+          expect(findings.map(({ check }) => check).filter((check) => watched.includes(check))).toEqual(
+            checks,
+          );
+          return true;
+        },
+        byCommand,
+      );
     await untilMissing();
     await startStandby(stage);
     await untilMissing('synchronous_standby_names', 'synchronized_standby_slots', 'hot_standby_feedback');
@@ -200,8 +204,10 @@ test('doctor names each missing setting, and a standby that lacks what a peer ha
     await copyFolder(standby.dataDir, behind);
     await configure(first, { synchronous_standby_names: '' });
     await untilMissing('standby_absent');
-    await eventually('status says why', async () =>
-      /no standby\s+reads\s+standby1/.test((await cli('status')).stdout),
+    await eventually(
+      'status says why',
+      async () => /no standby\s+reads\s+standby1/.test((await cli('status')).stdout),
+      byCommand,
     );
     await standby.start();
     await writers[0]!.pause();

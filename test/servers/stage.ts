@@ -4,7 +4,7 @@ import { appendFileSync, renameSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { query } from '#testing/query.pg.ts';
 import type { TestServer } from '#testing/servers.pg.ts';
-import { eventually } from '#testing/wait.ts';
+import { eventually, longWait } from '#testing/wait.ts';
 import { runCli, type Ended } from '../cli/run.ts';
 import type { ClusterOptions } from '../harness/cluster.ts';
 import type { Program } from '../harness/program.ts';
@@ -69,7 +69,7 @@ export const onPrimary = { synchronous_standby_names: 'standby1', synchronized_s
 /** Starts a standby of the first node with a physical slot, but without the settings `onStandby` and `onPrimary`. */
 export async function startStandby({ first, standby }: Stage): Promise<void> {
   await standby.stop('immediate');
-  await baseBackup(first, standby.dataDir, ['-R', '--no-sync', '--create-slot', '--slot=standby1']);
+  await baseBackup(first, standby.dataDir, ['-R', '--create-slot', '--slot=standby1']);
   appendFileSync(join(standby.dataDir, 'postgresql.auto.conf'), `cluster_name = 'standby1'\n`);
   await standby.start();
 }
@@ -81,12 +81,16 @@ export async function startStandby({ first, standby }: Stage): Promise<void> {
 export async function untilMirrored(stage: Stage): Promise<void> {
   const [first, standby] = [stage.first, standbyOf(stage)];
   const slots = `select slot_name from pg_replication_slots where slot_type = 'logical' and not temporary order by 1`;
-  await eventually('the standby has the slots', async () => {
-    // An idle server would log the running transactions only every 15 seconds, and a slot advances with that record.
-    await query({ url: first.superUrl }, 'select pg_log_standby_snapshot()');
-    expect(await query(standby, slots)).toEqual(await query(first, slots));
-    return (await query(standby, 'select from pgquorum.token where mirrored')).length > 0;
-  });
+  await eventually(
+    'the standby has the slots',
+    async () => {
+      // An idle server would log the running transactions only every 15 seconds, and a slot advances with that record.
+      await query({ url: first.superUrl }, 'select pg_log_standby_snapshot()');
+      expect(await query(standby, slots)).toEqual(await query(first, slots));
+      return (await query(standby, 'select from pgquorum.token where mirrored')).length > 0;
+    },
+    longWait,
+  );
 }
 
 /** Kills the first node, and promotes the standby's data folder `dataDir` at the address of the first node. */
@@ -109,6 +113,10 @@ export async function failOverWithBacklog(stage: Stage): Promise<void> {
   await failOver(stage);
   await Promise.all(writers.map((writer) => written(writer)));
   replicator.signal('SIGCONT');
-  await eventually('the node has its spare number', async () => (await identityOf(first)).number === spare);
+  await eventually(
+    'the node has its spare number',
+    async () => (await identityOf(first)).number === spare,
+    longWait,
+  );
   await replicates(stage);
 }
