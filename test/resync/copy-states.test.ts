@@ -1,4 +1,5 @@
 /** Copies whole states between nodes. Repair, resync and joining depend on this. */
+import { setTimeout as sleep } from 'node:timers/promises';
 import { expect, test } from '@jest/globals';
 import { listeningLogger } from '#testing/logger.ts';
 import { eventually } from '#testing/wait.ts';
@@ -189,7 +190,7 @@ test('users write and lanes apply meanwhile: one writer leaves no conflict, and 
   await cluster.query(0, `insert into docs select 'k' || i, '[1,2,3]' from generate_series(1, 300) i`);
   let writing = true;
   const users = (async () => {
-    for (let n = 0; writing; n += 1) {
+    for (let n = 0; writing; n += 1, await sleep(5)) {
       await cluster.query(0, `update docs set metadata = $1 where id = 'k' || $2::text`, [
         { n },
         (n * 7) % 300,

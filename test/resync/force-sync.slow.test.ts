@@ -2,16 +2,11 @@
  * A sync on request. A node has lost data without noticing. The route and its job must restore it, while users write
  * and processes die.
  */
-import { mkdtempSync, readFileSync, rmSync } from 'node:fs';
-import { tmpdir } from 'node:os';
-import { join } from 'node:path';
 import { expect, test } from '@jest/globals';
-import { freshNodes } from '#testing/fresh-nodes.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { convergedServers } from '../harness/checkers/states.ts';
-import { AppProcess } from '../harness/processes.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { whileWriting } from '../collections/ddl/users.ts';
-import { startGateway, type TestGateway } from '../support/gateway-fixture.ts';
+import type { TestGateway } from '../support/gateway-fixture.ts';
 import { GrpcClient } from '../support/grpc-client.ts';
 import { metricIn, metricsAt, metricsPortIn } from '../support/metric-lines.ts';
 
@@ -25,11 +20,12 @@ const count = async (gateway: TestGateway, node: number, from: string): Promise<
   (await gateway.sql<{ count: number }>(node, `select count(*)::int as count from ${from}`))[0]!.count;
 
 /** Requests the sync of the second node, whose replicator dies while it copies. */
-async function syncWithDeath(
-  gateway: TestGateway,
-  replicator: AppProcess,
-  resyncing: () => Promise<number | null>,
-): Promise<object> {
+async function syncWithDeath({ gateway, replicator }: Cluster): Promise<object> {
+  const resyncing = async (): Promise<number | null> =>
+    metricIn(await metricsAt(metricsPortIn(replicator.log)), 'pgquorum_edge_resyncing', {
+      origin: 'n1',
+      target: 'n2',
+    });
   const answer = await gateway.send('POST', '/v1/replication/replicas/n2/sync');
   expect(answer.status).toBe(202);
   const { job } = answer.body as { job: { id: string } };
@@ -37,9 +33,8 @@ async function syncWithDeath(
   await eventually(
     'some keys are copied',
     async () => (await count(gateway, 1, 'pgquorum.resync where copied > 0')) > 0,
-    { everyMs: 10 },
   );
-  await replicator.kill('SIGKILL');
+  await replicator.kill();
   const [copying] = await gateway.sql<{ copied: number }>(
     1,
     `select r.copied::int as copied from pgquorum.resync r join pgquorum.source s using (origin, log)
@@ -48,7 +43,7 @@ async function syncWithDeath(
   const left = lostKeys + writtenKeys - copying!.copied;
   expect(left).toBeGreaterThan(writtenKeys);
   const startedMs = performance.now();
-  replicator.start();
+  await replicator.start();
   await eventually('the metric says that it copies', async () => (await resyncing()) === 1);
   const done = await eventually('the job is done', async () => {
     const { body } = await gateway.send('GET', `/v1/jobs/${job.id}`);
@@ -61,70 +56,49 @@ async function syncWithDeath(
 }
 
 test('a requested sync copies all states from all others while users write and its replicator is killed', async () => {
-  await using fresh = await freshNodes({ count: 2 });
-  await using gateway = await startGateway({ nodes: fresh.nodes, cluster: fresh.cluster });
-  await gateway.send('PUT', '/v1/collections/docs', {
-    body: { dimension: 3, shards: 4 },
+  await using cluster = await startCluster({
+    count: 2,
+    collections: { docs: { shards: 4 } },
+    children: 'replicators',
+    replicatorEnv: { PGQUORUM_RESYNC_KEYS_PER_S: String(keysPerSecond), PGQUORUM_METRICS_PORT: '0' },
   });
-  const folder = mkdtempSync(join(tmpdir(), 'pgquorum-sync-'));
-  const logFile = join(folder, 'replicator.log');
-  const replicator = new AppProcess(
-    'replicator',
-    {
-      PGQUORUM_NODES: JSON.stringify(fresh.nodes.map(({ name, url, zone }) => ({ name, url, zone }))),
-      PGQUORUM_CLUSTER: fresh.cluster,
-      PGQUORUM_RESYNC_KEYS_PER_S: String(keysPerSecond),
-      PGQUORUM_METRICS_PORT: '0',
-    },
-    logFile,
+  const { gateway } = cluster;
+  await gateway.sql(
+    0,
+    `insert into docs (id, embedding) select 'k' || n, '[1,2,3]' from generate_series(1, ${lostKeys}) n`,
   );
-  const resyncing = async (): Promise<number | null> =>
-    metricIn(await metricsAt(metricsPortIn(readFileSync(logFile, 'utf8'))), 'pgquorum_edge_resyncing', {
-      origin: 'n1',
-      target: 'n2',
-    });
-  try {
-    replicator.start();
-    await gateway.sql(
-      0,
-      `insert into docs (id, embedding) select 'k' || n, '[1,2,3]' from generate_series(1, ${lostKeys}) n`,
+  const lost = `docs where id like 'k%'`;
+  await eventually('all is there', async () => (await count(gateway, 1, lost)) === lostKeys);
+  await whileWriting(cluster.nodes, 'docs', async () => {
+    await eventually(
+      'users have written all their keys',
+      async () => (await count(gateway, 0, 'pgquorum.version_docs')) === lostKeys + writtenKeys,
     );
-    const lost = `docs where id like 'k%'`;
-    await eventually('all is there', async () => (await count(gateway, 1, lost)) === lostKeys);
-    await whileWriting(fresh.nodes, 'docs', async () => {
-      await eventually(
-        'users have written all their keys',
-        async () => (await count(gateway, 0, 'pgquorum.version_docs')) === lostKeys + writtenKeys,
-      );
-      // Simulates a node that never received the changes: it has neither the rows nor their versions.
-      await gateway.sql(
-        1,
-        `set pgquorum.apply = 'on'; delete from ${lost}; delete from pgquorum.version_${lost}; reset pgquorum.apply`,
-      );
-      expect(await count(gateway, 1, lost)).toBe(0);
-      expect(await syncWithDeath(gateway, replicator, resyncing)).toEqual({ node: 'n2', from: ['n1'] });
-      expect(await count(gateway, 1, lost)).toBe(lostKeys);
-    });
-    await convergedServers(fresh.nodes, 'docs');
-    expect(
-      await gateway.sql(
-        1,
-        `select body ->> 'happened' as happened, body ->> 'reason' as reason from pgquorum.event
+    // Simulates a node that never received the changes: it has neither the rows nor their versions.
+    await gateway.sql(
+      1,
+      `set pgquorum.apply = 'on'; delete from ${lost}; delete from pgquorum.version_${lost}; reset pgquorum.apply`,
+    );
+    expect(await count(gateway, 1, lost)).toBe(0);
+    expect(await syncWithDeath(cluster)).toEqual({ node: 'n2', from: ['n1'] });
+    expect(await count(gateway, 1, lost)).toBe(lostKeys);
+  });
+  await cluster.converged('docs');
+  expect(
+    await gateway.sql(
+      1,
+      `select body ->> 'happened' as happened, body ->> 'reason' as reason from pgquorum.event
           where type = 'resync' order by arrival`,
-      ),
-    ).toEqual([
-      { happened: 'started', reason: 'a sync was requested' },
-      { happened: 'finished', reason: 'a sync was requested' },
-    ]);
+    ),
+  ).toEqual([
+    { happened: 'started', reason: 'a sync was requested' },
+    { happened: 'finished', reason: 'a sync was requested' },
+  ]);
 
-    using client = new GrpcClient(gateway.gateway.grpcPort);
-    expect(await client.call('Replication', 'SyncReplica', { node: 'n1' })).toMatchObject({ kind: 'sync' });
-    expect(await gateway.send('POST', '/v1/replication/replicas/n9/sync')).toMatchObject({
-      status: 404,
-      body: { code: 'node_not_found' },
-    });
-  } finally {
-    await replicator.kill('SIGKILL');
-    rmSync(folder, { recursive: true, force: true });
-  }
+  using client = new GrpcClient(gateway.gateway.grpcPort);
+  expect(await client.call('Replication', 'SyncReplica', { node: 'n1' })).toMatchObject({ kind: 'sync' });
+  expect(await gateway.send('POST', '/v1/replication/replicas/n9/sync')).toMatchObject({
+    status: 404,
+    body: { code: 'node_not_found' },
+  });
 });

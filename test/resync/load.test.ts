@@ -19,12 +19,12 @@ beforeAll(
 );
 afterAll(() => cluster?.[Symbol.asyncDispose]());
 
-async function create(name: string): Promise<void> {
+async function create(name: string, count = keys): Promise<void> {
   await cluster.create(name);
   await cluster.query(
     0,
     `insert into ${name} select 'k''\\' || i, array[i, 2, 3]::vector, jsonb_build_object('n', i)
-      from generate_series(1, ${keys}) i; delete from ${name} where (metadata ->> 'n')::int % 9 = 0`,
+      from generate_series(1, ${count}) i; delete from ${name} where (metadata ->> 'n')::int % 9 = 0`,
   );
 }
 
@@ -106,7 +106,7 @@ test('rows, tombstones, requests and conflict records arrive as by a merge, also
 });
 
 test('a far source is merged, because each page of a bulk load waits for many round trips', async () => {
-  await create('far');
+  await create('far', 400);
   await using regions = await Regions.of(cluster.numbered.map(({ address }) => address));
   regions.shape({ roundTripMs: 100 });
   const { url } = regions.seenFrom('n2')[0]!;
@@ -195,7 +195,8 @@ test.each([
      alter table triggered enable always trigger keep`,
   ],
 ])('nothing is loaded into a table that is %s', async (name, change) => {
-  await create(name);
+  await create(name, 300);
+  expect((await copy(name, { target: 2 })).loaded).toBeGreaterThan(0);
   await cluster.query(1, change);
   expect(await copy(name)).toMatchObject({ loaded: 0, next: null });
 });

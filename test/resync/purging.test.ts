@@ -214,7 +214,7 @@ test('an insert does not undo a purged deletion, even if another node had brough
 test('who asks to see a write of a key that was deleted and purged since is answered', async () => {
   await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
   cluster.edges.startAll();
-  await using gateway = await cluster.startGateway();
+  await using gateway = await cluster.startGateway({ PGQUORUM_CONSISTENCY_LEVEL: 'one' });
   const vectors = '/v1/collections/docs/vectors';
   const answers = [
     await gateway.send('POST', vectors, { body: { vectors: [{ id: 'k', embedding: [1, 2, 3] }] } }),
