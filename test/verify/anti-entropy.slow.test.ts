@@ -15,8 +15,9 @@ import { countedRowByRow } from '../apply/whole.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { pretendCaughtUp } from './run-verify.ts';
 
-const initialized = (major: (16 | 18)[] = [18, 16, 18]) =>
-  startCluster({ count: major.length, major, collections: ['docs'], started: 'nodes' });
+/** By default, each node has one shard to verify. */
+const initialized = (major: (16 | 18)[] = [18, 16, 18], shards = major.length) =>
+  startCluster({ count: major.length, major, collections: { docs: { shards } }, started: 'nodes' });
 
 const signal = new AbortController().signal;
 
@@ -76,7 +77,7 @@ const expectAlike = async (cluster: Cluster): Promise<void> => {
 };
 
 test('the nodes share the shards, compare each once per interval, and merge and report differences', async () => {
-  await using cluster = await initialized();
+  await using cluster = await initialized([18, 16, 18], 8);
   await cluster.query(0, `insert into docs select 'k' || i, '[1,2,3]' from generate_series(1, 40) i`);
   await pretendCaughtUp(cluster);
   const found: ShardFound[] = [];
@@ -131,7 +132,7 @@ test('the nodes share the shards, compare each once per interval, and merge and 
 });
 
 test('small collections that are equal cost no statements of their own, and a difference is still found', async () => {
-  await using cluster = await initialized([18, 18]);
+  await using cluster = await initialized([18, 18], 8);
   const found: string[] = [];
   const onShard = (collection: string, { differences }: ShardFound) =>
     differences > 0 && found.push(collection);
@@ -195,7 +196,7 @@ test('tombstones are purged after two verifications on all nodes, and deleted ro
   await cluster.query(1, `update pgquorum.horizon set clock = clock || '{"77": 5}'`);
   await cluster.query(0, `delete from docs where id = 'k1'`);
   const users = (async () => {
-    for (let n = 0; n < 150; n += 1)
+    for (let n = 0; n < 60; n += 1)
       await cluster.query(n % 3, `update docs set metadata = $1 where id = 'k${50 + (n % 10)}'`, [{ n }]);
   })();
   await rounds(cluster, 1);

@@ -4,7 +4,6 @@ import { chmodSync, existsSync, mkdtempSync, rmSync, writeFileSync } from 'node:
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { afterAll, expect, test } from '@jest/globals';
-import { startServers } from '#testing/servers.pg.ts';
 import { attachAll } from '../attach/attaching.ts';
 import { startCluster } from '../harness/cluster.ts';
 import { pretendCaughtUp, runVerify } from './run-verify.ts';
@@ -54,8 +53,8 @@ if (skipped !== undefined) process.stderr.write(`skipped: verification in other 
 (skipped === undefined ? test : test.skip)(
   'all that nodes lack of each other is found, however each of them sorts the keys',
   async () => {
-    await using servers = await startServers({ count: 3, environment: () => ({ LOCPATH: folder }) });
-    await using cluster = await startCluster({ nodes: servers.nodes, name: 'collations', started: 'nodes' });
+    const servers = { environment: () => ({ LOCPATH: folder }) };
+    await using cluster = await startCluster({ servers, started: 'nodes' });
     for (const [place, locale] of ['mixed', 'mixed', 'C'].entries())
       await cluster.query(place, `create collation public.names (provider = libc, locale = '${locale}')`);
     const sorted = `select string_agg(k, ' ' order by k collate public.names) as keys from unnest(array['Zb', 'a1']) k`;

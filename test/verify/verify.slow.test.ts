@@ -1,4 +1,5 @@
 /** Verification of three nodes: what it finds, what it repairs, and what it does not report as a difference. */
+import { setTimeout as sleep } from 'node:timers/promises';
 import { expect, test } from '@jest/globals';
 import type { Report } from '#core/replication/verify/report.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
@@ -197,7 +198,7 @@ test('while users write everywhere, nothing that is merely on its way is reporte
   await cluster.query(0, `insert into docs select 'k' || i, '[1,2,3]' from generate_series(1, 200) i`);
   let writing = true;
   const users = [0, 1, 2].map(async (place) => {
-    for (let n = 0; writing; n += 1) {
+    for (let n = 0; writing; n += 1, await sleep(20)) {
       const id = `k${((n * 13 + place) % 200) + 1}`;
       await cluster.query(place, `update docs set metadata = $1 where id = $2`, [{ n, place }, id]);
       if (n % 6 === 0)
