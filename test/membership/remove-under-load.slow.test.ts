@@ -26,7 +26,8 @@ const afterwards = [
 ] as const;
 
 async function remove(log: LogName): Promise<void> {
-  await using cluster = await startCluster({ log });
+  // After 'removal-retired', the two other nodes disagree about the members until a replicator runs. That is no quorum.
+  await using cluster = await startCluster({ log, env: { PGQUORUM_CONSISTENCY_LEVEL: 'one' } });
   await cluster.call('PUT', '/v1/collections/docs', { dimension: 3, shards: 4 });
   const users = await startUsers(cluster, [0, 2]);
   await eventually('users write', () => Promise.resolve(users.written.length > 20));

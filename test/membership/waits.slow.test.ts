@@ -10,7 +10,7 @@ import { startCluster } from '../harness/cluster.ts';
 import { jobWait } from '../harness/faults/topology.ts';
 import { followAdvice, untilHealthy, untilProblem } from '../health/health-fixture.ts';
 
-test('a join that waits for a lock registers no node if it is cancelled, and delays no start of a gateway', async () => {
+test('a join that waits for a lock registers no node if it is cancelled, and lets a gateway start', async () => {
   await using cluster = await startCluster({ count: 2, spare: 1 });
   await cluster.call('PUT', '/v1/collections/docs', { dimension: 3, shards: 4 });
   await cluster.healthy();

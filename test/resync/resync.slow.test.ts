@@ -17,6 +17,9 @@ const collection = 'docs';
 const slotOf = ({ name, numbered }: Cluster, origin: number, target: number): string =>
   edgeSlot(name, numbered[origin]!.number, numbered[target]!.number);
 
+/** Writes rows that a reader misses. A copy leaves out what its target has, so without them it could end at once. */
+const missedSql = `insert into ${collection} (id) select gen_random_uuid() from generate_series(1, 120)`;
+
 /** Terminates the reader of the slot and drops the slot before it is read again. */
 async function dropSlot(cluster: Cluster, origin: number, target: number): Promise<void> {
   const slot = slotOf(cluster, origin, target);
@@ -26,11 +29,7 @@ async function dropSlot(cluster: Cluster, origin: number, target: number): Promi
       'select pg_terminate_backend(active_pid, 1000) from pg_replication_slots where slot_name = $1 and active',
       [slot],
     );
-    await query(
-      cluster.servers[origin]!,
-      'select pg_drop_replication_slot(slot_name) from pg_replication_slots where slot_name = $1',
-      [slot],
-    );
+    await cluster.query(origin, `${missedSql}; select pg_drop_replication_slot('${slot}')`);
     return true;
   });
 }
@@ -45,7 +44,7 @@ const resyncs = async (cluster: Cluster, target: number, happened: string): Prom
   )[0]!.count;
 
 /** With this setting, a copy does not end before the test has seen it, even on a very busy machine. */
-const slow = { PGQUORUM_RESYNC_KEYS_PER_S: '2' };
+const slow = { PGQUORUM_RESYNC_KEYS_PER_S: '12' };
 
 /** Kills the slow replicator of a node when one of its edges is copying. A quick one continues. */
 async function killWhileCopying(cluster: Cluster, target: number): Promise<void> {
@@ -92,7 +91,7 @@ async function loseAndRemake(cluster: Cluster): Promise<void> {
   await query(first, `alter publication pgquorum drop table pgquorum.version_${collection}`);
   await eventually('what a missing table did not publish is copied', async () => {
     const ended = `select from pgquorum.event where type = 'pause' and body ->> 'happened' = 'ended'`;
-    return (await query(second, ended)).length > 0;
+    return (await query(second, ended)).length > 0 && (await query(third, ended)).length > 0;
   });
   await cluster.ready();
 }
@@ -100,6 +99,7 @@ async function loseAndRemake(cluster: Cluster): Promise<void> {
 async function invalidate(cluster: Cluster): Promise<void> {
   const [first] = cluster.servers as [TestServer];
   await cluster.replicators[2]!.kill();
+  await cluster.query(0, missedSql);
   await withClient({ ...first, url: first.superUrl } as TestServer, async (client) => {
     await client.query(`alter system set max_slot_wal_keep_size = '1MB'`);
     await client.query('select pg_reload_conf()');
