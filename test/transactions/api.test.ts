@@ -2,12 +2,12 @@
 import { createHash } from 'node:crypto';
 import type { ServiceError } from '@grpc/grpc-js';
 import { afterAll, afterEach, beforeAll, describe, expect, test } from '@jest/globals';
-import { freshNodes, type FreshNodes } from '#testing/fresh-nodes.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { PgquorumClient, type Transaction } from '../../libs/client/index.ts';
 import { TransactionCoordinator } from '../../apps/library/src/index.ts';
 import { FaultyProxy } from '../api/client/faulty-proxy.ts';
-import { startGateway, type Send, type TestGateway } from '../support/gateway-fixture.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
+import { type Send, type TestGateway } from '../support/gateway-fixture.ts';
 import { errorInfoOf, GrpcClient } from '../support/grpc-client.ts';
 
 const grants = {
@@ -31,7 +31,7 @@ const env = {
   PGQUORUM_REQUESTS_WAIT_MS: '60000',
 };
 
-let fresh: FreshNodes;
+let cluster: Cluster;
 let gateway: TestGateway;
 let proxy: FaultyProxy;
 let client: PgquorumClient;
@@ -40,8 +40,8 @@ let grpc: GrpcClient;
 const urlOf = (one: TestGateway): string => `http://127.0.0.1:${one.gateway.httpPort}`;
 
 beforeAll(async () => {
-  fresh = await freshNodes({ count: 1 });
-  gateway = await startGateway({ ...fresh, env });
+  cluster = await startCluster({ count: 1, env, started: 'gateways' });
+  ({ gateway } = cluster);
   proxy = await FaultyProxy.open(urlOf(gateway));
   client = new PgquorumClient({ url: proxy.url, apiKey: 'root-key' });
   grpc = new GrpcClient(gateway.gateway.grpcPort, 'root-key');
@@ -56,7 +56,7 @@ afterEach(() => {
 });
 afterAll(async () => {
   grpc?.[Symbol.dispose]();
-  for (const one of [proxy, gateway, fresh]) await one?.[Symbol.asyncDispose]();
+  for (const one of [proxy, cluster]) await one?.[Symbol.asyncDispose]();
 });
 
 let keys = 0;
@@ -248,7 +248,7 @@ describe('over HTTP', () => {
 
   test('an operation above the rate limit rolls back, over HTTP and gRPC', async () => {
     const rate = { PGQUORUM_RATE_LIMIT_PER_S: '1', PGQUORUM_RATE_LIMIT_BURST: '2' };
-    await using limited = await startGateway({ ...fresh, env: { ...env, ...rate } });
+    await using limited = await cluster.startGateway(rate);
     const http = new PgquorumClient({ url: urlOf(limited), apiKey: 'root-key' }).transactions;
     using rpc = new GrpcClient(limited.gateway.grpcPort, 'both-key');
     const first = (await http.begin()).id;
@@ -414,8 +414,8 @@ describe('the client', () => {
 });
 
 test('the library keeps an operation on its shard, and commits nothing after a refusal', async () => {
-  const nodes = fresh.nodes.map(({ name, url }) => ({ name, url }));
-  await using library = new TransactionCoordinator({ cluster: fresh.cluster, nodes });
+  const nodes = cluster.nodes.map(({ name, url }) => ({ name, url }));
+  await using library = new TransactionCoordinator({ cluster: cluster.name, nodes });
   const ids = Array.from({ length: 12 }, newKey).toSorted();
   await library.run(ids.map((id) => upsert(id, { set: ids[0] })));
   const shards = await Promise.all(ids.map((id) => library.getShardForKey('docs', id)));

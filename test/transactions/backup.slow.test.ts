@@ -18,19 +18,18 @@ import { createLogger } from '#core/platform/observability/logger.ts';
 import { createCollection } from '#core/schema/create/change.pg.ts';
 import { withClient } from '#embedded/database.pg.ts';
 import { throwAwayNodes } from '#embedded/throw-away.pg.ts';
+import { loadSettings } from '#core/platform/config/settings.ts';
 import { testDefinition } from '#testing/definition.ts';
 import { FakeClock, findFakeClock } from '#testing/fake-clock.ts';
-import { startServers } from '#testing/servers.pg.ts';
 import { isLong } from '#testing/variables.ts';
-import { eventually } from '#testing/wait.ts';
+import { eventually, longWait } from '#testing/wait.ts';
 import { openOperations, type Operations } from '../../apps/gateway/src/embedded.ts';
-import { startReplicator } from '../../apps/replicator/src/embedded.ts';
 import { nowMsSql } from '../backup/archiving.ts';
 import { archiveEnv } from '../backup/scheduling.ts';
 import { pgBin, Taking } from '../backup/taking.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
+import type { Env } from '../harness/program.ts';
 import { healthOf } from '../health/health-fixture.ts';
-import { settingsFor, startGateway } from '../support/gateway-fixture.ts';
 
 const found = findFakeClock();
 if ('missing' in found) process.stderr.write(`skipped: backups of transactions (${found.missing})\n`);
@@ -61,7 +60,6 @@ const held = new AsyncDisposableStack();
 let cluster: Cluster;
 let taking: Taking;
 let operations: Operations;
-let stopReplicator: () => Promise<void>;
 let scheduled: Manifest;
 let schedule: () => Promise<Manifest>;
 
@@ -169,36 +167,35 @@ const available = !('missing' in found);
     if ('missing' in found) throw new Error(found.missing);
     const clock = held.use(new FakeClock(found.library));
     clock.set(-skewMs / 1000);
-    const servers = held.use(
-      await startServers({
-        count: 3,
-        environment: (place): Readonly<Record<string, string>> => (place === 1 ? clock.environment : {}),
-      }),
-    );
-    cluster = held.use(await startCluster({ nodes: servers.nodes, name: 'bank', started: 'nodes' }));
+    const environment = (place: number): Env => (place === 1 ? clock.environment : {});
+    cluster = held.use(await startCluster({ servers: { environment }, started: 'nodes' }));
     taking = held.use(new Taking(cluster, { catchUpWithinMs: 100 }));
     const env = {
       ...archiveEnv(taking.folder),
       PGQUORUM_REBALANCE: 'off',
+      // A transfer must take less time than the clocks are apart, and some must be on one node only.
+      PGQUORUM_CONSISTENCY_LEVEL: 'one',
       PGQUORUM_HEARTBEAT_INTERVAL_MS: '200',
     };
-    const settings = settingsFor(servers.nodes, 'bank', env);
-    const replicator = await startReplicator(settings, logger);
-    let stopped: Promise<void> | undefined;
-    held.defer((stopReplicator = () => (stopped ??= replicator.close())));
+    const settings = loadSettings({ ...cluster.env(), ...env });
+    await cluster.replicator.start(env);
     await createCollection({
-      nodes: cluster.numbered.map(({ address }) => address),
+      nodes: cluster.addresses(),
       name: 'bank',
       definition: { ...testDefinition, replicationFactor: 2 },
       place: () => Array.from({ length: testDefinition.shards }, (_, shard) => pairs[shard % 3]!),
     });
-    const gateway = held.use(await startGateway({ nodes: servers.nodes, cluster: 'bank', env }));
+    const gateway = await cluster.startGateway(env);
     operations = held.adopt(await openOperations(settings, logger), (one) => one.close());
     await inTransaction(accounts, () => Object.fromEntries(accounts.map((id) => [id, 100])));
     schedule = async () => {
       const body = { everyMs: 3_600_000, keep: { count: 100 }, verify: 'off' };
       expect((await gateway.send('PUT', '/v1/backups/schedule', { body })).status).toBe(200);
-      const id = await eventually('an archive runs', async () => (await healthOf(gateway)).archive?.backup);
+      const id = await eventually(
+        'an archive runs',
+        async () => (await healthOf(gateway)).archive?.backup,
+        longWait,
+      );
       return readManifest(await taking.target(), id);
     };
   });
@@ -209,10 +206,14 @@ const available = !('missing' in found);
       const { id } = await underLoad(async () => {
         const job = await taking.start();
         return taking.manifestOf(
-          await eventually('the backup has ended', async () => {
-            const now = await taking.job(job);
-            return now.state !== 'waiting' && now.state !== 'running' && now;
-          }),
+          await eventually(
+            'the backup has ended',
+            async () => {
+              const now = await taking.job(job);
+              return now.state !== 'waiting' && now.state !== 'running' && now;
+            },
+            longWait,
+          ),
         );
       });
       const { balances, warnings } = await restored({ backup: id });
@@ -292,7 +293,7 @@ const available = !('missing' in found);
       return (await nowMs(1)) < reach.last.timeMs - 1 && { ...reach, id: made };
     });
     await archivesHaveThePresent();
-    await stopReplicator();
+    await cluster.replicator.stop();
     await target.remove(reachedName(scheduled.id, 'n1'));
     for (const { name, to } of await listArchive(source))
       if (to.position > last.position) await target.remove(name);
@@ -303,7 +304,7 @@ const available = !('missing' in found);
   });
 
   test('a backup names a transaction that stays in doubt', async () => {
-    await stopReplicator();
+    await cluster.replicator.stop();
     const id = randomUUID();
     const mark = `select pgquorum.mark_transaction('${id}', null, 60000, null, '{n1,n2}')`;
     await cluster.query(0, mark);

@@ -14,55 +14,42 @@ import { explainLock } from '#core/health/problems/lock-holders.ts';
 import type { Finding } from '#core/health/problems/problem.ts';
 import { FactsReader } from '#core/health/status/report.pg.ts';
 import { positionNow, readEvents } from '#core/jobs/events/log.pg.ts';
-import { createLogger } from '#core/platform/observability/logger.ts';
 import { deadlineIn } from '#core/postgres/deadline.ts';
 import { query } from '#testing/query.pg.ts';
-import { startServers, type Servers } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { startReplicator } from '../../apps/replicator/src/app.module.ts';
 import { PgquorumClient } from '../../libs/client/index.ts';
 import { runCli } from '../cli/run.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { followAdvice, healthOf, untilProblem } from '../health/health-fixture.ts';
-import { settingsFor, startGateway, type TestGateway } from '../support/gateway-fixture.ts';
+import { type TestGateway } from '../support/gateway-fixture.ts';
 import { metricIn, metricsAt, metricsPortIn } from '../support/metric-lines.ts';
 import { allowRedoSql, lostPartSql, refuseRedoSql } from './lost-part.ts';
 import pg from 'pg';
 
-const cluster = 'doubt';
 const env = {
-  PGQUORUM_HEARTBEAT_INTERVAL_MS: '200',
+  PGQUORUM_HEARTBEAT_INTERVAL_MS: '500',
   PGQUORUM_FAILURE_TIMEOUT_MS: '2000',
   PGQUORUM_TRANSACTION_IN_DOUBT_MAX_MS: '1000',
 };
-let servers: Servers;
+let cluster: Cluster;
 let gateway: TestGateway;
 let client: PgquorumClient;
 let url: string;
 let pool: pg.Pool;
-let replicator: { close(): Promise<void> } | undefined;
-let replicatorLog = '';
-
-const runReplicator = async (): Promise<void> => {
-  replicator = await startReplicator(
-    settingsFor(servers.nodes, cluster, { ...env, PGQUORUM_METRICS_PORT: '0' }),
-    createLogger({ app: 'test', level: 'info', write: (line) => void (replicatorLog += `${line}\n`) }),
-  );
-};
 
 beforeAll(async () => {
-  servers = await startServers({ count: 3 });
-  gateway = await startGateway({ nodes: servers.nodes, cluster, env });
-  url = `http://127.0.0.1:${gateway.gateway.httpPort}`;
+  cluster = await startCluster({ servers: true, env, replicatorEnv: { PGQUORUM_METRICS_PORT: '0' } });
+  ({ gateway } = cluster);
+  ({ url } = cluster.gateways[0]!);
   client = new PgquorumClient({ url });
-  pool = new pg.Pool({ connectionString: servers.nodes[0]!.url });
-  await runReplicator();
+  pool = new pg.Pool({ connectionString: cluster.servers[0]!.url });
   await client.collections.put('docs', { dimension: 1 });
   await client.cluster.waitForStable();
 });
 
 /** Cleans up, so that a failed test does not block the next ones. */
 afterEach(async () => {
-  for (const node of servers.nodes) {
+  for (const node of cluster.servers) {
     if (!node.isRunning) await node.start();
     for (const { gid } of await query<{ gid: string }>(node, 'select gid from pg_prepared_xacts'))
       await query(node, `rollback prepared '${gid}'`);
@@ -71,9 +58,7 @@ afterEach(async () => {
 
 afterAll(async () => {
   await pool?.end();
-  await replicator?.close();
-  await gateway?.[Symbol.asyncDispose]();
-  await servers?.[Symbol.asyncDispose]();
+  await cluster?.[Symbol.asyncDispose]();
 });
 
 /** Prepares a part on each of these nodes. It inserts a row whose key begins with the id. */
@@ -138,10 +123,7 @@ test('an open transaction is listed with its caller, and is not in doubt', async
 });
 
 describe('without a replicator', () => {
-  beforeAll(async () => {
-    await replicator!.close();
-    replicator = undefined;
-  });
+  beforeAll(() => cluster.replicator.stop());
 
   test('health, metrics and the command line show it, and the action of health aborts only this one', async () => {
     const id = await prepareOn(0, 1);
@@ -192,7 +174,7 @@ describe('without a replicator', () => {
       leases: [],
     } as const;
     {
-      await using store = new TopologyStore(settingsFor(servers.nodes, cluster).nodes!);
+      await using store = new TopologyStore(cluster.addresses());
       await store.decideTransaction(commit);
     }
     expect(await client.transactions.resolve(`${id}.0123456789abcdef`)).toMatchObject({
@@ -229,7 +211,7 @@ describe('without a replicator', () => {
 
     await gateway.sql(0, `rollback prepared 'older'`);
     const locking = gateway.sql(0, 'begin; lock table docs; commit');
-    const locks = new TableLocks(settingsFor(servers.nodes, cluster).nodes![0]!, pool);
+    const locks = new TableLocks(cluster.address(0), pool);
     const busy = await eventually('the table is busy', () =>
       locks.check({ collection: 'docs', access: 'write' }, deadlineIn(5000)).then(
         () => undefined,
@@ -265,7 +247,7 @@ describe('with a replicator', () => {
     const select = 'select epoch from pgquorum.shard_writer o join pgquorum.lease l using (resource, epoch)';
     const epoch = async () => (await gateway.sql<{ epoch: string }>(0, select))[0]?.epoch;
     const before = await epoch();
-    await runReplicator();
+    await cluster.replicator.start();
     // A node redoes lost parts itself when it opens the transaction lease. Wait until that is over. Otherwise the
     // metric of recovered parts could be one too low in the tests below.
     await eventually(
@@ -275,7 +257,7 @@ describe('with a replicator', () => {
   });
 
   const recovered = async (outcome: string) =>
-    metricIn(await metricsAt(metricsPortIn(replicatorLog)), 'pgquorum_transaction_parts_recovered_total', {
+    metricIn(await metricsAt(metricsPortIn(cluster.log)), 'pgquorum_transaction_parts_recovered_total', {
       outcome,
     });
 
@@ -302,7 +284,7 @@ describe('with a replicator', () => {
   });
 
   test('without a majority it stays undecided, and is aborted when the majority is back', async () => {
-    const [, ...others] = servers.nodes;
+    const [, ...others] = cluster.servers;
     await Promise.all(others.map((node) => node.stop()));
     const id = await prepareOn(0);
     await eventually('health says why', async () => {

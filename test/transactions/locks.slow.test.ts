@@ -12,7 +12,7 @@ let cluster: Cluster;
 let clients: PgquorumClient[];
 let client: PgquorumClient;
 beforeAll(async () => {
-  cluster = await startLeaseCluster({ gateways: 2 });
+  cluster = await startLeaseCluster({ replicators: 'one', gateways: 2 });
   clients = [0, 1].map((at) => cluster.client(at, { deadlineMs: 120_000 }));
   client = clients[0]!;
 });

@@ -1,4 +1,4 @@
-/** When decisions are finished and forgotten, and how lost parts are redone. recovery.slow.test.ts kills processes. */
+/** When decisions are finished and forgotten, and how lost parts are redone. crashes.slow.test.ts kills processes. */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { shardOf } from '#core/model/placement/partitioning.ts';
 import { testDefinition } from '#testing/definition.ts';
@@ -35,7 +35,7 @@ const commit = (rows: readonly (readonly [collection: string, id: string])[]): P
       collection,
       vectors: [{ id, embedding: [1, 2, 3], metadata: { name: id } }],
     }));
-    const { status, body } = await cluster.gateway.send('POST', '/v1/transactions/run', {
+    const { status, body } = await cluster.gateway.send('POST', '/v1/transactions/run?consistency=one', {
       body: { operations },
     });
     return status === 200 && (body as { id: string }).id.split('.')[0]!;

@@ -2,29 +2,24 @@
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { parseLossless } from '#core/platform/requests/lossless-json.ts';
 import { withClient } from '#embedded/database.pg.ts';
-import { freshNodes, type FreshNodes } from '#testing/fresh-nodes.pg.ts';
-import { query } from '#testing/query.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { startGateway } from '../support/gateway-fixture.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { abortedFor, lock, me, openRelayed, sessionsSql, upsert, type Relayed } from './relayed.ts';
 
-let fresh: FreshNodes;
+let cluster: Cluster;
 let owner: Relayed;
 let other: Relayed;
 
 beforeAll(async () => {
-  fresh = await freshNodes({ count: 1 });
-  await using gateway = await startGateway(fresh);
-  expect((await gateway.send('PUT', '/v1/collections/docs', { body: { dimension: 3 } })).status).toBe(201);
-  owner = await openRelayed(fresh.nodes, fresh.cluster);
-  other = await openRelayed(fresh.nodes, fresh.cluster);
+  cluster = await startCluster({ count: 1, collections: ['docs'], started: 'nodes' });
+  owner = await openRelayed(cluster.nodes, cluster.name);
+  other = await openRelayed(cluster.nodes, cluster.name);
 });
 afterAll(async () => {
-  for (const one of [owner, other, fresh]) await one?.[Symbol.asyncDispose]();
+  for (const one of [owner, other, cluster]) await one?.[Symbol.asyncDispose]();
 });
 
-const sql = (text: string, values?: unknown[]) =>
-  query<Record<string, unknown>>(fresh.nodes[0]!, text, values);
+const sql = (text: string, values?: unknown[]) => cluster.query(0, text, values);
 const stored = (id: string) => sql('select embedding::text, metadata::text from docs where id = $1', [id]);
 
 test('another gateway runs operations and commits, and keeps bytes and long numbers', async () => {
@@ -48,8 +43,8 @@ test('another gateway runs operations and commits, and keeps bytes and long numb
 });
 
 test('over HTTP, each request of a transaction may reach another gateway', async () => {
-  await using first = await startGateway(fresh);
-  await using second = await startGateway(fresh);
+  await using first = await cluster.startGateway();
+  await using second = await cluster.startGateway();
   const path = async () =>
     `/v1/transactions/${((await first.send('POST', '/v1/transactions', { body: {} })).body as { id: string }).id}`;
   const [done, refused] = [await path(), await path()];
@@ -107,15 +102,15 @@ test('an operation that is too deep to be passed on ends its transaction', async
 });
 
 test('another role cannot read or send messages, or pass for a gateway', async () => {
-  const { superUrl } = fresh.nodes[0]!;
-  const role = `${fresh.cluster}_stranger`;
+  const { superUrl } = cluster.nodes[0]!;
+  const role = `${cluster.name}_stranger`;
   const url = Object.assign(new URL(superUrl), { username: role, password: 'secret' }).href;
-  const gone = await openRelayed(fresh.nodes, fresh.cluster);
+  const gone = await openRelayed(cluster.nodes, cluster.name);
   const { id } = await gone.relay.begin(me);
   await gone.relay.execute(id, upsert('docs', ['f']), me);
   const answer = await gone.relay.commit(id, me);
   await gone[Symbol.asyncDispose]();
-  await using hasty = await openRelayed(fresh.nodes, fresh.cluster, 20);
+  await using hasty = await openRelayed(cluster.nodes, cluster.name, 20);
   await withClient(superUrl, (client) => client.query(`create role ${role} login password 'secret'`));
   try {
     await withClient(url, async (client) => {
@@ -146,7 +141,7 @@ test('another role cannot read or send messages, or pass for a gateway', async (
 });
 
 test('a gateway that drains begins nothing, lets transactions finish, and rolls back the rest', async () => {
-  await using patient = await openRelayed(fresh.nodes, fresh.cluster);
+  await using patient = await openRelayed(cluster.nodes, cluster.name);
   const { id } = await patient.relay.begin(me);
   const drained = patient.coordinator.drain(120_000);
   await expect(patient.relay.begin(me)).rejects.toMatchObject({ code: 'shutting_down' });

@@ -4,35 +4,23 @@
  */
 import { randomUUID } from 'node:crypto';
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
-import { initCluster } from '#core/membership/startup/initialize.pg.ts';
 import { inspectNodes, preflight } from '#core/membership/preflight/preflight.pg.ts';
 import { preflightReport } from '#core/membership/preflight/preflight.ts';
 import { shardOf } from '#core/model/placement/partitioning.ts';
-import { createLogger } from '#core/platform/observability/logger.ts';
-import { createCollection } from '#core/schema/create/change.pg.ts';
-import { withClient } from '#embedded/database.pg.ts';
 import { FaultProxy } from '#embedded/fault-proxy.ts';
+import { loadSettings } from '#core/platform/config/settings.ts';
 import { testDefinition } from '#testing/definition.ts';
-import { query } from '#testing/query.pg.ts';
-import { startServers, type Servers } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { needsOf } from '../../apps/cli/src/direct/doctor.ts';
-import { startReplicator } from '../../apps/replicator/src/embedded.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { PoolingProxy } from '../membership/preflight/pooling-proxy.ts';
-import { settingsFor, startGateway, type TestGateway } from '../support/gateway-fixture.ts';
 import { abortedFor, lock, me, openRelayed, sessionsSql, upsert, type Relayed } from './relayed.ts';
 
-const cluster = 'lacking';
-let servers: Servers;
-let replicator: Awaited<ReturnType<typeof startReplicator>> | undefined;
-let gateway: TestGateway;
+let cluster: Cluster;
 let other: Relayed;
 
-const settings = () => settingsFor(servers.nodes, cluster);
-const sql = (place: number, text: string, values?: unknown[]) =>
-  query<Record<string, unknown>>(servers.nodes[place]!, text, values);
-const asSuper = (place: number, text: string) =>
-  withClient(servers.nodes[place]!.superUrl, (client) => client.query(text));
+const settings = () => loadSettings(cluster.env());
+const sql = (place: number, text: string, values?: unknown[]) => cluster.query(place, text, values);
 const doctor = async (check: string) =>
   (await preflight({ nodes: settings().nodes!, ...needsOf(settings()) })).findings.filter(
     (one) => one.check === check,
@@ -44,21 +32,13 @@ function keyOn(place: number): string {
 }
 
 beforeAll(async () => {
-  servers = await startServers({ count: 3, settings: { max_prepared_transactions: '0' } });
-  await initCluster({ nodes: settings().nodes!, cluster, log: 'wal' });
-  replicator = await startReplicator(
-    settings(),
-    createLogger({ app: 'test', write: () => undefined, level: 'warn' }),
-  );
-  gateway = await startGateway({ nodes: servers.nodes, cluster });
+  cluster = await startCluster({ servers: { settings: { max_prepared_transactions: '0' } } });
   const body = { dimension: 3, conflicts: { strategy: 'crdt', crdt: { views: 'pn-counter' } } };
-  expect((await gateway.send('PUT', '/v1/collections/docs', { body })).status).toBe(201);
-  other = await openRelayed(servers.nodes, cluster);
+  expect((await cluster.gateway.send('PUT', '/v1/collections/docs', { body })).status).toBe(201);
+  other = await openRelayed(cluster.nodes, cluster.name);
 });
 afterAll(async () => {
-  for (const one of [other, gateway]) await one?.[Symbol.asyncDispose]();
-  await replicator?.close();
-  await servers?.[Symbol.asyncDispose]();
+  for (const one of [other, cluster]) await one?.[Symbol.asyncDispose]();
 });
 
 /**
@@ -66,14 +46,14 @@ afterAll(async () => {
  * silent connection.
  */
 async function behindProxies() {
-  const proxies = await Promise.all(servers.nodes.map(({ url }) => FaultProxy.beforeUrl(url)));
+  const proxies = await Promise.all(cluster.servers.map(({ url }) => FaultProxy.beforeUrl(url)));
   for (const proxy of proxies) proxy.hidesClose = true;
-  const urls = servers.nodes.map(({ name, zone, url }, at) => ({
+  const urls = cluster.servers.map(({ name, zone, url }, at) => ({
     name,
     zone,
     url: proxies[at]!.through(url),
   }));
-  const opened = await openRelayed(urls, cluster);
+  const opened = await openRelayed(urls, cluster.name);
   return {
     ...opened,
     proxies,
@@ -95,12 +75,7 @@ describe('without prepared transactions', () => {
     const severities = async () =>
       (await doctor('max_prepared_transactions')).map(({ severity }) => severity);
     expect(await severities()).toEqual(['advice', 'advice', 'advice']);
-    await createCollection({
-      nodes: settings().nodes!,
-      name: 'parts',
-      definition: { ...testDefinition, replicationFactor: 1 },
-      place: () => Array.from({ length: testDefinition.shards }, (_, shard) => [`n${(shard % 3) + 1}`]),
-    });
+    await cluster.create('parts', { replicationFactor: 1 });
     expect(await severities()).toEqual(['warning', 'warning', 'warning']);
   });
 
@@ -130,8 +105,8 @@ describe('without prepared transactions', () => {
 
   test('the statement of doctor allows them', async () => {
     const findings = await doctor('max_prepared_transactions');
-    for (const [place, server] of servers.nodes.entries()) {
-      await asSuper(place, findings.find(({ node }) => node === server.name)!.fix!.statements[0]!);
+    for (const [place, server] of cluster.servers.entries()) {
+      await cluster.asSuper(place, findings.find(({ node }) => node === server.name)!.fix!.statements[0]!);
       await server.restart();
     }
     expect(await doctor('max_prepared_transactions')).toEqual([]);
@@ -160,11 +135,11 @@ describe('a server that is full', () => {
   });
 
   test('has no free connection: transactions that have one go on, and the node counts as up', async () => {
-    await using fresh = await openRelayed(servers.nodes, cluster);
+    await using fresh = await openRelayed(cluster.nodes, cluster.name);
     const [first, second] = [await fresh.relay.begin(me), await fresh.relay.begin(me)];
     await fresh.relay.execute(first.id, upsert('parts', [keyOn(1)]), me);
     await fresh.relay.execute(second.id, upsert('parts', [keyOn(0)]), me);
-    await asSuper(1, 'alter role pgquorum connection limit 1');
+    await cluster.asSuper(1, 'alter role pgquorum connection limit 1');
     try {
       await expect(fresh.relay.execute(second.id, upsert('parts', [keyOn(1)]), me)).rejects.toMatchObject(
         lacking('no free connection'),
@@ -172,7 +147,7 @@ describe('a server that is full', () => {
       expect(fresh.nodes.byName('n2')!.isUp).toBe(true);
       await fresh.relay.execute(first.id, upsert('parts', [keyOn(1)]), me);
     } finally {
-      await asSuper(1, 'alter role pgquorum connection limit -1');
+      await cluster.asSuper(1, 'alter role pgquorum connection limit -1');
     }
     await fresh.relay.commit(first.id, me);
   });
@@ -203,7 +178,7 @@ describe('requests that are passed on', () => {
 
   test('the transaction of a frozen owner is aborted for good', async () => {
     await using owner = await behindProxies();
-    await using hasty = await openRelayed(servers.nodes, cluster, 50);
+    await using hasty = await openRelayed(cluster.nodes, cluster.name, 50);
     const key = keyOn(0);
     const { id } = await owner.relay.begin(me);
     await owner.relay.execute(id, upsert('parts', [key]), me);
@@ -217,8 +192,8 @@ describe('requests that are passed on', () => {
   });
 
   test('behind a pooler, a gateway begins transactions, but says why it cannot pass requests on', async () => {
-    await using behind = await openRelayed(servers.nodes, cluster);
-    const poolers = await Promise.all(servers.nodes.map(({ url }) => PoolingProxy.start(url)));
+    await using behind = await openRelayed(cluster.nodes, cluster.name);
+    const poolers = await Promise.all(cluster.servers.map(({ url }) => PoolingProxy.start(url)));
     try {
       // Only the relay uses the new addresses. The existing pools stay direct, because this pooler could not serve
       // their prepared statements.
@@ -237,7 +212,7 @@ describe('requests that are passed on', () => {
   });
 
   test('a request that waits outlives the nodes that carry it', async () => {
-    await using owner = await openRelayed(servers.nodes, cluster, 200);
+    await using owner = await openRelayed(cluster.nodes, cluster.name, 200);
     const key = keyOn(2);
     const [holder, waiter] = [await owner.relay.begin(me), await owner.relay.begin(me)];
     await listensEverywhere(owner);
@@ -246,17 +221,17 @@ describe('requests that are passed on', () => {
     await eventually('it waits', async () =>
       (await sql(2, sessionsSql)).some(({ waits }) => waits === 'Lock'),
     );
-    await asSuper(
+    await cluster.asSuper(
       2,
       `select pg_terminate_backend(pid) from pg_stat_activity where application_name ~ '^pgquorum relay'`,
     );
-    for (const server of servers.nodes.slice(0, 2)) await server.kill9();
+    for (const server of cluster.servers.slice(0, 2)) await server.kill9();
     try {
       await owner.relay.rollback(holder.id, { ...me, onlyOpen: true });
       expect(await waiting).toMatchObject({ count: 1 });
       expect(await other.relay.commit(waiter.id, me)).toMatchObject({ nodes: ['n3'] });
     } finally {
-      for (const server of servers.nodes.slice(0, 2)) await server.start();
+      for (const server of cluster.servers.slice(0, 2)) await server.start();
     }
   });
 });
@@ -295,7 +270,7 @@ test('a server ends the transaction of a frozen gateway when its time is over', 
 });
 
 test('an idle gateway gives its connections back, and no message stays', async () => {
-  await using idle = await openRelayed(servers.nodes, cluster, 20);
+  await using idle = await openRelayed(cluster.nodes, cluster.name, 20);
   await other[Symbol.asyncDispose]();
   other = undefined as never;
   const { id } = await idle.relay.begin(me);
@@ -319,8 +294,7 @@ test('an idle gateway gives its connections back, and no message stays', async (
 });
 
 test('doctor names a transaction in doubt', async () => {
-  await replicator!.close();
-  replicator = undefined;
+  await cluster.replicator.stop();
   const id = randomUUID();
   await sql(1, `begin; prepare transaction 'pgquorum:${id}:n2'`);
   const needs = needsOf(settings());

@@ -42,7 +42,12 @@ export class Steps {
 
   /** Opens a coordinator, which ends with the cluster. */
   static async on(cluster: Cluster): Promise<Steps> {
-    const settings = loadSettings({ ...cluster.env(), PGQUORUM_TRANSACTION_LOCK_TIMEOUT_MS: '60000' });
+    const settings = loadSettings({
+      ...cluster.env(),
+      PGQUORUM_TRANSACTION_LOCK_TIMEOUT_MS: '60000',
+      // At QUORUM, the commit itself would bring its rows to a new replica, and a move would have nothing to wait for.
+      PGQUORUM_CONSISTENCY_LEVEL: 'one',
+    });
     const operations = await openOperations(settings, createLogger({ app: 'test', level: 'error' }));
     cluster.use({ [Symbol.asyncDispose]: () => operations.close() });
     return new Steps(cluster, operations.transactions);

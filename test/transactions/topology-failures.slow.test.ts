@@ -10,7 +10,7 @@ import { Writers } from '../leases/holders/writers.ts';
 
 let cluster: Cluster;
 beforeAll(async () => {
-  cluster = await startLeaseCluster();
+  cluster = await startLeaseCluster({ replicators: 'one' });
 });
 afterAll(() => cluster?.[Symbol.asyncDispose]());
 

@@ -4,99 +4,56 @@
  */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { randomUUID } from 'node:crypto';
-import { readFileSync, writeFileSync } from 'node:fs';
+import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { TopologyStore } from '#core/cluster/control/store.pg.ts';
 import { pruneMarkers } from '#core/cluster/transactions/markers.pg.ts';
 import { settleTransactions } from '#core/cluster/transactions/settle.pg.ts';
-import { initCluster } from '#core/membership/startup/initialize.pg.ts';
 import { shardOf } from '#core/model/placement/partitioning.ts';
 import { isPgquorumError } from '#core/platform/errors/error.ts';
 import type { Failpoint } from '#core/platform/faults/failpoint.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
-import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { createCollection } from '#core/schema/create/change.pg.ts';
+import { loadSettings } from '#core/platform/config/settings.ts';
 import { testDefinition } from '#testing/definition.ts';
-import { query } from '#testing/query.pg.ts';
-import { startServers, type Servers } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { openOperations, type Operations } from '../../apps/gateway/src/embedded.ts';
-import { AppProcess } from '../harness/processes.ts';
 import { withClient } from '../harness/checkers/states.ts';
 import { failpointsOf } from '../guarantees/failpoints/places.ts';
-import { dyingAt } from '../harness/program.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
+import type { Program } from '../harness/program.ts';
 import { baseBackup, copyFolder, identityOf, promote } from '../identity/copies.ts';
-import { settingsFor } from '../support/gateway-fixture.ts';
 
-const cluster = 'recovery';
 const places = [0, 1, 2];
-const reached = new Set<Failpoint>();
-const apps: AppProcess[] = [];
-let servers: Servers;
-let nodes: readonly ClusterNode[];
+let cluster: Cluster;
 /** One replicator for all nodes. */
-let replicator: App;
+let replicator: Program;
 /** Acts as another gateway, in the process of the test. */
 let other: Operations;
 
-interface App {
-  readonly process: AppProcess;
-  readonly logFile: string;
-}
-
-const addresses = () => servers.nodes.map(({ name, url, zone }) => ({ name, url, zone, weight: 1 }));
-const sql = <R extends object>(place: number, text: string, values: unknown[] = []) =>
-  query<R>(servers.nodes[place]!, text, values);
-const onAll = (text: string, values: unknown[] = []) =>
-  Promise.all(places.map((place) => sql(place, text, values)));
-
-function app(kind: 'gateway' | 'replicator', env: Record<string, string> = {}): App {
-  const logFile = join(servers.folder, `${kind}-${apps.length}.log`);
-  const settings = {
-    PGQUORUM_NODES: JSON.stringify(addresses()),
-    PGQUORUM_CLUSTER: cluster,
-    PGQUORUM_HTTP_PORT: '0',
-    PGQUORUM_GRPC_PORT: '0',
-    PGQUORUM_CONSISTENCY_LEVEL: 'one',
-    ...env,
-  };
-  apps.push(new AppProcess(kind, settings, logFile));
-  return { process: apps.at(-1)!, logFile };
-}
-
-async function diesAt({ process, logFile }: App, name: Failpoint): Promise<void> {
-  expect(await process.endedBy()).toBe('SIGKILL');
-  await eventually(`${name} is logged`, () => readFileSync(logFile, 'utf8').includes(`failpoint ${name}`));
-  reached.add(name);
-}
-
-async function restartReplicator(name?: Failpoint): Promise<void> {
-  await replicator.process.kill('SIGKILL');
-  replicator.process.start(name && dyingAt(name));
-}
-
 beforeAll(async () => {
-  servers = await startServers({ count: 3 });
-  nodes = await initCluster({ nodes: addresses(), cluster, log: 'wal' });
-  const shards = Array.from({ length: testDefinition.shards }, (_, shard) => shard);
-  for (const [name, replicas] of [
-    ['parts', shards.map((shard) => [`n${(shard % 3) + 1}`])],
-    ['pairs', shards.map(() => ['n2', 'n3'])],
-  ] as [string, string[][]][]) {
-    const definition = { ...testDefinition, replicationFactor: replicas[0]!.length };
-    await createCollection({ nodes: addresses(), name, definition, place: () => replicas });
-  }
-  replicator = app('replicator');
-  replicator.process.start();
-  other = await openOperations(
-    settingsFor(servers.nodes, cluster),
-    createLogger({ app: 'test', level: 'error' }),
-  );
+  cluster = await startCluster({
+    servers: true,
+    children: 'all',
+    started: 'nodes',
+    collections: { parts: { replicationFactor: 1 } },
+    // A commit is repeated while one of the two replicas of `pairs` is down.
+    env: { PGQUORUM_CONSISTENCY_LEVEL: 'one' },
+  });
+  await createCollection({
+    nodes: cluster.addresses(),
+    name: 'pairs',
+    definition: { ...testDefinition, replicationFactor: 2 },
+    place: () => Array.from({ length: testDefinition.shards }, () => ['n2', 'n3']),
+  });
+  ({ replicator } = cluster);
+  await replicator.start();
+  other = await openOperations(loadSettings(cluster.env()), createLogger({ app: 'test', level: 'error' }));
 });
+
 afterAll(async () => {
-  await Promise.all(apps.map((one) => one.kill('SIGKILL')));
   await other?.close();
-  await servers?.[Symbol.asyncDispose]();
+  await cluster?.[Symbol.asyncDispose]();
 });
 
 let keys = 0;
@@ -107,33 +64,33 @@ function rowOn(place: number): Row {
 }
 const pair = (): Row => ['pairs', `k${++keys}`];
 const has = async (place: number, [table, key]: Row): Promise<boolean> =>
-  (await sql(place, `select from ${table} where id = $1`, [key])).length === 1;
+  (await cluster.query(place, `select from ${table} where id = $1`, [key])).length === 1;
 const uuidOf = (id: string): string => id.split('.')[0]!;
 
 /** Commits the rows in a new gateway, which dies at the failpoint. Returns the id of the transaction. */
 async function dieCommitting(name: Failpoint, rows: readonly Row[]): Promise<string> {
-  const gateway = app('gateway');
-  gateway.process.start(dyingAt(name));
-  const { http } = await gateway.process.listening();
+  const gateway = cluster.program('gateway');
+  let id = '';
   const post = (path: string, body: object = {}) =>
-    fetch(`${http}/v1/transactions${path}`, {
+    fetch(`${gateway.url}/v1/transactions${path}`, {
       method: 'POST',
       headers: { 'content-type': 'application/json' },
       body: JSON.stringify(body),
     });
   // Retries, because transactions are aborted while the cluster elects its leader or confirms a node's identity.
-  const id = await eventually(`the gateway reaches ${name}`, async () => {
-    const begun = (await (await post('')).json()) as { id: string };
-    for (const [collection, key] of rows) {
-      const vectors = [{ id: key, embedding: [1, 2, 3] }];
-      const answer = await post(`/${begun.id}/execute`, { op: 'upsert', collection, vectors });
-      if (!answer.ok) throw new Error(await answer.text());
-    }
-    const answer = await post(`/${begun.id}/commit`).catch(() => null); // the gateway has died
-    if (answer !== null) throw new Error(await answer.text());
-    return begun.id;
-  });
-  await diesAt(gateway, name);
+  const during = () =>
+    eventually(`the gateway reaches ${name}`, async () => {
+      const begun = (await (await post('')).json()) as { id: string };
+      for (const [collection, key] of rows) {
+        const vectors = [{ id: key, embedding: [1, 2, 3] }];
+        const answer = await post(`/${begun.id}/execute`, { op: 'upsert', collection, vectors });
+        if (!answer.ok) throw new Error(await answer.text());
+      }
+      const answer = await post(`/${begun.id}/commit`).catch(() => null); // the gateway has died
+      if (answer !== null) throw new Error(await answer.text());
+      return (id = begun.id);
+    });
+  await gateway.dies(name, { during });
   return id;
 }
 
@@ -152,14 +109,14 @@ const outcomeOf = (id: string): Promise<string> =>
 
 const nothingInDoubt = () =>
   eventually('nothing is in doubt', async () => {
-    const left = await onAll(`select id::text from pgquorum.transaction_in_doubt
+    const left = await cluster.everywhere(`select id::text from pgquorum.transaction_in_doubt
       union all select gid from pg_prepared_xacts
       union all select id::text from pgquorum.transaction_decision where not is_finished`);
     return left.flat().length === 0;
   });
 
 const proposeAbort = (id: string) =>
-  sql(0, `insert into pgquorum.proposal values (gen_random_uuid(), $1, now() + interval '2 s')`, [
+  cluster.query(0, `insert into pgquorum.proposal values (gen_random_uuid(), $1, now() + interval '2 s')`, [
     { kind: 'abort-transaction', id, reason: 'a test' },
   ]);
 
@@ -168,8 +125,23 @@ async function hasLeader(): Promise<void> {
   const id = randomUUID();
   await eventually('all nodes have a new decision', async () => {
     await proposeAbort(id);
-    return (await onAll('select from pgquorum.transaction_decision where id = $1', [id])).flat().length === 3;
+    return (
+      (await cluster.everywhere('select from pgquorum.transaction_decision where id = $1', [id])).flat()
+        .length === 3
+    );
   });
+}
+
+/** The gateway dies after the decision, and the replicator after it has committed the first part. Returns the id. */
+async function commitFirstPart(rows: readonly Row[]): Promise<string> {
+  let id = '';
+  await replicator.dies('recovery-part-ended', {
+    during: async () => {
+      await hasLeader();
+      id = await dieCommitting('transaction-decided', rows);
+    },
+  });
+  return id;
 }
 
 const commitsAgain = () =>
@@ -182,12 +154,13 @@ const commitsAgain = () =>
 
 /** Sets `finished_at` of all finished decisions to now plus `interval`. */
 const finishedIn = (interval: string) =>
-  onAll('update pgquorum.transaction_decision set finished_at = now() + $1::interval where is_finished', [
-    interval,
-  ]);
+  cluster.everywhere(
+    'update pgquorum.transaction_decision set finished_at = now() + $1::interval where is_finished',
+    [interval],
+  );
 
 async function prepareByHand(place: number, id: string, [table, key]: Row): Promise<void> {
-  await withClient(servers.nodes[place]!, (client) =>
+  await withClient(cluster.servers[place]!, (client) =>
     client.query(`begin; insert into ${table} (id, embedding) values ('${key}', '[1,2,3]');
       prepare transaction 'pgquorum:${id}:n${place + 1}'`),
   );
@@ -219,68 +192,68 @@ test('wherever the coordinator dies, all parts end alike, and a repeated commit 
 });
 
 test('a replicator dies after it has had a transaction aborted, and any process can finish that', async () => {
-  await restartReplicator('recovery-decided');
   const [id, row] = [randomUUID(), rowOn(1)];
-  await prepareByHand(1, id, row);
-  await diesAt(replicator, 'recovery-decided');
+  await replicator.dies('recovery-decided', { during: () => prepareByHand(1, id, row) });
   const undecided = randomUUID();
   await prepareByHand(2, undecided, pair());
-  expect(await sql(2, 'select id, node, state, collections from pgquorum.transaction_in_doubt')).toEqual([
-    { id: undecided, node: 'n3', state: 'undecided', collections: ['pairs'] },
-  ]);
-  await settleTransactions(nodes.slice(0, 1), { collection: 'parts' });
-  expect(await sql(1, 'select from pg_prepared_xacts')).toEqual([]);
+  expect(
+    await cluster.query(2, 'select id, node, state, collections from pgquorum.transaction_in_doubt'),
+  ).toEqual([{ id: undecided, node: 'n3', state: 'undecided', collections: ['pairs'] }]);
+  await settleTransactions(cluster.numbered.slice(0, 1), { collection: 'parts' });
+  expect(await cluster.query(1, 'select from pg_prepared_xacts')).toEqual([]);
   expect(await has(1, row)).toBe(false);
   // No replicator runs, so nothing can be decided.
-  await expect(settleTransactions(nodes, { withinMs: 0 })).rejects.toMatchObject({
+  await expect(settleTransactions(cluster.numbered, { withinMs: 0 })).rejects.toMatchObject({
     code: 'timeout',
     detail: expect.stringContaining(`${undecided} is still prepared on node n3`),
   });
-  await sql(2, `rollback prepared 'pgquorum:${undecided}:n3'`);
+  await cluster.query(2, `rollback prepared 'pgquorum:${undecided}:n3'`);
 });
 
 test('a committed marker on another node wins over an abort, and over the lack of a decision', async () => {
-  const [aborted] = (await onAll('select id from pgquorum.transaction_decision where not is_committed'))
+  const [aborted] = (
+    await cluster.everywhere('select id from pgquorum.transaction_decision where not is_committed')
+  )
     .flat()
     .map((one) => (one as { id: string }).id);
   for (const id of [aborted!, randomUUID()]) {
     const row = rowOn(2);
     await prepareByHand(2, id, row);
-    await sql(0, `insert into pgquorum.transaction_marker values ($1, 'n0', true, '{}', now())`, [id]);
-    await settleTransactions(nodes, { withinMs: 30_000 });
+    await cluster.query(0, `insert into pgquorum.transaction_marker values ($1, 'n0', true, '{}', now())`, [
+      id,
+    ]);
+    await settleTransactions(cluster.numbered, { withinMs: 30_000 });
     expect(await has(2, row)).toBe(true);
   }
 });
 
 test('a node that is down gets its part redone on the other replica, and commits it after its restart', async () => {
-  await restartReplicator('recovery-part-ended');
-  await hasLeader();
   const [first, second] = [rowOn(0), pair()];
-  const id = await dieCommitting('transaction-decided', [first, second]);
-  await diesAt(replicator, 'recovery-part-ended');
+  const id = await commitFirstPart([first, second]);
   expect([await has(0, first), await has(1, second), await has(2, second)]).toEqual([true, false, false]);
-  await servers.nodes[1]!.kill9();
+  await cluster.servers[1]!.kill9();
   try {
-    await restartReplicator();
+    await replicator.start();
     await eventually('the part is redone', () => has(2, second));
     expect(await outcomeOf(id)).toBe('committed');
     const decision = 'select is_finished from pgquorum.transaction_decision where id = $1';
-    expect(await sql(0, decision, [uuidOf(id)])).toEqual([{ is_finished: false }]);
+    expect(await cluster.query(0, decision, [uuidOf(id)])).toEqual([{ is_finished: false }]);
   } finally {
-    await servers.nodes[1]!.start();
+    await cluster.servers[1]!.start();
   }
   await nothingInDoubt();
   expect(await has(1, second)).toBe(true);
 });
 
 test('a promoted standby gets the parts that it lacks, and its old prepared part is ended', async () => {
-  const third = servers.nodes[2]!;
+  const third = cluster.servers[2]!;
+  const standby = `${third.dataDir}-standby`;
   const { spare } = await identityOf(third);
-  await replicator.process.kill('SIGKILL');
+  await replicator.kill();
   const orphan = rowOn(2);
   await prepareByHand(2, randomUUID(), orphan);
-  await baseBackup(third, join(servers.folder, 'standby'), []);
-  await restartReplicator();
+  await baseBackup(third, standby, []);
+  await replicator.start();
   await commitsAgain();
   await nothingInDoubt();
   const [finished, decided] = [rowOn(2), rowOn(2)];
@@ -299,21 +272,17 @@ test('a promoted standby gets the parts that it lacks, and its old prepared part
   await nothingInDoubt();
   await finishedIn('1 hour');
 
-  await restartReplicator('recovery-part-ended');
-  await hasLeader();
-  ids.push(await dieCommitting('transaction-decided', [rowOn(0), decided]));
-  await diesAt(replicator, 'recovery-part-ended');
+  ids.push(await commitFirstPart([rowOn(0), decided]));
   await third.kill9();
-  await copyFolder(join(servers.folder, 'standby'), third.dataDir);
+  await copyFolder(standby, third.dataDir);
   writeFileSync(join(third.dataDir, 'standby.signal'), '');
   await third.start();
   await promote(third);
   expect([await has(2, finished), await has(2, decided)]).toEqual([false, false]);
-  expect(await sql(2, 'select from pg_prepared_xacts')).toHaveLength(1);
+  expect(await cluster.query(2, 'select from pg_prepared_xacts')).toHaveLength(1);
 
-  await restartReplicator('recovery-part-redone');
-  await diesAt(replicator, 'recovery-part-redone');
-  await restartReplicator();
+  await replicator.dies('recovery-part-redone');
+  await replicator.start();
   await eventually('both parts are redone', async () => (await has(2, finished)) && has(2, decided));
   await nothingInDoubt();
   expect(await identityOf(third)).toMatchObject({ number: spare, confirmed: true });
@@ -327,28 +296,30 @@ test('a promoted standby gets the parts that it lacks, and its old prepared part
 test('a new Raft group keeps the decisions', async () => {
   await nothingInDoubt();
   await finishedIn('1 hour');
-  await replicator.process.kill('SIGKILL');
+  await replicator.kill();
   const kept = `select d.id, d.is_committed, p.node, md5(p.states::text) from pgquorum.transaction_decision d
     left join pgquorum.transaction_part p using (id) where d.finished_at > now() order by 1, 3, 4`;
-  const before = await onAll(kept);
+  const before = await cluster.everywhere(kept);
   expect(before[0]).not.toEqual([]);
-  await using store = new TopologyStore(addresses());
+  await using store = new TopologyStore(cluster.addresses());
   await store.decideWithoutMajority({ kind: 'set', name: 'anything', revision: 0, value: 1 });
-  const snapshots = await onAll(`select t.transaction_index = t.index as is_new from pgquorum.topology t`);
+  const snapshots = await cluster.everywhere(
+    `select t.transaction_index = t.index as is_new from pgquorum.topology t`,
+  );
   expect(snapshots.flat()).toEqual(Array(3).fill({ is_new: true }));
-  await restartReplicator();
+  await replicator.start();
   await commitsAgain();
   // Proposes to abort a committed transaction. The commit stands only if the new Raft group still knows it.
   const { id } = (before[0] as { id: string; is_committed: boolean }[]).find((one) => one.is_committed)!;
   await proposeAbort(id);
   await hasLeader();
-  expect(await onAll(kept)).toEqual(before);
+  expect(await cluster.everywhere(kept)).toEqual(before);
 });
 
 test('when the leader is killed too, the other replicators settle all nodes', async () => {
-  await replicator.process.kill('SIGKILL');
-  const own = places.map((place) => app('replicator', { PGQUORUM_REPLICATOR_NODES: `n${place + 1}` }));
-  for (const { process } of own) process.start();
+  await replicator.kill();
+  const own = places.map((beside) => cluster.program('replicator', { beside }));
+  await Promise.all(own.map((one) => one.start()));
   await commitsAgain();
   const [undecided, decided] = [places.map(rowOn), places.map(rowOn)];
   const ids = await Promise.all([
@@ -356,48 +327,59 @@ test('when the leader is killed too, the other replicators settle all nodes', as
     dieCommitting('transaction-decided', decided),
   ]);
   const { leader } = await eventually('a node knows the leader', async () =>
-    (await sql<{ leader: number }>(0, 'select leader from pgquorum.topology where leader is not null')).at(0),
+    (
+      await cluster.query<{ leader: number }>(
+        0,
+        'select leader from pgquorum.topology where leader is not null',
+      )
+    ).at(0),
   );
-  const [node] = await sql<{ name: string }>(0, 'select name from pgquorum.topology_node where member = $1', [
-    leader,
-  ]);
-  const { process } = own[servers.nodes.findIndex(({ name }) => name === node!.name)]!;
-  await process.kill('SIGKILL');
+  const [node] = await cluster.query<{ name: string }>(
+    0,
+    'select name from pgquorum.topology_node where member = $1',
+    [leader],
+  );
+  const leading = own[cluster.servers.findIndex(({ name }) => name === node!.name)]!;
+  await leading.kill();
   const prepared = 'select from pg_prepared_xacts';
-  await eventually('nothing is prepared', async () => (await onAll(prepared)).flat().length === 0);
+  await eventually(
+    'nothing is prepared',
+    async () => (await cluster.everywhere(prepared)).flat().length === 0,
+  );
   expect(await Promise.all(ids.map(outcomeOf))).toEqual(['aborted', 'committed']);
   for (const place of places)
     expect([await has(place, undecided[place]!), await has(place, decided[place]!)]).toEqual([false, true]);
-  process.start();
+  await leading.start();
 });
 
 test('a decision is forgotten early while the write sets are large', async () => {
   const id = await commitsAgain();
   await nothingInDoubt();
   await finishedIn('1 hour');
-  await onAll(`update pgquorum.transaction_part set states = array[repeat('x', 11 << 20)] where id = $1`, [
-    id,
-  ]);
+  await cluster.everywhere(
+    `update pgquorum.transaction_part set states = array[repeat('x', 11 << 20)] where id = $1`,
+    [id],
+  );
   const age = `update pgquorum.transaction_decision set finished_at = now() - interval '10 s'
     where id = $1 returning 1`;
-  await eventually('it is forgotten', async () => (await onAll(age, [id])).flat().length === 0);
+  await eventually('it is forgotten', async () => (await cluster.everywhere(age, [id])).flat().length === 0);
 });
 
 test('nothing is left behind, and markers outlive their decisions', async () => {
   await nothingInDoubt();
   await finishedIn('1 hour');
-  const prune = () => Promise.all(servers.nodes.map((server) => withClient(server, pruneMarkers)));
+  const prune = () => Promise.all(cluster.servers.map((server) => withClient(server, pruneMarkers)));
   const needed = `select m.id from pgquorum.transaction_marker m join pgquorum.transaction_decision d using (id)
     where d.finished_at > now() order by 1`;
-  const before = await onAll(needed);
+  const before = await cluster.everywhere(needed);
   expect(before[0]).not.toEqual([]);
-  await onAll(`update pgquorum.transaction_marker set expires_at = now() - interval '1 s'`);
+  await cluster.everywhere(`update pgquorum.transaction_marker set expires_at = now() - interval '1 s'`);
   await prune();
-  expect(await onAll(needed)).toEqual(before);
+  expect(await cluster.everywhere(needed)).toEqual(before);
   await eventually('all is forgotten', async () => {
     await finishedIn('-1 hour');
     await prune();
-    const left = await onAll(`select id::text from pgquorum.transaction_decision
+    const left = await cluster.everywhere(`select id::text from pgquorum.transaction_decision
       union all select id::text from pgquorum.transaction_part
       union all select id::text from pgquorum.transaction_marker
       union all select key from pgquorum.key_lock
@@ -405,5 +387,5 @@ test('nothing is left behind, and markers outlive their decisions', async () => 
       union all select query from pg_stat_activity where application_name in ('pgquorum redo', 'pgquorum recovery')`);
     return left.flat().length === 0;
   });
-  expect([...reached].toSorted()).toEqual(failpointsOf('transactions').toSorted());
+  expect(cluster.reached).toEqual(failpointsOf('transactions').toSorted());
 });
