@@ -13,7 +13,7 @@ let direct: PgquorumClient;
 let proxied: PgquorumClient;
 
 beforeAll(async () => {
-  cluster = await leaseCluster();
+  cluster = await leaseCluster(1);
   const url = `http://127.0.0.1:${cluster.gateway.gateway.httpPort}`;
   proxy = await FaultyProxy.open(url);
   direct = new PgquorumClient({ url });

@@ -1,4 +1,5 @@
 /** Collections with `writes: leased`, on three nodes without faults. */
+import { setTimeout as sleep } from 'node:timers/promises';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import type pg from 'pg';
 import { TopologyStore } from '#core/cluster/control/store.pg.ts';
@@ -12,11 +13,10 @@ import { granted, leaseCluster, storeOf } from './stores.ts';
 
 let cluster: Cluster;
 let leases: RenewedLeases;
-const addresses = () => cluster.nodes.map((node) => ({ ...node, weight: 1 }));
 
 beforeAll(async () => {
   cluster = await leaseCluster();
-  leases = new RenewedLeases(new PostgresLeaseNetwork(cluster.name, addresses()));
+  leases = new RenewedLeases(new PostgresLeaseNetwork(cluster.name, cluster.addresses()));
 });
 afterAll(async () => {
   await leases.close();
@@ -24,7 +24,7 @@ afterAll(async () => {
 });
 
 const about = (collection: string): WriterRequest => ({
-  nodes: addresses().map((address) => ({ name: address.name, address })),
+  nodes: cluster.addresses().map((address) => ({ name: address.name, address })),
   reader: leases.reader,
   collection,
   waitMs: 60_000,
@@ -60,7 +60,7 @@ async function underLoad(name: string, work: () => Promise<void>): Promise<numbe
   let isOver = false;
   const clients = ['quorum', 'one', 'all', 'quorum'].map(async (level, at) => {
     let count = 0;
-    while (!isOver)
+    for (; !isOver; await sleep(20))
       expect(await write(name, `k${at}`, { count: (count += 1) }, level)).toMatchObject({ status: 200 });
     return count;
   });
@@ -269,7 +269,7 @@ test('a new Raft group ends all leases, and its writers come after those of the 
   const before = await writeAll();
   const store = storeOf(cluster, 'a', { ttlMs: 8000 });
   const lease = await granted(store.acquire('regrouped'));
-  await using topology = new TopologyStore(addresses());
+  await using topology = new TopologyStore(cluster.addresses());
   await topology.decideWithoutMajority({ kind: 'set', name: 'regrouped', revision: 0, value: true });
   await eventually('the lease has ended', () => lease.signal.aborted);
   expect(Number((await granted(store.acquire('regrouped'))).epoch)).toBeGreaterThan(Number(lease.epoch));

@@ -123,10 +123,8 @@ test('many leases are granted by few commands, and leave the history of decision
   ]);
   expect(await history()).toEqual([]);
   await store.close();
-  await eventually(
-    'all are free',
-    async () => (await storeOf(cluster, 'b').list({ prefix: 'many/' })).length === 0,
-  );
+  const other = storeOf(cluster, 'b');
+  await eventually('all are free', async () => (await other.list({ prefix: 'many/' })).length === 0);
 });
 
 test('a holder whose connections are closed loses its lease long before the TTL, also if nobody waits', async () => {

@@ -1,14 +1,11 @@
 /** Clusters in which leases cannot work, and the errors that they return. */
 import { expect, test } from '@jest/globals';
 import { addWitness } from '#core/membership/witness/witness.pg.ts';
-import { PostgresLeaseNetwork } from '#core/cluster/leases/network.pg.ts';
-import { LeaseStore } from '#core/cluster/leases/store.ts';
 import { isPgquorumError } from '#core/platform/errors/error.ts';
 import { freshNodes } from '#testing/fresh-nodes.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { Cluster } from '../../apps/library/src/cluster.ts';
 import { FaultProxy } from '#embedded/fault-proxy.ts';
-import { freshGateway } from '../harness/cluster.ts';
+import { startCluster } from '../harness/cluster.ts';
 import { followAdvice } from '../health/health-fixture.ts';
 import { granted, leaseCluster, storeOf } from './stores.ts';
 import { pgbouncerPath, startPgBouncer } from '../membership/preflight/pgbouncer.ts';
@@ -49,7 +46,7 @@ test('two nodes are refused until they have a witness, and then one of them is e
     body: twoNodes,
   });
 
-  const nodes = cluster.nodes.map((node) => ({ ...node, weight: 1 }));
+  const nodes = cluster.addresses();
   await addWitness({ ...third.nodes[0]!, name: 'w', weight: 1 }, { cluster: cluster.name, nodes });
   expect(await cluster.gateway.send('PUT', '/v1/collections/docs', leased)).toMatchObject({ status: 201 });
   await using proxy = await FaultProxy.beforeUrl(nodes[1]!.url);
@@ -83,13 +80,9 @@ test('too few nodes, and a TTL that is too short for the way to them, are refuse
 });
 
 test('without replicators, a store and health say what is missing', async () => {
-  await using gateway = await freshGateway();
-  const [{ cluster }] = (await gateway.sql(0, 'select cluster from pgquorum.node')) as [{ cluster: string }];
-  const network = new PostgresLeaseNetwork(
-    cluster,
-    gateway.nodes.map((node) => ({ ...node, weight: 1 })),
-  );
-  await using store = new LeaseStore(network, { holder: 'a' });
+  await using cluster = await startCluster({ started: 'gateways' });
+  const { gateway } = cluster;
+  const store = storeOf(cluster, 'a', { ttlMs: 10_000 });
   await expect(store.tryAcquire('job')).rejects.toMatchObject(refusal('replicas_unavailable', /replicator/));
   expect(await gateway.send('PUT', '/v1/collections/docs', leased)).toMatchObject({ status: 201 });
   const body = { vectors: [{ id: 'a', embedding: [1, 2] }] };
@@ -97,14 +90,10 @@ test('without replicators, a store and health say what is missing', async () => 
     status: 503,
     body: refusal('writer_elsewhere', /no node holds its lease/),
   });
-  await using replicators = new Cluster({
-    cluster,
-    nodes: gateway.nodes.map(({ name, url, zone }) => ({ name, url, zone })),
-  });
   await followAdvice(gateway, { code: 'shards_without_writer', collection: 'docs' }, ({ what, says }) => {
     expect(what).toBe('4 of the 4 shards of docs take no writes: 0, 1, 2, 3');
     says(/bring back a majority of the nodes with their replicators/);
-    return replicators.start();
+    return cluster.replicator.start();
   });
   await eventually(
     'the write succeeds',

@@ -9,7 +9,7 @@ import { digestOf } from '#core/platform/access/api-key.ts';
 import { withConnection } from '#core/postgres/connect.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import type { Cluster } from '../harness/cluster.ts';
-import { startGateway, type TestGateway } from '../support/gateway-fixture.ts';
+import { type TestGateway } from '../support/gateway-fixture.ts';
 import { errorInfoOf, failure, GrpcClient } from '../support/grpc-client.ts';
 import { granted, leaseCluster, storeOf } from './stores.ts';
 import { allOf } from '../imports/line-client.ts';
@@ -31,8 +31,7 @@ const long = 600_000;
 const pathOf = (resource: string): string => `/v1/leases/${encodeURIComponent(resource)}`;
 const urlOf = ({ gateway: { httpPort } }: TestGateway, path: string): string =>
   `http://127.0.0.1:${httpPort}${path}`;
-const another = (env: Record<string, string> = {}) =>
-  startGateway({ nodes: cluster.nodes, cluster: cluster.name, env });
+
 const ask = (resource: string, body: object, via = gateway) =>
   via.send('POST', pathOf(resource), { body: { ttlMs: long, ...body } });
 async function acquire(resource: string, body: object = {}, via = gateway): Promise<LeaseInfo> {
@@ -101,7 +100,7 @@ describe('a lease over HTTP', () => {
   });
 
   test('is found again by a repeat of its request, at any gateway', async () => {
-    await using other = await another();
+    await using other = await cluster.startGateway();
     const send = (key: string, via: TestGateway) =>
       via.send('POST', pathOf('repeated'), {
         body: { holder: 'a', ttlMs: long },
@@ -121,10 +120,10 @@ describe('a lease over HTTP', () => {
   });
 
   test('is kept by renewals at another gateway, beyond the timer and the end of the first one', async () => {
-    const first = await another();
-    const lease = await acquire('adopted', { ttlMs: 8000 }, first);
+    const first = await cluster.startGateway();
+    const lease = await acquire('adopted', { ttlMs: 4000 }, first);
     const grantedMs = performance.now();
-    while (performance.now() < grantedMs + 9000) {
+    while (performance.now() < grantedMs + 5000) {
       expect(await renew(lease)).toMatchObject({ status: 200, body: { epoch: lease.epoch } });
       expect(await stateOf('adopted', `?wait=${lease.epoch}&timeoutMs=500`)).toMatchObject({
         epoch: lease.epoch,
@@ -157,7 +156,7 @@ describe('a lease over HTTP', () => {
   });
 
   test('has a line that delays neither requests nor a stop, and that callers leave by disconnecting', async () => {
-    const other = await another({ PGQUORUM_REQUESTS_MAX: '1' });
+    const other = await cluster.startGateway({ PGQUORUM_REQUESTS_MAX: '1' });
     const { epoch } = await acquire('line');
     const gone = new AbortController();
     const leaving = fetch(urlOf(other, pathOf('line')), {
@@ -184,7 +183,7 @@ describe('a lease over HTTP', () => {
     const keys = Object.entries(grants).map(
       ([name, rights]) => `${name}=sha256:${digestOf(name).toString('hex')}:${rights}`,
     );
-    await using other = await another({ PGQUORUM_API_KEYS: keys.join() });
+    await using other = await cluster.startGateway({ PGQUORUM_API_KEYS: keys.join() });
     const as = (name: string, method: string, path: string, body?: object) =>
       other.send(method, path, { body, headers: { 'x-api-key': name } });
     const denied = refused(403, 'permission_denied');
@@ -269,7 +268,7 @@ describe.each(['one', 'quorum', 'all'])('writes at %s', (level) => {
 });
 
 test('a write is not acknowledged if its lease has a new holder when it reaches a majority', async () => {
-  await using beside = await another({ PGQUORUM_ZONE: gateway.nodes[0]!.zone });
+  await using beside = await cluster.startGateway({ PGQUORUM_ZONE: gateway.nodes[0]!.zone });
   const upsert = (level: string, headers: Record<string, string> = {}) =>
     beside.send(
       'POST',

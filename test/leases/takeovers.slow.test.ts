@@ -11,14 +11,14 @@ import type { FaultProxy } from '#embedded/fault-proxy.ts';
 import { query } from '#testing/query.pg.ts';
 import type { TestNode, TestServer } from '#testing/servers.pg.ts';
 import { askedRuns, isLong } from '#testing/variables.ts';
-import { eventually } from '#testing/wait.ts';
+import { eventually, longWait } from '#testing/wait.ts';
 import { convergedServers } from '../harness/checkers/states.ts';
 import type { Cluster, ClusterOptions } from '../harness/cluster.ts';
 import { stopLog } from '../harness/faults/database.ts';
 import { ownLinks, partition } from '../harness/faults/network.ts';
 import * as processes from '../harness/faults/processes.ts';
 import type { Fault } from '../harness/run.ts';
-import { startGateway, type TestGateway } from '../support/gateway-fixture.ts';
+import { type TestGateway } from '../support/gateway-fixture.ts';
 import { createCollection, isWhole, startLeaseCluster } from './holders/cluster.ts';
 import { Load, losersOn } from './holders/load.ts';
 import { Registers } from './holders/registers.ts';
@@ -27,7 +27,7 @@ import { Writers } from './holders/writers.ts';
 import { check, hasGo } from './linearizability/check.ts';
 
 const handOvers = askedRuns ?? (isLong ? 100 : 3);
-const shards = 64;
+const shards = isLong ? 64 : 16;
 /** The default of PGQUORUM_FAILURE_TIMEOUT_MS. */
 const writerTtlMs = 5000;
 const times = new Times();
@@ -83,7 +83,7 @@ const countsOn = async (node: TestNode, name: string): Promise<Record<string, nu
 /** Polls the nodes until together they write all shards. `look` returns the shards that a node may write. */
 async function takenOver(nodes: readonly TestNode[], look: (node: TestNode) => Promise<number[]>) {
   // This does not use `eventually`, because the first error of `look` must fail the test.
-  for (const untilMs = nowMs() + 300_000; nowMs() < untilMs; await sleep(30))
+  for (const untilMs = nowMs() + 300_000; nowMs() < untilMs; await sleep(isLong ? 30 : 60))
     if (new Set((await Promise.all(nodes.map(look))).flat()).size === shards) return;
   throw new Error('the other nodes have not opened all shards');
 }
@@ -107,7 +107,7 @@ const faults: [string, Fault<'server' | 'replicator'>][] = [
 async function secondGateway(): Promise<TestGateway> {
   const { nodes, links } = await ownLinks(cluster, { hidesClose: true });
   gatewayLinks[1] = links;
-  return startGateway({ nodes, cluster: cluster.name });
+  return cluster.startGateway({ PGQUORUM_NODES: JSON.stringify(nodes) });
 }
 
 /**
@@ -406,7 +406,7 @@ describe('on three nodes', () => {
 });
 
 describe('with each shard on three of four nodes', () => {
-  withCluster({ count: 4 });
+  withCluster({ count: 4, replicators: 'one' });
   const few = 8;
 
   async function replicas(): Promise<string[][]> {
@@ -417,12 +417,8 @@ describe('with each shard on three of four nodes', () => {
   async function runJob(method: string, path: string, body?: object): Promise<void> {
     const begun = await cluster.gateway.send(method, path, { body });
     expect(begun).toMatchObject({ status: 202 });
-    const ended = await eventually('the job ends', async () => {
-      const { id } = (begun.body as { job: { id: string } }).job;
-      const job = (await cluster.gateway.send('GET', `/v1/jobs/${id}`)).body as { state: string };
-      return ['done', 'failed', 'cancelled'].includes(job.state) && job;
-    });
-    expect(ended).toMatchObject({ state: 'done' });
+    const { id } = (begun.body as { job: { id: string } }).job;
+    expect(await cluster.finished(id, longWait)).toMatchObject({ state: 'done' });
   }
 
   test(`${isLong ? 'a shard moves and its writer is removed' : 'a shard moves'} without a failed request`, async () => {

@@ -18,6 +18,8 @@ export interface HolderOptions {
   readonly cluster: string;
   readonly resource: string;
   readonly ttlMs: number;
+  /** The pause between two writes through the gateway. */
+  readonly pauseMs: number;
   /** The addresses for the lease alone. Writes use `nodes`, so a holder whose lease is cut off can still write. */
   readonly leaseNodes: readonly NodeAddress[];
   readonly nodes: readonly NodeAddress[];
@@ -48,8 +50,7 @@ export interface Write {
 type Outcome = Pick<Write, 'outcome' | 'count' | 'known'> & { readonly beganMs?: number };
 
 const options = JSON.parse(process.argv[2]!) as HolderOptions;
-const { holder, resource, ttlMs } = options;
-const pauseMs = 30;
+const { holder, resource, ttlMs, pauseMs } = options;
 let newestEpoch = 0;
 process.on('message', (epoch: number) => (newestEpoch = Math.max(newestEpoch, epoch)));
 process.on('disconnect', () => process.exit());

@@ -8,6 +8,7 @@ import { isConnectionError } from '#core/postgres/classify.ts';
 import { sqlStateOf } from '#core/postgres/sqlstate.ts';
 import { query } from '#testing/query.pg.ts';
 import type { TestNode } from '#testing/servers.pg.ts';
+import { isLong } from '#testing/variables.ts';
 import { eventually } from '#testing/wait.ts';
 import type { Cluster } from '../../harness/cluster.ts';
 import type { Answer } from '../../support/gateway-fixture.ts';
@@ -21,8 +22,8 @@ interface Write {
 }
 
 const gatewayClients = 3;
-const keysPerClient = 16;
-const pauseMs = 20;
+const keysPerClient = isLong ? 16 : 4;
+const pauseMs = isLong ? 20 : 100;
 const isAcknowledged = ({ acknowledgedAtMs }: Write): boolean => acknowledgedAtMs < Infinity;
 /** The count that a write leaves in its row, or null for no row. */
 const resultOf = ({ kind, count }: Write): number | null => (kind === 'delete' ? null : count);

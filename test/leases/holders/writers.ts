@@ -3,7 +3,7 @@ import { expect } from '@jest/globals';
 import { PostgresLeaseNetwork } from '#core/cluster/leases/network.pg.ts';
 import { RenewedLeases } from '#core/cluster/leases/renewals.ts';
 import { readWriters, transferWriter, type WriterRequest } from '#core/shards/writers/requests.pg.ts';
-import { eventually } from '#testing/wait.ts';
+import { eventually, longWait } from '#testing/wait.ts';
 import type { Cluster } from '../../harness/cluster.ts';
 
 export class Writers implements AsyncDisposable {
@@ -29,8 +29,10 @@ export class Writers implements AsyncDisposable {
   }
 
   async areOn(collection: string, node: string): Promise<void> {
-    await eventually(`${node} writes all shards`, async () =>
-      (await this.of(collection)).every((writer) => writer === node),
+    await eventually(
+      `${node} writes all shards`,
+      async () => (await this.of(collection)).every((writer) => writer === node),
+      { ...longWait, everyMs: 200 },
     );
   }
 

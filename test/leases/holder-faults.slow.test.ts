@@ -22,9 +22,11 @@ import { createCollection, isWhole, startLeaseCluster } from './holders/cluster.
 import type { Grant, HolderOptions, Write } from './holders/holder.ts';
 import { nowMs, Times } from './holders/times.ts';
 
-const rounds = askedRuns ?? (isLong ? 200 : 14);
+/** Nine rounds have each fault once, and twice those whose fastest takeover must be immediate. */
+const rounds = askedRuns ?? (isLong ? 200 : 9);
 /** On a busy machine, the TTL must be long to distinguish an immediate takeover from a takeover after the TTL. */
 const ttlMs = isLong ? 2000 : 6000;
+const pauseMs = isLong ? 30 : 80;
 const resource = 'counting';
 
 let cluster: Cluster;
@@ -82,7 +84,7 @@ beforeAll(async () => {
     await cluster.gateway.send('POST', `${path}/vectors?consistency=all&timeoutMs=60000`, { body }),
   ).toMatchObject({ status: 200 });
   const counters = `http://127.0.0.1:${cluster.gateway.gateway.httpPort}${path}`;
-  const common = { cluster: cluster.name, resource, ttlMs, nodes: cluster.addresses(), counters };
+  const common = { cluster: cluster.name, resource, ttlMs, pauseMs, nodes: cluster.addresses(), counters };
   for (const holder of ['h1', 'h2', 'h3']) {
     const { nodes, links } = await ownLinks(cluster, { hidesClose: true });
     holders.set(holder, new Holder({ ...common, holder, leaseNodes: nodes }, links));
