@@ -2,16 +2,12 @@
 import { describe, expect, test } from '@jest/globals';
 import { parsePgoutput } from '#core/changelog/wal/pgoutput.ts';
 import { SlotStream } from '#core/changelog/wal/slot.pg.ts';
-import { initCluster } from '#core/membership/startup/initialize.pg.ts';
 import { ApplySession } from '#core/replication/apply/target/session.pg.ts';
 import { NodeCopy } from '#core/replication/copy/copy.pg.ts';
-import { Regions, type TrafficFilter } from '#embedded/regions.ts';
+import { Regions } from '#embedded/regions.ts';
 import { listeningLogger } from '#testing/logger.ts';
-import { startServers, type TestNode } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { startReplicator } from '../../apps/replicator/src/embedded.ts';
 import { Cluster, startCluster } from '../harness/cluster.ts';
-import { settingsFor, startGateway } from '../support/gateway-fixture.ts';
 
 /** The most bytes that a row of 3,072 bytes may cost on one link. Native logical replication needs 3,460. */
 const bytesMax = 3700;
@@ -20,107 +16,73 @@ const ofRows = /^pgquorum (pgquorum_\w+$|copy )/;
 const ofStreams = /^pgquorum pgquorum_\w+$/;
 const streamBytesPerSecond = 1000;
 
-const insertSql = (prefix: string, count: number): string =>
+const insertSql = (prefix: string, rows: number): string =>
   `insert into docs (id, embedding)
    select '${prefix}' || n, (select array_agg(random()) from generate_series(n, n + 767))::vector
-   from generate_series(1, ${count}) n`;
+   from generate_series(1, ${rows}) n`;
 
-function bytesOf(regions: Regions<TestNode>, filter: TrafficFilter): number {
-  const { bytesToClient, bytesToServer } = regions.traffic(filter);
-  return bytesToClient + bytesToServer;
+async function count(cluster: Cluster, place: number, prefix: string): Promise<number> {
+  const sql = 'select count(*)::int as n from docs where starts_with(id, $1)';
+  return (await cluster.query<{ n: number }>(place, sql, [prefix]))[0]!.n;
 }
 
-/** Three nodes in their regions, and a fourth that may join. */
-class Scene implements AsyncDisposable {
-  readonly cluster: Cluster;
-  readonly regions: Regions<TestNode>;
-  members = 3;
-  readonly #replicators: { close(): Promise<void> }[] = [];
-
-  constructor(cluster: Cluster, regions: Regions<TestNode>) {
-    this.cluster = cluster;
-    this.regions = regions;
-  }
-
-  get places(): number[] {
-    return [...Array(this.members).keys()];
-  }
-
-  nodesFrom(region: string): TestNode[] {
-    return this.regions.seenFrom(region).slice(0, this.members);
-  }
-
-  async replicate(places = this.places): Promise<void> {
-    for (const name of places.map((place) => `n${place + 1}`)) {
-      const settings = settingsFor(this.nodesFrom(name), 'bytes', { PGQUORUM_REPLICATOR_NODES: name });
-      this.#replicators.push(await startReplicator(settings, listeningLogger().logger));
-    }
-  }
-
-  async count(place: number, prefix: string): Promise<number> {
-    const sql = 'select count(*)::int as n from docs where starts_with(id, $1)';
-    return (await this.cluster.query<{ n: number }>(place, sql, [prefix]))[0]!.n;
-  }
-
-  /** Waits until each node's change log has been read past all changes that the node has applied so far. */
-  async drain(): Promise<void> {
-    const prefix = `mark ${performance.now()} `;
-    for (const place of this.places)
-      await this.cluster.query(place, 'insert into docs (id) values ($1)', [`${prefix}${place}`]);
-    await this.arrived(prefix, this.members);
-  }
-
-  async arrived(prefix: string, rows: number): Promise<void> {
-    for (const place of this.places)
-      await eventually(`n${place + 1} has ${prefix}`, async () => (await this.count(place, prefix)) === rows);
-  }
-
-  /** Writes rows, and returns the average bytes for one row on one of the links that it has to cross. */
-  async bytesPerLink(prefix: string, rows: number, write: (id: string) => Promise<unknown>): Promise<number> {
-    await this.drain();
-    this.regions.clearTraffic();
-    const beganMs = performance.now();
-    for (let row = 0; row < rows; row++) await write(`${prefix}${row}-`);
-    await this.arrived(prefix, rows);
-    await this.drain();
-    const all = bytesOf(this.regions, { application: ofStreams });
-    // A stream also carries heartbeats and positions. They must not count if a busy machine makes this take long.
-    const lateSeconds = Math.max(0, (performance.now() - beganMs) / 1000 - 3);
-    const idle = this.members * (this.members - 1) * streamBytesPerSecond * lateSeconds;
-    return (all - Math.min(idle, all / 4)) / rows / (this.members - 1);
-  }
-
-  async [Symbol.asyncDispose](): Promise<void> {
-    await Promise.all(this.#replicators.splice(0).map((one) => one.close()));
-  }
+async function arrived(cluster: Cluster, prefix: string, rows: number): Promise<void> {
+  for (const place of cluster.places)
+    await eventually(
+      `n${place + 1} has ${prefix}`,
+      async () => (await count(cluster, place, prefix)) === rows,
+    );
 }
 
-async function expectOncePerLink(scene: Scene, prefix: string): Promise<void> {
-  const bytes = await scene.bytesPerLink(prefix, 150, (id) => scene.cluster.query(0, insertSql(id, 1)));
+/** Waits until each node's change log has been read past all changes that the node has applied so far. */
+async function drain(cluster: Cluster): Promise<void> {
+  const prefix = `mark ${performance.now()} `;
+  for (const place of cluster.places)
+    await cluster.query(place, 'insert into docs (id) values ($1)', [`${prefix}${place}`]);
+  await arrived(cluster, prefix, cluster.places.length);
+}
+
+/** Writes rows, and checks the average bytes for one row on one of the links that it has to cross. */
+async function expectOncePerLink(
+  cluster: Cluster,
+  prefix: string,
+  write = (id: string): Promise<unknown> => cluster.query(0, insertSql(id, 1)),
+): Promise<void> {
+  const rows = 150;
+  const members = cluster.places.length;
+  await drain(cluster);
+  cluster.regions.clearTraffic();
+  const beganMs = performance.now();
+  for (let row = 0; row < rows; row++) await write(`${prefix}${row}-`);
+  await arrived(cluster, prefix, rows);
+  await drain(cluster);
+  const { bytesToClient, bytesToServer } = cluster.regions.traffic({ application: ofStreams });
+  const all = bytesToClient + bytesToServer;
+  // A stream also carries heartbeats and positions. They must not count if a busy machine makes this take long.
+  const lateSeconds = Math.max(0, (performance.now() - beganMs) / 1000 - 3);
+  const idle = members * (members - 1) * streamBytesPerSecond * lateSeconds;
+  const bytes = (all - Math.min(idle, all / 4)) / rows / (members - 1);
   expect(bytes).toBeGreaterThan(2000);
   expect(bytes).toBeLessThanOrEqual(bytesMax);
 }
 
-async function expectGatewayWritesOncePerLink(scene: Scene): Promise<void> {
-  const env = { PGQUORUM_ZONE: scene.cluster.nodes[0]!.zone };
-  await using gateway = await startGateway({ nodes: scene.nodesFrom('n1'), cluster: 'bytes', env });
+async function expectGatewayWritesOncePerLink(cluster: Cluster): Promise<void> {
+  await using gateway = await cluster.startGateway({ PGQUORUM_CONSISTENCY_LEVEL: 'one' }, 0);
   const embedding = Array.from({ length: 768 }, () => Math.random());
   const upsert = (id: string) =>
     gateway.send('POST', '/v1/collections/docs/vectors', { body: { vectors: [{ id, embedding }] } });
   await upsert('warm');
-  const bytes = await scene.bytesPerLink('by gateway', 100, upsert);
-  expect(bytes).toBeGreaterThan(2000);
-  expect(bytes).toBeLessThanOrEqual(bytesMax);
+  await expectOncePerLink(cluster, 'by gateway', upsert);
 }
 
 /**
  * No replicator runs at first, so a write at ALL reaches the other nodes only through the gateway. When replication
  * starts, those nodes must not send the rows on to their peers.
  */
-async function expectDeliveriesNotSentOn(scene: Scene): Promise<void> {
+async function expectDeliveriesNotSentOn(cluster: Cluster): Promise<void> {
   const rows = 50;
   {
-    await using gateway = await startGateway({ nodes: scene.nodesFrom('n1'), cluster: 'bytes' });
+    await using gateway = await cluster.startGateway({}, 0);
     const embedding = Array.from({ length: 768 }, () => Math.random());
     const vectors = Array.from({ length: rows }, (_, at) => ({ id: `delivered${at}`, embedding }));
     const path = '/v1/collections/docs/vectors?consistency=all';
@@ -132,61 +94,58 @@ async function expectDeliveriesNotSentOn(scene: Scene): Promise<void> {
     });
     expect(status).toBe(200);
   }
-  for (const place of scene.places) expect(await scene.count(place, 'delivered')).toBe(rows);
-  scene.regions.clearTraffic();
-  await scene.replicate();
-  await scene.drain();
-  const { bytesToClient } = scene.regions.traffic({ application: ofStreams });
+  for (const place of cluster.places) expect(await count(cluster, place, 'delivered')).toBe(rows);
+  cluster.regions.clearTraffic();
+  await Promise.all(cluster.replicators.map((one) => one.start()));
+  await drain(cluster);
+  const { bytesToClient } = cluster.regions.traffic({ application: ofStreams });
   // The limit is higher here, because the bytes include the start of six replication streams.
   expect(bytesToClient / rows / 2).toBeLessThan(1.3 * bytesMax);
 }
 
 /** A new node must receive each row once. Replication between its peers is stopped, so no peer has all rows. */
-async function expectJoinSendsEachRowOnce(scene: Scene): Promise<void> {
-  const { cluster, regions } = scene;
+async function expectJoinSendsEachRowOnce(cluster: Cluster): Promise<void> {
+  const { regions } = cluster;
   await cluster.query(0, insertSql('everywhere', 800));
-  await scene.arrived('everywhere', 800);
-  await scene[Symbol.asyncDispose]();
-  for (const place of scene.places) await cluster.query(place, insertSql(`only on ${place} `, 20));
+  await arrived(cluster, 'everywhere', 800);
+  await Promise.all(cluster.replicators.map((one) => one.stop()));
+  for (const place of cluster.places) await cluster.query(place, insertSql(`only on ${place} `, 20));
   await cluster.query(1, `delete from docs where id = 'everywhere1'`);
   await cluster.query(2, `update docs set metadata = '{"new": true}' where id = 'everywhere2'`);
-  const nodes = cluster.nodes.map(({ name, url, zone }) => ({ name, url, zone, weight: 1 }));
-  await initCluster({ nodes, cluster: 'bytes', log: 'wal' });
-  scene.members = 4;
+  cluster.places = [0, 1, 2, 3];
+  await cluster.initialize();
   regions.clearTraffic();
-  await scene.replicate([3]);
+  await cluster.program('replicator', { beside: 3 }).start();
   await eventually('the new node has copied from all peers', async () => {
     return (await cluster.query(3, `select from pgquorum.source where state = 'ready'`)).length === 3;
   });
   const { bytesToClient } = regions.traffic({ from: 'n4', application: ofRows });
-  expect([await scene.count(3, 'everywhere'), await scene.count(3, 'only on')]).toEqual([799, 60]);
+  expect([await count(cluster, 3, 'everywhere'), await count(cluster, 3, 'only on')]).toEqual([799, 60]);
   expect(await cluster.query(3, `select id from docs where metadata ? 'new'`)).toEqual([
     { id: 'everywhere2' },
   ]);
   const rows = (await cluster.query(3, 'select from docs where embedding is not null')).length;
   expect(bytesToClient / rows).toBeGreaterThan(3072);
   expect(bytesToClient / rows).toBeLessThanOrEqual(bytesMax);
-  await scene.replicate([0, 1, 2]);
+  await Promise.all(cluster.replicators.map((one) => one.start()));
 }
 
 test('a row crosses each link once with three nodes and with four, and a new node receives it once', async () => {
-  await using servers = await startServers({ major: [18, 16, 18, 18], originPrivileges: true });
-  {
-    await using three = await startCluster({
-      nodes: servers.nodes.slice(0, 3),
-      name: 'bytes',
-      started: 'nodes',
-    });
-    await three.create('docs', { dimension: 768 });
-  }
-  await using cluster = await startCluster({ nodes: servers.nodes, name: 'bytes', started: false });
-  await using regions = await Regions.of(servers.nodes);
-  await using scene = new Scene(cluster, regions);
-  await expectDeliveriesNotSentOn(scene);
-  await expectOncePerLink(scene, 'of three');
-  await expectGatewayWritesOncePerLink(scene);
-  await expectJoinSendsEachRowOnce(scene);
-  await expectOncePerLink(scene, 'of four');
+  await using cluster = await startCluster({
+    spare: 1,
+    servers: true,
+    major: [18, 16, 18, 18],
+    originPrivileges: true,
+    regions: true,
+    started: 'nodes',
+    // The index is local to each node, and would take most of the time.
+    collections: { docs: { dimension: 768, index: { type: 'none' } } },
+  });
+  await expectDeliveriesNotSentOn(cluster);
+  await expectOncePerLink(cluster, 'of three');
+  await expectGatewayWritesOncePerLink(cluster);
+  await expectJoinSendsEachRowOnce(cluster);
+  await expectOncePerLink(cluster, 'of four');
 });
 
 test('a copy asks for the next batches before the first one has arrived', async () => {

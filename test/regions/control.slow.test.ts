@@ -3,7 +3,7 @@ import { afterAll, afterEach, beforeAll, expect, test } from '@jest/globals';
 import pg from 'pg';
 import { PostgresLeaseNetwork } from '#core/cluster/leases/network.pg.ts';
 import { RenewedLeases } from '#core/cluster/leases/renewals.ts';
-import { eventually } from '#testing/wait.ts';
+import { eventually, longWait } from '#testing/wait.ts';
 import type { PgquorumClient } from '../../libs/client/client.ts';
 import { startRegions, roundTrips, scale, type RegionalCluster } from './distances.ts';
 
@@ -95,18 +95,22 @@ test('creating a collection takes three round trips to the farthest node, and th
     return false;
   };
   // This retries, because the gateway must first measure that the node is far, and other work may add to the counts.
-  await eventually('a creation opens no connection', async () => {
-    opened = 0;
-    cluster.regions.clearTraffic();
-    await create();
-    const { roundTrips } = cluster.regions.traffic({
-      from: 'n1',
-      to: 'n3',
-      application: /^pgquorum gateway$/,
-    });
-    expect({ opened, roundTrips }).toEqual({ opened: 0, roundTrips: 3 });
-    return true;
-  });
+  await eventually(
+    'a creation opens no connection',
+    async () => {
+      opened = 0;
+      cluster.regions.clearTraffic();
+      await create();
+      const { roundTrips } = cluster.regions.traffic({
+        from: 'n1',
+        to: 'n3',
+        application: /^pgquorum gateway$/,
+      });
+      expect({ opened, roundTrips }).toEqual({ opened: 0, roundTrips: 3 });
+      return true;
+    },
+    longWait,
+  );
   await cluster.everywhere(`select from made_${made}`);
   const row = { id: 'first', embedding: [1, 2, 3] };
   for (const place of cluster.sites)

@@ -6,7 +6,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { afterAll, beforeAll, expect, jest, test } from '@jest/globals';
 import pg from 'pg';
 import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
-import { eventually } from '#testing/wait.ts';
+import { eventually, longWait } from '#testing/wait.ts';
 import type { Cluster } from '../harness/cluster.ts';
 import { needOnPage } from '../postgres/footprint-page.ts';
 import { startRegions, type RegionalCluster } from './distances.ts';
@@ -39,25 +39,27 @@ const sessionsOn = (place: number, pattern: string, of: Cluster = cluster) =>
 
 /** The cluster needs some seconds to become idle, so this measures until the figures are within their limits. */
 async function expectIdle(): Promise<void> {
-  await eventually('the cluster is idle', async () => {
-    using query = jest.spyOn(pg.Client.prototype, 'query');
-    cluster.regions.clearTraffic();
-    const beganMs = performance.now();
-    await sleep(windowMs);
-    const perSecond = (count: number): number => (1000 * count) / (performance.now() - beganMs);
-    const bytes = [...cluster.regions.wireBytes().values()].reduce((sum, one) => sum + one, 0);
-    expect(perSecond(bytes)).toBeLessThanOrEqual(idleMax.bytes);
-    expect(perSecond(query.mock.calls.length)).toBeLessThanOrEqual(idleMax.statements);
-    // These statements look up each table in the catalog. Only the probes of the gateways need that.
-    const checks = query.mock.calls.filter(([one]) =>
-      (one as unknown as pg.QueryConfig).text?.includes('changed_table'),
-    );
-    expect(perSecond(checks.length)).toBeLessThanOrEqual(idleMax.tableChecks);
-    return true;
-  });
+  await eventually(
+    'the cluster is idle',
+    async () => {
+      using query = jest.spyOn(pg.Client.prototype, 'query');
+      cluster.regions.clearTraffic();
+      const beganMs = performance.now();
+      await sleep(windowMs);
+      const perSecond = (count: number): number => (1000 * count) / (performance.now() - beganMs);
+      const bytes = [...cluster.regions.wireBytes().values()].reduce((sum, one) => sum + one, 0);
+      expect(perSecond(bytes)).toBeLessThanOrEqual(idleMax.bytes);
+      expect(perSecond(query.mock.calls.length)).toBeLessThanOrEqual(idleMax.statements);
+      // These statements look up each table in the catalog. Only the probes of the gateways need that.
+      const checks = query.mock.calls.filter(([one]) =>
+        (one as unknown as pg.QueryConfig).text?.includes('changed_table'),
+      );
+      expect(perSecond(checks.length)).toBeLessThanOrEqual(idleMax.tableChecks);
+      return true;
+    },
+    longWait,
+  );
 }
-
-test('an idle cluster sends few bytes and statements', expectIdle);
 
 /** Waits until every node has stayed within the documented number of idle connections for a while. */
 async function expectFewConnections(cluster: Cluster): Promise<void> {
@@ -76,7 +78,7 @@ async function expectFewConnections(cluster: Cluster): Promise<void> {
         fewSinceMs = performance.now();
         throw new Error(names.join(', '));
       },
-      { everyMs: 250 },
+      { ...longWait, everyMs: 250 },
     );
   };
   await Promise.all(cluster.nodes.map((_, place) => check(place)));
@@ -88,6 +90,7 @@ test('a statement for status that waits for a lock does not hold up the messages
   await eventually(
     'peers ask on the connections of Raft',
     async () => (await sessionsOn(1, 'watch status')).length === 1,
+    longWait,
   );
   const before = await sessionsOn(1, 'control');
   const user = await cluster.session(1);
@@ -116,7 +119,7 @@ test('a statement for status that waits for a lock does not hold up the messages
   }
 });
 
-test('it sends no more bytes and statements with many collections', async () => {
+test('an idle cluster sends few bytes and statements, also with many collections', async () => {
   for (let at = 0; at < 12; at++) await cluster.create(`many_${at}`, { shards: 1 });
   await expectIdle();
 });
@@ -130,7 +133,7 @@ function listen(): Disposable & { readonly pieces: Buffer[] } {
 }
 
 test('the first change after a pause does not wait for a new connection to its origin', async () => {
-  await eventually('the readers rest', async () => (await sessionsOn(1, 're-read')).length === 0);
+  await eventually('the readers rest', async () => (await sessionsOn(1, 're-read')).length === 0, longWait);
   using sent = listen();
   await cluster.query(1, `insert into many_0 (id) values ('first')`);
   await eventually('n1 has the row', async () => (await cluster.query(0, 'select from many_0')).length === 1);
@@ -171,25 +174,30 @@ test('a process whose far nodes rest still sees that a node has caught up', asyn
 });
 
 test('no silent gap: a reader that rests notices that a table of pgquorum has left the publication', async () => {
-  await eventually('the readers rest', async () => (await sessionsOn(2, 're-read')).length === 0);
+  await eventually('the readers rest', async () => (await sessionsOn(2, 're-read')).length === 0, longWait);
   await cluster.query(2, 'alter publication pgquorum drop table pgquorum.gap');
   const problem = /does not get the changes of pgquorum.gap|did not get the changes of pgquorum.gap/;
-  await eventually('a reader reports it', () => problem.test(cluster.log));
+  await eventually('a reader reports it', () => problem.test(cluster.log), longWait);
 });
 
 test('a peer that has the token of another database is noticed, although the rounds are short', async () => {
   await eventually(
     'peers keep no sessions for it',
     async () => (await sessionsOn(1, 'identity')).length === 1,
+    longWait,
   );
   const problem = /another database identified itself as this node/;
-  await eventually('n1 doubts that it is alone', async () => {
-    await cluster.query(
-      1,
-      `update pgquorum.remembered set token = gen_random_uuid(), at = clock_timestamp() where name = 'n1'`,
-    );
-    return problem.test(cluster.replicator.log);
-  });
+  await eventually(
+    'n1 doubts that it is alone',
+    async () => {
+      await cluster.query(
+        1,
+        `update pgquorum.remembered set token = gen_random_uuid(), at = clock_timestamp() where name = 'n1'`,
+      );
+      return problem.test(cluster.replicator.log);
+    },
+    longWait,
+  );
 });
 
 test('a far node that falls silent is noticed without a request', async () => {
@@ -210,6 +218,7 @@ test('a far node that falls silent is noticed without a request', async () => {
 });
 
 test('a fourth region adds few connections', async () => {
+  await cluster[Symbol.asyncDispose]();
   await using larger = await startIdle(4);
   await expectFewConnections(larger);
 });

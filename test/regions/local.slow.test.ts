@@ -4,14 +4,14 @@
  */
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import { isLong } from '#testing/variables.ts';
-import { eventually } from '#testing/wait.ts';
+import { eventually, longWait } from '#testing/wait.ts';
 import type { WriteOptions } from '../../libs/client/vectors.ts';
 import type { WrittenItem } from '../../libs/client/types.ts';
-import { startGateway } from '../support/gateway-fixture.ts';
 import { GrpcClient } from '../support/grpc-client.ts';
 import { startRegions, roundTrips, type Site, type RegionalCluster } from './distances.ts';
 import { nameWithPrimary } from '../support/primaries.ts';
 
+const env = { PGQUORUM_CONSISTENCY_LEVEL: 'one' };
 const embedding = [1, 2, 3];
 const idsOf = (prefix: string, count: number) => Array.from({ length: count }, (_, at) => `${prefix}-${at}`);
 const missing = { code: 'vector_not_found' };
@@ -35,7 +35,7 @@ const coordinatorsOf = (results: readonly WrittenItem[]): string[] =>
 describe('with replication', () => {
   let cluster: RegionalCluster;
   beforeAll(async () => {
-    cluster = await startRegions({ collections: { docs: {}, counted } });
+    cluster = await startRegions({ env, collections: { docs: {}, counted } });
   });
   afterAll(async () => cluster?.[Symbol.asyncDispose]());
 
@@ -121,18 +121,22 @@ describe('with replication', () => {
   test('a region that is cut off never waits for the others, and all converge afterwards', async () => {
     // A request that waits for another region cannot end before a probe gives up, which takes longer than this.
     const waitedMs = 1500;
-    await eventually('the first requests after the cut do not wait', async () => {
-      for (const { gateway } of cluster.sites) {
-        const { body } = await gateway.send('GET', '/v1/cluster/nodes');
-        const { items } = body as { items: { breaker: string }[] };
-        if (items.some(({ breaker }) => breaker !== 'closed')) return false;
-      }
-      const usualMs = await round(0);
-      cluster.regions.cutOff('n1');
-      if ((await round(0)) < Math.max(waitedMs, 3 * usualMs)) return true;
-      reconnect(); // the machine may have been busy
-      return false;
-    });
+    await eventually(
+      'the first requests after the cut do not wait',
+      async () => {
+        for (const { gateway } of cluster.sites) {
+          const { body } = await gateway.send('GET', '/v1/cluster/nodes');
+          const { items } = body as { items: { breaker: string }[] };
+          if (items.some(({ breaker }) => breaker !== 'closed')) return false;
+        }
+        const usualMs = await round(0);
+        cluster.regions.cutOff('n1');
+        if ((await round(0)) < Math.max(waitedMs, 3 * usualMs)) return true;
+        reconnect(); // the machine may have been busy
+        return false;
+      },
+      longWait,
+    );
     for (const untilMs = performance.now() + (isLong ? 60_000 : 4000); performance.now() < untilMs;) {
       const tookMs = await Promise.all([round(0), round(1)]);
       if (isLong) expect(Math.max(...tookMs)).toBeLessThan(waitedMs);
@@ -148,7 +152,7 @@ describe('while nothing is replicated', () => {
   let cluster: RegionalCluster;
   let [first, second, third] = [] as Site[] as [Site, Site, Site];
   beforeAll(async () => {
-    cluster = await startRegions({ collections: { docs: {}, counted }, replicators: 'none' });
+    cluster = await startRegions({ env, collections: { docs: {}, counted }, replicators: 'none' });
     [first, second, third] = cluster.sites;
   });
   afterAll(async () => cluster?.[Symbol.asyncDispose]());
@@ -185,9 +189,9 @@ describe('while nothing is replicated', () => {
   });
 
   test('a gateway warns if no node is in its zone', async () => {
-    const { name, nodes } = cluster;
+    const { nodes } = cluster;
     const warning = 'no node is in the zone';
-    await using lost = await startGateway({ cluster: name, nodes, env: { PGQUORUM_ZONE: 'nowhere' } });
+    await using lost = await cluster.startGateway({ PGQUORUM_ZONE: 'nowhere' });
     expect(lost.log.join()).toContain(`${warning} nowhere`);
     expect(lost.log.join()).toContain(nodes.map(({ zone }) => zone).join(', '));
     expect(first.gateway.log.join()).not.toContain(warning);

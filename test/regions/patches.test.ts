@@ -1,32 +1,26 @@
 /** Counts the bytes of a patch that the gateway itself delivers to the replicas. No replicator runs. */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
-import { Regions } from '#embedded/regions.ts';
 import { eventually } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
-import { startGateway, type NodeUrl, type TestGateway } from '../support/gateway-fixture.ts';
+import { type TestGateway } from '../support/gateway-fixture.ts';
 
 const dimension = 4000;
 const vectorBytes = 4 * dimension;
 const vector = (seed: number): number[] => Array.from({ length: dimension }, (_, at) => Math.sin(at * seed));
 
 let cluster: Cluster;
-let regions: Regions<NodeUrl>;
 let gateway: TestGateway;
 
 beforeAll(async () => {
-  cluster = await startCluster({ count: 2, started: 'nodes' });
+  cluster = await startCluster({ count: 2, regions: true, started: 'nodes' });
   await cluster.create('docs', { dimension, conflicts: { strategy: 'crdt', crdt: { n: 'g-counter' } } });
-  regions = await Regions.of(cluster.nodes.map(({ name, url, zone }) => ({ name, url, zone })));
+
   // The gateway is far from both nodes, so its reads are counted too.
-  const nodes = [regions.seenFrom('n2')[0]!, regions.seenFrom('n1')[1]!];
-  gateway = await startGateway({ nodes, cluster: cluster.name, env: { PGQUORUM_ZONE: 'z2' } });
+  const nodes = [cluster.address(0, 1), cluster.address(1, 0)];
+  gateway = await cluster.startGateway({ PGQUORUM_NODES: JSON.stringify(nodes), PGQUORUM_ZONE: 'z2' });
 });
 
-afterAll(async () => {
-  await gateway?.[Symbol.asyncDispose]();
-  await regions?.[Symbol.asyncDispose]();
-  await cluster?.[Symbol.asyncDispose]();
-});
+afterAll(() => cluster?.[Symbol.asyncDispose]());
 
 /** Upserts a row. Returns the index of the node that coordinated the write, and the index of the other node. */
 async function put(id: string, seed: number, level = 'all'): Promise<[home: number, other: number]> {
@@ -53,9 +47,9 @@ async function patch(id: string, body: object, coordinator = 'primary'): Promise
 async function expectCheap(send: (turn: number) => Promise<void>): Promise<void> {
   let leastBytes = Infinity;
   for (let turn = 0; turn < 100 && leastBytes >= vectorBytes / 2; turn++) {
-    regions.clearTraffic();
+    cluster.regions.clearTraffic();
     await send(turn);
-    const { bytesToClient, bytesToServer } = regions.traffic();
+    const { bytesToClient, bytesToServer } = cluster.regions.traffic();
     leastBytes = Math.min(leastBytes, bytesToClient + bytesToServer);
   }
   expect(leastBytes).toBeLessThan(vectorBytes / 2);

@@ -7,7 +7,7 @@ import { eventually } from '#testing/wait.ts';
 import { PgquorumClient } from '../../libs/client/client.ts';
 import { attachAll } from '../attach/attaching.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
-import { startGateway, type TestGateway } from '../support/gateway-fixture.ts';
+import { type TestGateway } from '../support/gateway-fixture.ts';
 import { startRegions, roundTrips, scale, type RegionalCluster } from './distances.ts';
 
 describe('the cost, from the gateway beside the coordinator', () => {
@@ -79,32 +79,28 @@ describe('the cost, from the gateway beside the coordinator', () => {
 });
 
 describe('the order, if the coordinator has a slow clock and lacks the earlier write', () => {
-  const stack = new AsyncDisposableStack();
   let cluster: Cluster;
   /** `late` is the gateway beside n1. `early` is beside n2, and cannot reach n1. Nothing replicates to n1. */
   let late: TestGateway;
   let early: TestGateway;
 
   beforeAll(async () => {
-    cluster = stack.use(await startCluster({ count: 3, collections: ['docs'], started: 'nodes' }));
+    cluster = await startCluster({ collections: ['docs'], started: 'nodes' });
     await cluster.create('siblings', { conflicts: { strategy: 'vector-clock' } });
     await cluster.create('fields', { conflicts: { strategy: 'crdt', crdt: { n: 'pn-counter' } } });
     await cluster.create('resolved', { conflicts: { strategy: 'custom', resolver: 'sql:public.resolve' } });
     await cluster.query(0, 'create table papers (id text primary key, embedding vector(3), metadata jsonb)');
     await attachAll(cluster, 'papers', { table: 'public.papers' });
-    const nodes = cluster.nodes.map(({ name, url }) => ({ name, url, zone: name }));
-    const held = stack.use(await FaultProxy.beforeUrl(nodes[0]!.url));
-    const start = async (zone: string, addresses: typeof nodes) =>
-      stack.use(
-        await startGateway({ cluster: cluster.name, nodes: addresses, env: { PGQUORUM_ZONE: zone } }),
-      );
-    late = await start('n1', nodes);
-    early = await start('n2', nodes.with(0, { ...nodes[0]!, url: held.through(nodes[0]!.url) }));
+    const [first, ...others] = cluster.addresses();
+    const held = cluster.outlasting(await FaultProxy.beforeUrl(first!.url));
+    const nodes = JSON.stringify([{ ...first, url: held.through(first!.url) }, ...others]);
+    late = await cluster.startGateway({ PGQUORUM_ZONE: 'z1' });
+    early = await cluster.startGateway({ PGQUORUM_ZONE: 'z2', PGQUORUM_NODES: nodes });
     held.refuse = true;
     held.reset();
   });
   afterEach(() => cluster.edges.stop());
-  afterAll(() => stack.disposeAsync());
+  afterAll(() => cluster?.[Symbol.asyncDispose]());
 
   interface Call {
     readonly collection?: string;
@@ -154,7 +150,7 @@ describe('the order, if the coordinator has a slow clock and lacks the earlier w
   /** The row and the open conflicts that all nodes have in the end. */
   async function outcome(id: string, collection = 'docs'): Promise<unknown> {
     await cluster.edges.stop();
-    for (const from of [0, 1, 2]) for (const to of [0, 1, 2]) if (from !== to) cluster.edges.start(from, to);
+    cluster.edges.startAll({ lanes: 1 });
     await cluster.edges.caughtUp();
     const sql = `select t.metadata ->> 'by' as by, v.origin || '.' || v.counter as version,
         (select count(*)::int from pgquorum.conflict c
