@@ -4,35 +4,29 @@
  */
 import { afterAll, beforeAll, beforeEach, expect, test } from '@jest/globals';
 import { withConnection } from '#core/postgres/connect.pg.ts';
-import { freshNodes, type FreshNodes } from '#testing/fresh-nodes.pg.ts';
 import { query } from '#testing/query.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { FaultProxy } from '#embedded/fault-proxy.ts';
-import { startGateway, type TestGateway } from '../support/gateway-fixture.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
+import { type TestGateway } from '../support/gateway-fixture.ts';
 
 // The name of the collection `notes` makes n1 its primary.
 
 const vectors = '/v1/collections/notes/vectors';
 const ids = Array.from({ length: 20 }, (_, at) => `k${at}`);
 
-let fresh: FreshNodes;
+let cluster: Cluster;
 let proxy: FaultProxy;
 let gateway: TestGateway;
 beforeAll(async () => {
-  fresh = await freshNodes({ count: 3 });
-  const [first, ...others] = fresh.nodes;
-  proxy = await FaultProxy.beforeUrl(first!.url);
-  gateway = await startGateway({
-    nodes: [{ ...first!, url: proxy.through(first!.url) }, ...others],
-    cluster: fresh.cluster,
-  });
+  cluster = await startCluster({ started: 'nodes' });
+  const [first, ...others] = cluster.addresses();
+  proxy = cluster.outlasting(await FaultProxy.beforeUrl(first!.url));
+  const nodes = [{ ...first, url: proxy.through(first!.url) }, ...others];
+  gateway = await cluster.startGateway({ PGQUORUM_NODES: JSON.stringify(nodes) });
   await gateway.send('PUT', '/v1/collections/notes', { body: { dimension: 1 } });
 });
-afterAll(async () => {
-  await gateway[Symbol.asyncDispose]();
-  await proxy[Symbol.asyncDispose]();
-  await fresh[Symbol.asyncDispose]();
-});
+afterAll(() => cluster?.[Symbol.asyncDispose]());
 
 async function upsert(id: string, level: string): Promise<{ status: number; coordinator?: string }> {
   const { status, body } = await gateway.send('POST', `${vectors}?consistency=${level}`, {
@@ -48,9 +42,7 @@ async function breaker(): Promise<string> {
 }
 
 const isUsed = () =>
-  eventually('the node is used', async () =>
-    (await Promise.all(ids.map((id) => upsert(id, 'one')))).some(({ coordinator }) => coordinator === 'n1'),
-  );
+  eventually('the node is used', async () => (await upsert(ids[0]!, 'one')).coordinator === 'n1');
 beforeEach(async () => {
   await isUsed();
   for (const id of ids) expect((await upsert(id, 'all')).status).toBe(200);
@@ -146,14 +138,16 @@ test('a node that answers too late is as good as none, until it is quick again',
   // Other gateways may still run their transactions on the slow node. So this gateway must not take the locks on
   // another node.
   const operations = [{ op: 'get', collection: 'notes', ids: ['k0'], forUpdate: true }];
-  const locking = await gateway.send('POST', '/v1/transactions/run?timeoutMs=500', { body: { operations } });
+  const locking = await gateway.send('POST', '/v1/transactions/run?consistency=one&timeoutMs=500', {
+    body: { operations },
+  });
   expect(locking.body).toMatchObject({ code: 'transaction_aborted', reason: 'node' });
   proxy.heal();
   await isUsed();
 });
 
 test('a probe that comes too late does not cost the server a new connection', async () => {
-  const node = fresh.nodes[0]!;
+  const node = cluster.nodes[0]!;
   const sessions = async (condition: string): Promise<number[]> => {
     const sql = `select pid from pg_stat_activity where datname = current_database()
       and application_name = 'pgquorum gateway status' and ${condition}`;

@@ -5,7 +5,7 @@ import { createConnection } from 'node:net';
 import { freshGateway } from '../harness/cluster.ts';
 
 test('a connection on which nothing was asked yet holds no gateway up', async () => {
-  const gateway = await freshGateway();
+  const gateway = await freshGateway({ count: 1 });
   const socket = createConnection(gateway.gateway.httpPort, '127.0.0.1');
   await once(socket, 'connect');
   const ended = once(socket, 'close');

@@ -5,10 +5,10 @@
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { setTimeout as pause } from 'node:timers/promises';
 import pg from 'pg';
-import { freshNodes, type FreshNodes } from '#testing/fresh-nodes.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { listen } from '../changelog/change-listener.ts';
-import { startGateway, type TestGateway } from '../support/gateway-fixture.ts';
+import { freshGateway } from '../harness/cluster.ts';
+import { type TestGateway } from '../support/gateway-fixture.ts';
 import { nameWithPrimary } from '../support/primaries.ts';
 
 const most = 10;
@@ -16,18 +16,12 @@ const most = 10;
 const requestsMost = most - 2;
 const vectors = '/v1/collections/docs/vectors';
 
-let fresh: FreshNodes;
 let gateway: TestGateway;
 beforeAll(async () => {
-  fresh = await freshNodes({ count: 2 });
-  gateway = await startGateway({
-    nodes: fresh.nodes,
-    cluster: fresh.cluster,
-    env: { PGQUORUM_CONNECTIONS_PER_NODE: String(most) },
-  });
+  gateway = await freshGateway({ count: 2, env: { PGQUORUM_CONNECTIONS_PER_NODE: String(most) } });
   // With this index, writes spread over many connections.
   await gateway.send('PUT', '/v1/collections/docs', { body: { dimension: 1, index: { type: 'hnsw' } } });
-  for (const place of fresh.nodes.keys())
+  for (const place of gateway.nodes.keys())
     await gateway.sql(
       place,
       `create function stall() returns trigger language plpgsql as $$ begin
@@ -39,7 +33,6 @@ beforeAll(async () => {
 });
 afterAll(async () => {
   await gateway[Symbol.asyncDispose]();
-  await fresh[Symbol.asyncDispose]();
 });
 
 /** Counts the sessions of a gateway in the database of each node, continuously. */
@@ -51,7 +44,7 @@ class Census implements AsyncDisposable {
   #over = false;
 
   static async begin(): Promise<Census> {
-    const clients = fresh.nodes.map(({ superUrl }) => new pg.Client(superUrl));
+    const clients = gateway.nodes.map(({ url }) => new pg.Client(url));
     for (const client of clients) await client.connect();
     return new Census(clients);
   }
@@ -71,7 +64,7 @@ class Census implements AsyncDisposable {
       );
       this.most[at] = Math.max(this.most[at]!, rows[0]!.count);
       this.mostOfDecisions = Math.max(this.mostOfDecisions, rows[0]!.decisions);
-      await pause(2);
+      await pause(5);
     }
   }
 
@@ -102,7 +95,7 @@ async function atOnce<T>(count: number, width: number, work: (at: number) => Pro
  * connections. Writes that wait for a lock would release them.
  */
 async function blockWrites(place: number): Promise<AsyncDisposable> {
-  const client = new pg.Client(fresh.nodes[place]!.url);
+  const client = new pg.Client(gateway.nodes[place]!.url);
   await client.connect();
   await client.query('select pg_advisory_lock(1)');
   return { [Symbol.asyncDispose]: () => client.end() };

@@ -1,14 +1,12 @@
 /** A gateway while nodes stop and return. */
 import { setTimeout as delay } from 'node:timers/promises';
 import { expect, test } from '@jest/globals';
-import pg from 'pg';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
-import { freshNodes } from '#testing/fresh-nodes.pg.ts';
-import { startServers } from '#testing/servers.pg.ts';
 import { createGateway } from '../../apps/gateway/src/gateway.ts';
 import { FaultProxy } from '#embedded/fault-proxy.ts';
-import { settingsFor, startGateway, type TestGateway } from '../support/gateway-fixture.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
+import { settingsFor, type TestGateway } from '../support/gateway-fixture.ts';
 import { eventually } from '#testing/wait.ts';
 import { followAdvice } from '../health/health-fixture.ts';
 
@@ -52,15 +50,31 @@ const coordinatorsOf = ({ body }: { body: { results: Result[] } }): string[] => 
 ];
 const idsOf = (prefix: string, count: number) => Array.from({ length: count }, (_, at) => `${prefix}-${at}`);
 
+/** Writes are at ONE, because the tests lose one of the two nodes. */
+const twoNodes = {
+  count: 2,
+  collections: ['docs'],
+  env: { PGQUORUM_CONSISTENCY_LEVEL: 'one' },
+  started: 'nodes',
+} as const;
+
+/** Starts a gateway that reaches n1 through a proxy. */
+async function behindProxy(cluster: Cluster, oneWayMs = 0) {
+  const [first, second] = cluster.addresses();
+  const proxy = cluster.use(await FaultProxy.beforeUrl(first!.url));
+  proxy.toServer.delayMs = proxy.toClient.delayMs = oneWayMs;
+  const nodes = [{ ...first, url: proxy.through(first!.url) }, second];
+  return { proxy, gateway: await cluster.startGateway({ PGQUORUM_NODES: JSON.stringify(nodes) }) };
+}
+
 test('writes and reads go on while a node is down, and it is used again when it is back', async () => {
-  await using servers = await startServers();
-  await using gateway = await startGateway({ nodes: servers.nodes, cluster: 'failover' });
-  await gateway.send('PUT', '/v1/collections/docs', { body: { dimension: 3 } });
+  await using cluster = await startCluster({ servers: true, collections: ['docs'], started: 'nodes' });
+  const gateway = await cluster.startGateway();
   const ids = idsOf('key', 40);
   const before = await upsert(gateway, ids, { key: 'repeat' });
   expect(coordinatorsOf(before)).toEqual(['n3']);
 
-  await servers.nodes[2]!.kill9();
+  await cluster.servers[2]!.kill9();
   const during = await upsert(gateway, idsOf('during', 40));
   expect(during.status).toBe(200);
   expect(coordinatorsOf(during)).toEqual(['n1']);
@@ -80,25 +94,25 @@ test('writes and reads go on while a node is down, and it is used again when it 
   });
   expect((await gateway.send('GET', '/v1/collections/half')).status).toBe(200);
 
-  await servers.nodes[2]!.start();
+  await cluster.servers[2]!.start();
+  // No replicator confirms the restarted node, so its writes cannot reach QUORUM.
   await eventually(
     'n3 is used again',
-    async () => coordinatorsOf(await upsert(gateway, ids)).join() === 'n3',
+    async () => coordinatorsOf(await upsert(gateway, ids, { query: '?consistency=one' })).join() === 'n3',
   );
 });
 
 test('a repeat on another node under the same key carries the same request', async () => {
-  await using servers = await startServers({ count: 2 });
-  await using gateway = await startGateway({ nodes: servers.nodes, cluster: 'repeat' });
-  await gateway.send('PUT', '/v1/collections/docs', { body: { dimension: 3 } });
+  await using cluster = await startCluster({ ...twoNodes, servers: true });
+  const gateway = await cluster.startGateway();
   const ids = idsOf('key', 20);
   const first = await upsert(gateway, ids, { key: 'k' });
   expect(coordinatorsOf(first)).toEqual(['n1']);
-  await servers.nodes[0]!.stop();
+  await cluster.servers[0]!.stop();
   const repeated = await upsert(gateway, ids, { key: 'k' });
   expect(repeated.status).toBe(200);
   expect(coordinatorsOf(repeated)).toEqual(['n2']);
-  await servers.nodes[0]!.start();
+  await cluster.servers[0]!.start();
   const requests = async (node: number) =>
     gateway.sql<{ request: string }>(
       node,
@@ -120,17 +134,13 @@ test('a repeat on another node under the same key carries the same request', asy
 });
 
 test('a node whose commits do not come back gets writes last until they do, and is read all the while', async () => {
-  await using servers = await startServers();
-  await using gateway = await startGateway({ nodes: servers.nodes, cluster: 'stalled' });
-  await gateway.send('PUT', '/v1/collections/docs', { body: { dimension: 3 } });
+  await using cluster = await startCluster({ servers: true, collections: ['docs'], started: 'nodes' });
+  const gateway = await cluster.startGateway();
   const ids = idsOf('key', 40);
   expect(coordinatorsOf(await upsert(gateway, ids))).toEqual(['n3']);
   const set = async (standbys: string) => {
-    const client = new pg.Client(servers.nodes[2]!.superUrl);
-    await client.connect();
-    await client.query(`alter system set synchronous_standby_names = '${standbys}'`);
-    await client.query('select pg_reload_conf()');
-    await client.end();
+    await cluster.asSuper(2, `alter system set synchronous_standby_names = '${standbys}'`);
+    await cluster.asSuper(2, 'select pg_reload_conf()');
   };
   await set('nobody');
   await eventually('a commit takes long', async () => {
@@ -157,11 +167,10 @@ test('a node whose commits do not come back gets writes last until they do, and 
 });
 
 test('without any node nothing is written and it says so, and the gateway stays up', async () => {
-  await using servers = await startServers({ count: 2 });
-  await using gateway = await startGateway({ nodes: servers.nodes, cluster: 'none' });
-  await gateway.send('PUT', '/v1/collections/docs', { body: { dimension: 3 } });
+  await using cluster = await startCluster({ ...twoNodes, servers: true });
+  const gateway = await cluster.startGateway();
   await upsert(gateway, ['a']);
-  await Promise.all(servers.nodes.map((node) => node.stop()));
+  await Promise.all(cluster.servers.map((node) => node.stop()));
   expect(await upsert(gateway, ['b'])).toMatchObject({ status: 503, body: { code: 'replicas_unavailable' } });
   expect(await gateway.send('GET', `${vectors}/a`)).toMatchObject({
     status: 503,
@@ -181,97 +190,76 @@ test('without any node nothing is written and it says so, and the gateway stays 
     says(/repair any one of the nodes, as its own problem says/);
     await followAdvice(gateway, { code: 'node_unreachable', node: 'n1' }, (own) => {
       own.says(/^start the server/);
-      return servers.nodes[0]!.start();
+      return cluster.servers[0]!.start();
     });
   });
   await eventually('writes work again', async () => (await upsert(gateway, ['b'])).status === 200);
 });
 
 test('a gateway starts without a node that was there when the cluster was initialized, and not before', async () => {
-  await using servers = await startServers();
-  const settings = settingsFor(servers.nodes, 'degraded');
+  await using cluster = await startCluster({ servers: true, started: false });
+  const settings = settingsFor(cluster.nodes, cluster.name);
   const logger = createLogger({ app: 'test', level: 'silent' });
-  await servers.nodes[2]!.stop();
+  await cluster.servers[2]!.stop();
   await expect(createGateway(settings, logger)).rejects.toMatchObject({
     code: 'node_unreachable',
     detail: expect.stringContaining('n3'),
   });
-  await servers.nodes[2]!.start();
+  await cluster.servers[2]!.start();
   await (await createGateway(settings, logger)).close();
-  await servers.nodes[2]!.stop();
-  await using gateway = await startGateway({ nodes: servers.nodes, cluster: 'degraded' });
+  await cluster.servers[2]!.stop();
+  await using gateway = await cluster.startGateway();
   expect((await gateway.send('GET', '/v1/cluster/nodes')).body).toMatchObject({
     items: [{ number: 1 }, { number: 2 }, { id: 'n3', number: 3, status: 'down' }],
   });
-  await expect(createGateway(settingsFor(servers.nodes, 'another'), logger)).rejects.toBeInstanceOf(
+  await expect(createGateway(settingsFor(cluster.servers, 'another'), logger)).rejects.toBeInstanceOf(
     PgquorumError,
   );
 });
 
 test('a commit without an answer is repeated elsewhere under the same request, or is unknown', async () => {
-  await using servers = await startServers({ count: 2 });
-  const proxy = await FaultProxy.beforeUrl(servers.nodes[0]!.url);
-  try {
-    const nodes = [{ name: 'n1', zone: 'z', url: proxy.through(servers.nodes[0]!.url) }, servers.nodes[1]!];
-    await using gateway = await startGateway({ nodes, cluster: 'lost' });
-    await gateway.send('PUT', '/v1/collections/docs', { body: { dimension: 3 } });
-    const [id] = (await upsert(gateway, idsOf('find', 30))).body.results
-      .filter((result) => result.coordinator === 'n1')
-      .map((result) => result.id);
-    proxy.toClient.cutWithin = (piece) => piece.includes('COMMIT\0');
-    const written = await upsert(gateway, [id!]);
-    expect(written).toMatchObject({ status: 200, body: { results: [{ coordinator: 'n2' }] } });
-    proxy.heal();
-    const direct = { ...gateway, nodes: servers.nodes };
-    const request = (node: number) =>
-      direct.sql<{ request: string }>(node, 'select request::text from pgquorum.version_docs where id = $1', [
-        id,
-      ]);
-    expect(await request(0)).toEqual(await request(1));
-    await servers.nodes[1]!.stop();
-    await eventually('n1 is up', async () => (await upsert(gateway, [id!])).status === 200);
-    proxy.toClient.cutWithin = (piece) => piece.includes('COMMIT\0');
-    expect(await upsert(gateway, [id!])).toMatchObject({
-      status: 504,
-      body: { code: 'write_outcome_unknown' },
-    });
-  } finally {
-    await proxy[Symbol.asyncDispose]();
-  }
+  await using cluster = await startCluster({ ...twoNodes, servers: true });
+  const { gateway, proxy } = await behindProxy(cluster);
+  const [id] = (await upsert(gateway, idsOf('find', 30))).body.results
+    .filter((result) => result.coordinator === 'n1')
+    .map((result) => result.id);
+  proxy.toClient.cutWithin = (piece) => piece.includes('COMMIT\0');
+  const written = await upsert(gateway, [id!]);
+  expect(written).toMatchObject({ status: 200, body: { results: [{ coordinator: 'n2' }] } });
+  proxy.heal();
+  const request = (node: number) =>
+    cluster.query<{ request: string }>(
+      node,
+      'select request::text from pgquorum.version_docs where id = $1',
+      [id],
+    );
+  expect(await request(0)).toEqual(await request(1));
+  await cluster.servers[1]!.stop();
+  await eventually('n1 is up', async () => (await upsert(gateway, [id!])).status === 200);
+  proxy.toClient.cutWithin = (piece) => piece.includes('COMMIT\0');
+  expect(await upsert(gateway, [id!])).toMatchObject({
+    status: 504,
+    body: { code: 'write_outcome_unknown' },
+  });
 });
 
 test('a node that answers nothing any more holds a write up only until it is found out', async () => {
-  await using servers = await startServers({ count: 2 });
-  const proxy = await FaultProxy.beforeUrl(servers.nodes[0]!.url);
-  try {
-    await using gateway = await startGateway({
-      nodes: [{ name: 'n1', zone: 'z', url: proxy.through(servers.nodes[0]!.url) }, servers.nodes[1]!],
-      cluster: 'silent',
-    });
-    await gateway.send('PUT', '/v1/collections/docs', { body: { dimension: 3 } });
-    const ids = idsOf('key', 20);
-    await upsert(gateway, ids);
-    proxy.blackHole();
-    const written = await upsert(gateway, ids);
-    expect(written.status).toBe(200);
-    expect(written.body.results.every((result) => result.coordinator === 'n2')).toBe(true);
-    const startedAt = performance.now();
-    await upsert(gateway, ids);
-    expect(performance.now() - startedAt).toBeLessThan(1000);
-  } finally {
-    await proxy[Symbol.asyncDispose]();
-  }
+  await using cluster = await startCluster(twoNodes);
+  const { gateway, proxy } = await behindProxy(cluster);
+  const ids = idsOf('key', 20);
+  await upsert(gateway, ids);
+  proxy.blackHole();
+  const written = await upsert(gateway, ids);
+  expect(written.status).toBe(200);
+  expect(written.body.results.every((result) => result.coordinator === 'n2')).toBe(true);
+  const startedAt = performance.now();
+  await upsert(gateway, ids);
+  expect(performance.now() - startedAt).toBeLessThan(1000);
 });
 
 test('writes that queue for a far node when it falls silent go to another node, and are not refused', async () => {
-  await using fresh = await freshNodes({ count: 2 });
-  await using proxy = await FaultProxy.beforeUrl(fresh.nodes[0]!.url);
-  proxy.toServer.delayMs = proxy.toClient.delayMs = 220;
-  await using gateway = await startGateway({
-    nodes: [{ name: 'n1', zone: 'z', url: proxy.through(fresh.nodes[0]!.url) }, fresh.nodes[1]!],
-    cluster: fresh.cluster,
-  });
-  await gateway.send('PUT', '/v1/collections/docs', { body: { dimension: 3 } });
+  await using cluster = await startCluster(twoNodes);
+  const { gateway, proxy } = await behindProxy(cluster, 220);
   const ids = await eventually('the far node coordinates writes', async () => {
     const { results } = (await upsert(gateway, idsOf('key', 40))).body;
     const far = results.filter(({ coordinator }) => coordinator === 'n1').map(({ id }) => id);
@@ -287,9 +275,8 @@ test('writes that queue for a far node when it falls silent go to another node, 
 });
 
 test('a write that reached a frozen node is not done when the node continues', async () => {
-  await using servers = await startServers({ count: 2 });
-  await using gateway = await startGateway({ nodes: servers.nodes, cluster: 'frozen' });
-  await gateway.send('PUT', '/v1/collections/docs', { body: { dimension: 3 } });
+  await using cluster = await startCluster({ ...twoNodes, servers: true });
+  const gateway = await cluster.startGateway();
   const ids = idsOf('key', 20);
   await upsert(gateway, ids);
   const before = await dotsOf(gateway, 0);
@@ -301,9 +288,9 @@ test('a write that reached a frozen node is not done when the node continues', a
       )
     ).map(({ pid }) => pid);
   const old = await sessions();
-  servers.nodes[0]!.signal('SIGSTOP');
+  cluster.servers[0]!.signal('SIGSTOP');
   const written = await upsert(gateway, ids, { query: '?timeoutMs=60000' });
-  servers.nodes[0]!.signal('SIGCONT');
+  cluster.servers[0]!.signal('SIGCONT');
   expect(written.body.results.every((result) => result.coordinator === 'n2')).toBe(true);
   // A session ends when it finds that the gateway has disconnected. By then it has read everything that was sent.
   await eventually('the session of the write has ended', async () => {

@@ -10,7 +10,7 @@ const tripMs = 2 * oneWayMs;
 
 test('a batch of 1.5 MB over gRPC takes a few trips', async () => {
   await using gateway = await freshGateway({ count: 1 });
-  await gateway.send('PUT', '/v1/collections/docs', { body: { dimension } });
+  await gateway.send('PUT', '/v1/collections/docs', { body: { dimension, index: { type: 'none' } } });
   await using proxy = await FaultProxy.before({ host: '127.0.0.1', port: gateway.gateway.grpcPort });
   using client = new GrpcClient(proxy.port);
   const upsert = (count: number) =>

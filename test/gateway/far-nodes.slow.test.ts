@@ -3,12 +3,11 @@ import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { PostgresLeaseNetwork } from '#core/cluster/leases/network.pg.ts';
 import { LeaseStore } from '#core/cluster/leases/store.ts';
 import { TopologyStore } from '#core/cluster/control/store.pg.ts';
-import { freshNodes, type FreshNodes } from '#testing/fresh-nodes.pg.ts';
-import { listeningLogger } from '#testing/logger.ts';
+import type { NodeAddress } from '#core/platform/config/settings.ts';
 import { eventually } from '#testing/wait.ts';
-import { startReplicator } from '../../apps/replicator/src/app.module.ts';
 import { FaultProxy } from '#embedded/fault-proxy.ts';
-import { settingsFor, startGateway, type NodeUrl, type TestGateway } from '../support/gateway-fixture.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
+import { type TestGateway } from '../support/gateway-fixture.ts';
 import { untilHealthy } from '../health/health-fixture.ts';
 import { tlsBefore } from '../security/tls-front.ts';
 
@@ -17,37 +16,27 @@ import { tlsBefore } from '../security/tls-front.ts';
 const oneWayMs = 175;
 const vectors = '/v1/collections/books/vectors';
 
-const stack = new AsyncDisposableStack();
-let fresh: FreshNodes;
-let nodes: NodeUrl[];
-let near: TestGateway;
+let cluster: Cluster;
+let nodes: NodeAddress[];
 let gateway: TestGateway;
-const addresses = () => settingsFor(nodes, fresh.cluster).nodes!;
-
-async function farAway(node: NodeUrl): Promise<NodeUrl> {
-  const proxy = stack.use(await FaultProxy.before(stack.use(await tlsBefore(node.url))));
+async function farAway(node: NodeAddress): Promise<NodeAddress> {
+  const proxy = cluster.outlasting(await FaultProxy.before(cluster.outlasting(await tlsBefore(node.url))));
   proxy.toServer.delayMs = proxy.toClient.delayMs = oneWayMs;
   return { ...node, url: `${proxy.through(node.url)}?sslmode=no-verify` };
 }
 
 beforeAll(async () => {
-  fresh = stack.use(await freshNodes({ count: 3 }));
-  const [n1, n2, n3] = fresh.nodes;
-  near = stack.use(await startGateway({ nodes: fresh.nodes, cluster: fresh.cluster }));
-  await near.send('PUT', '/v1/collections/books', { body: { dimension: 1 } });
+  cluster = await startCluster({ collections: { books: { dimension: 1 } }, started: 'nodes' });
+  const [n1, n2, n3] = cluster.addresses();
   nodes = [n1!, await farAway(n2!), await farAway(n3!)];
-  const serve = async (from: readonly NodeUrl[], served: string) => {
-    const settings = settingsFor(from, fresh.cluster, { PGQUORUM_REPLICATOR_NODES: served });
-    const replicator = await startReplicator(settings, listeningLogger().logger);
-    stack.defer(() => replicator.close());
-  };
-  await Promise.all([
-    serve(fresh.nodes, 'n2,n3'),
-    serve(nodes, 'n1'),
-    startGateway({ nodes, cluster: fresh.cluster }).then((started) => (gateway = stack.use(started))),
+  const env = { PGQUORUM_NODES: JSON.stringify(nodes) };
+  [gateway] = await Promise.all([
+    cluster.startGateway(env),
+    cluster.program('replicator', { beside: 0, env }).start(),
+    cluster.replicator.start({ PGQUORUM_REPLICATOR_NODES: 'n2,n3' }),
   ]);
 });
-afterAll(() => stack.disposeAsync());
+afterAll(() => cluster?.[Symbol.asyncDispose]());
 
 async function breakers(): Promise<string[]> {
   const { body } = await gateway.send('GET', '/v1/cluster/nodes');
@@ -65,8 +54,8 @@ async function upsert(ids: readonly string[], level: string) {
 test('far nodes count as up, for a gateway, a replicator, decisions, leases and jobs', async () => {
   expect(await breakers()).toEqual(['closed', 'closed', 'closed']);
   await untilHealthy(gateway);
-  await using topology = new TopologyStore(addresses());
-  await using leases = new LeaseStore(new PostgresLeaseNetwork(fresh.cluster, addresses()), { holder: 'a' });
+  await using topology = new TopologyStore(nodes);
+  await using leases = new LeaseStore(new PostgresLeaseNetwork(cluster.name, nodes), { holder: 'a' });
   const [members, lease, jobs] = await Promise.all([
     topology.members(),
     leases.get('free'),
@@ -84,17 +73,17 @@ test('one slow commit does not leave a far node stalled', async () => {
     'n2 takes writes',
     async () => (await upsert(ids, 'one')).find(({ coordinator }) => coordinator === 'n2')?.id,
   );
-  await near.sql(
+  await cluster.query(
     1,
     `create function stall() returns trigger language plpgsql as 'begin perform pg_sleep(1.5); return null; end';
      create constraint trigger stall after update on books initially deferred for each row execute function stall()`,
   );
   const isTested = async (): Promise<boolean> => {
     const text = `select from pg_stat_activity where datname = current_database() and application_name ~ 'commits$'`;
-    return (await near.sql(1, text)).length > 0;
+    return (await cluster.query(1, text)).length > 0;
   };
   await Promise.all([upsert([id], 'one'), eventually('the gateway tests the commits of n2', isTested)]);
-  await near.sql(1, 'drop function stall cascade');
+  await cluster.query(1, 'drop function stall cascade');
   await eventually('the test is over', async () => !(await isTested()));
   expect(await breakers()).toEqual(['closed', 'closed', 'closed']);
   expect(await upsert([id], 'one')).toMatchObject([{ coordinator: 'n2' }]);

@@ -2,16 +2,13 @@
  * No request may block the gateway's event loop for 250 ms: neither a hostile one nor the largest that is allowed. The
  * test measures processor time, so a busy machine does not matter.
  */
-import { mkdtempSync, rmSync } from 'node:fs';
-import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import * as grpc from '@grpc/grpc-js';
 import protobuf from 'protobufjs';
 import { projectRoot } from '#core/platform/config/project-root.ts';
-import { freshNodes, type FreshNodes } from '#testing/fresh-nodes.pg.ts';
-import { AppProcess } from '../harness/processes.ts';
-import { startGateway } from '../support/gateway-fixture.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
+import type { AppProcess } from '../harness/processes.ts';
 import { failureOf } from '../support/grpc-client.ts';
 
 /** The processor time for parsing 500,000 numbers. */
@@ -27,24 +24,20 @@ function parsingMs(): number {
 const turnMsMax = 250 * Math.max(1, Math.min(parsingMs(), parsingMs(), parsingMs()) / 50);
 const mega = 1_000_000;
 
-let fresh: FreshNodes;
+let cluster: Cluster;
 let app: AppProcess;
 let http: string;
 let client: grpc.Client;
-const folder = mkdtempSync(join(tmpdir(), 'pgquorum-large-'));
 
 beforeAll(async () => {
-  fresh = await freshNodes({ count: 1 });
+  cluster = await startCluster({ count: 1, started: 'nodes' });
   const env = {
-    PGQUORUM_NODES: JSON.stringify(fresh.nodes.map(({ name, url, zone }) => ({ name, url, zone }))),
-    PGQUORUM_CLUSTER: fresh.cluster,
-    PGQUORUM_HTTP_PORT: '0',
-    PGQUORUM_GRPC_PORT: '0',
     PGQUORUM_MCP: 'write',
     NODE_OPTIONS: `--import=${JSON.stringify(join(projectRoot, 'test/gateway/longest-turn.mjs'))}`,
   };
-  app = new AppProcess('gateway', env, join(folder, 'gateway.log'));
-  app.start();
+  const gateway = cluster.program('gateway', { env, isChild: true });
+  await gateway.start();
+  app = gateway.process;
   const listening = await app.listening();
   http = listening.http;
   client = new grpc.Client(`127.0.0.1:${listening.grpcPort}`, grpc.credentials.createInsecure(), {
@@ -69,9 +62,7 @@ beforeAll(async () => {
 
 afterAll(async () => {
   client.close();
-  await app.kill('SIGKILL');
-  await fresh[Symbol.asyncDispose]();
-  rmSync(folder, { recursive: true });
+  await cluster[Symbol.asyncDispose]();
 });
 
 /** Returns the first error code in the answer, or `ok`. */
@@ -385,7 +376,7 @@ test.each(cases)('%s: %s', async (_name, outcome, request) => {
 });
 
 test('the largest operation of a transaction is passed on to another gateway, and received from one', async () => {
-  await using other = await startGateway(fresh);
+  await using other = await cluster.startGateway();
   const gateways = [http, `http://127.0.0.1:${other.gateway.httpPort}`];
   const body = `{"op":"upsert","collection":"dense",${rows(1250, dense('0.12345678'))}}`;
   const headers = { 'content-type': 'application/json' };

@@ -5,26 +5,22 @@ import { once } from 'node:events';
 import { createConnection } from 'node:net';
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import pg from 'pg';
-import { freshNodes, type FreshNodes } from '#testing/fresh-nodes.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { startGateway, type TestGateway } from '../support/gateway-fixture.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
+import { type TestGateway } from '../support/gateway-fixture.ts';
 import { GrpcClient } from '../support/grpc-client.ts';
 
-let fresh: FreshNodes;
+let cluster: Cluster;
 beforeAll(async () => {
-  fresh = await freshNodes({ count: 1 });
+  cluster = await startCluster({ count: 1, started: 'nodes' });
 });
-afterAll(async () => fresh[Symbol.asyncDispose]());
+afterAll(async () => cluster[Symbol.asyncDispose]());
 
 /** Callers that send one request each. */
 const crowd = ['one', 'two', 'three', 'four', 'five', 'six'];
 
 const start = (env: Record<string, string>): Promise<TestGateway> =>
-  startGateway({
-    nodes: fresh.nodes,
-    cluster: fresh.cluster,
-    env: { PGQUORUM_API_KEYS: ['alice', 'bob', ...crowd].join(','), ...env },
-  });
+  cluster.startGateway({ PGQUORUM_API_KEYS: ['alice', 'bob', ...crowd].join(','), ...env });
 
 const as = (who: string) => ({ headers: { 'x-api-key': who } });
 const write = (gateway: TestGateway, id: string, who = 'alice') =>
@@ -56,7 +52,7 @@ async function requests(gateway: TestGateway): Promise<string> {
 
 /** Locks the table until the end of the block. */
 async function lock(table: string): Promise<AsyncDisposable> {
-  const client = new pg.Client(fresh.nodes[0]!.url);
+  const client = new pg.Client(cluster.nodes[0]!.url);
   await client.connect();
   await client.query(`begin; lock table ${table} in access exclusive mode`);
   return { [Symbol.asyncDispose]: () => client.end() };
@@ -173,7 +169,7 @@ describe('a gateway that works on three requests at once and has two wait', () =
 
 test('requests that wait for other zones leave the slots to those that do not', async () => {
   await using gateway = await start({
-    PGQUORUM_ZONE: fresh.nodes[0]!.zone,
+    PGQUORUM_ZONE: cluster.nodes[0]!.zone,
     PGQUORUM_REQUESTS_MAX: '2',
     PGQUORUM_REQUESTS_WAIT_MS: '60000',
   });

@@ -2,13 +2,9 @@
  * Someone locks a whole table for a long time (a rewrite, or a truncate that waits for a long transaction). Other work
  * must continue.
  */
-import { mkdtempSync, rmSync } from 'node:fs';
-import { tmpdir } from 'node:os';
-import { join } from 'node:path';
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import { eventually } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
-import { AppProcess } from '../harness/processes.ts';
 import { type Answer, type TestGateway } from '../support/gateway-fixture.ts';
 
 test('changes of other collections are applied, and those of the locked one when it is free', async () => {
@@ -36,39 +32,24 @@ test('changes of other collections are applied, and those of the locked one when
 
 test('a replicator that looks at the table can be stopped', async () => {
   await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
-  const folder = mkdtempSync(join(tmpdir(), 'pgquorum-locked-'));
-  const nodes = cluster.numbered.map(({ address }) => address);
-  const replicator = new AppProcess(
-    'replicator',
-    {
-      PGQUORUM_NODES: JSON.stringify(nodes),
-      PGQUORUM_CLUSTER: cluster.name,
-      PGQUORUM_VERIFY_INTERVAL_MS: '200',
-    },
-    join(folder, 'log'),
-  );
-  try {
-    const user = await cluster.session(1);
-    // The verification of a small collection reads only its versions.
-    await user.query('begin; lock table docs, pgquorum.version_docs in access exclusive mode');
-    replicator.start();
-    await eventually('verification waits for the table', async () =>
-      (
-        await cluster.query(
-          1,
-          `select from pg_stat_activity where application_name = 'pgquorum verify' and wait_event_type = 'Lock'
+  const env = { PGQUORUM_VERIFY_INTERVAL_MS: '200' };
+  const replicator = cluster.program('replicator', { env, isChild: true });
+  const user = await cluster.session(1);
+  // The verification of a small collection reads only its versions.
+  await user.query('begin; lock table docs, pgquorum.version_docs in access exclusive mode');
+  await replicator.start();
+  await eventually('verification waits for the table', async () =>
+    (
+      await cluster.query(
+        1,
+        `select from pg_stat_activity where application_name = 'pgquorum verify' and wait_event_type = 'Lock'
             and datname = current_database()`,
-        )
-      ).length > 0
-        ? true
-        : null,
-    );
-    expect(await replicator.kill('SIGTERM')).toBe(0);
-    await user.query('rollback');
-  } finally {
-    await replicator.kill('SIGKILL');
-    rmSync(folder, { recursive: true, force: true });
-  }
+      )
+    ).length > 0
+      ? true
+      : null,
+  );
+  await expect(replicator.stop()).resolves.toBeUndefined();
 });
 
 describe('a gateway, while a table is locked', () => {

@@ -3,41 +3,27 @@
  * meanwhile.
  */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
-import { createLogger } from '#core/platform/observability/logger.ts';
-import { startServers, type Servers } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { startReplicator } from '../../apps/replicator/src/app.module.ts';
-import { settingsFor, startGateway, type TestGateway } from '../support/gateway-fixture.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
+import { type TestGateway } from '../support/gateway-fixture.ts';
 
 // The name of the collection `books` makes n2 its primary.
 
 const vectors = '/v1/collections/books/vectors';
-const cluster = 'returned';
 
-let servers: Servers;
+let cluster: Cluster;
 let gateway: TestGateway;
-const running = new Map<string, { close(): Promise<void> }>();
-
-async function replicate(name: string): Promise<void> {
-  const env = { PGQUORUM_REPLICATOR_NODES: name, PGQUORUM_HEARTBEAT_INTERVAL_MS: '100' };
-  const logger = createLogger({ app: 'test', level: 'silent' });
-  running.set(name, await startReplicator(settingsFor(servers.nodes, cluster, env), logger));
-}
 
 beforeAll(async () => {
-  servers = await startServers();
-  gateway = await startGateway({
-    nodes: servers.nodes,
-    cluster,
+  cluster = await startCluster({
+    servers: true,
+    replicators: 'each',
+    collections: { books: { dimension: 2 } },
+    replicatorEnv: { PGQUORUM_HEARTBEAT_INTERVAL_MS: '250' },
   });
-  await gateway.send('PUT', '/v1/collections/books', { body: { dimension: 2 } });
-  await Promise.all(servers.nodes.map(({ name }) => replicate(name)));
+  ({ gateway } = cluster);
 });
-afterAll(async () => {
-  await gateway?.[Symbol.asyncDispose]();
-  await Promise.all([...running.values()].map((one) => one.close()));
-  await servers?.[Symbol.asyncDispose]();
-});
+afterAll(() => cluster?.[Symbol.asyncDispose]());
 
 const patch = async (id: string, metadata: object): Promise<string> => {
   const { status, body } = await gateway.send('PATCH', `${vectors}/${id}`, { body: { metadata } });
@@ -56,13 +42,13 @@ test('until it has caught up, it is written and read last, and patches lose noth
   await eventually('n2 is the primary', async () =>
     (await coordinators(ofSecond)).every((one) => one === 'n2'),
   );
-  await running.get('n2')!.close();
+  await cluster.replicators[1]!.stop();
   for (const id of ofSecond) await patch(id, { a: 1 });
   // The node that takes over may lack the last patches, which only one of the other nodes has.
-  await servers.nodes[1]!.kill9();
+  await cluster.servers[1]!.kill9();
   for (const id of ofSecond) expect(await patch(id, { b: 1 })).not.toBe('n2');
 
-  await servers.nodes[1]!.start();
+  await cluster.servers[1]!.start();
   await eventually('n2 counts as up', async () => {
     const { body } = await gateway.send('GET', '/v1/cluster/nodes');
     const { items } = body as { items: { id: string; breaker: string }[] };
@@ -74,7 +60,7 @@ test('until it has caught up, it is written and read last, and patches lose noth
     expect(body).toMatchObject({ metadata: { a: 1, b: 1, c: 1 } });
   }
 
-  await replicate('n2');
+  await cluster.replicators[1]!.start();
   for (const id of ofSecond)
     await eventually('n2 is written to again', async () => (await patch(id, { d: 1 })) === 'n2');
   for (const id of ofSecond) {

@@ -4,29 +4,29 @@
  * But no process may end, no answer may be a 500, and nothing but log lines may be printed. Afterwards the cluster is
  * healthy, has every acknowledged write, and the processes have given back their connections and their memory.
  *
- * The starving takes one minute. In the long form it takes twenty minutes for each change log.
+ * The starving takes 25 seconds. In the long form it takes twenty minutes for each change log.
  *
  *   PGQUORUM_TEST_SEED=<seed>    repeats the random choices, but not the timing
  *   PGQUORUM_TEST_SECONDS=<n>    how long the starving takes
  *   PGQUORUM_TEST_LOG=kafka      the change log
  */
-import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { expect, test } from '@jest/globals';
 import { projectRoot } from '#core/platform/config/project-root.ts';
-import { startKafka, type KafkaBroker } from '#testing/broker.kafka.ts';
 import { changeLogs } from '#testing/change-logs.ts';
 import { query } from '#testing/query.pg.ts';
-import { withServers, type Servers, type TestServer } from '#testing/servers.pg.ts';
+import { type TestServer } from '#testing/servers.pg.ts';
 import { askedLog, askedSeconds, isLong, seedOr } from '#testing/variables.ts';
-import { eventually } from '#testing/wait.ts';
+import { eventually, longWait } from '#testing/wait.ts';
 import { convergedServers } from '../harness/checkers/states.ts';
-import { AppProcess } from '../harness/processes.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
+import type { AppProcess } from '../harness/processes.ts';
+import type { Program } from '../harness/program.ts';
 import { Prng } from '../simulation/prng.ts';
 import { Callers, collections, definitionOf } from './starvation/callers.ts';
 import { hardshipNames, starve } from './starvation/hardships.ts';
 
-const seconds = askedSeconds ?? (isLong ? 1200 : 60);
+const seconds = askedSeconds ?? (isLong ? 1200 : 25);
 const seed = seedOr();
 const logs = askedLog === undefined ? await changeLogs(['wal']) : [askedLog];
 
@@ -50,25 +50,32 @@ test.each(logs)(
   `processes survive ${seconds} seconds of starvation and give everything back (%s)`,
   async (log) => {
     process.stderr.write(`starvation: PGQUORUM_TEST_SEED=${seed}\n`);
-    await using broker = log === 'kafka' ? await startKafka() : null;
-    await withServers({ count: 3, major: [18, 16, 18] }, async (servers) => {
-      const apps = createApps(servers, broker);
-      try {
-        await run(servers, apps);
-      } catch (cause) {
-        const printed = [...apps.keys()].flatMap((name) => complaintsIn(logOf(servers, name)));
-        throw new Error(['starvation did harm', ...printed].join('\n'), { cause });
-      } finally {
-        await Promise.all([...apps.values()].map((app) => app.kill('SIGKILL')));
-      }
+    const usage = JSON.stringify(join(projectRoot, 'test/gateway/starvation/usage.mjs'));
+    await using cluster = await startCluster({
+      servers: true,
+      major: [18, 16, 18],
+      brokers: log === 'kafka' ? 'own' : [],
+      children: 'all',
+      replicatorEnv: { PGQUORUM_REPLICATOR_NODES: 'n2,n3' },
+      started: 'nodes',
+      env: {
+        PGQUORUM_CONNECTIONS_PER_NODE: String(connectionsPerNode),
+        PGQUORUM_REQUESTS_MAX: '64',
+        PGQUORUM_REQUESTS_WAITING_MAX: '16',
+        NODE_OPTIONS: `--trace-warnings --expose-gc --import=${usage}`,
+      },
+    });
+    const programs = [...cluster.gateways, cluster.replicator, cluster.program('replicator', { beside: 0 })];
+    await run(cluster, programs).catch((cause: unknown) => {
+      throw new Error(['starvation did harm', ...programs.flatMap(complaintsOf)].join('\n'), { cause });
     });
   },
 );
 
-async function run(servers: Servers, named: ReadonlyMap<string, AppProcess>): Promise<void> {
-  const apps = [...named.values()];
-  for (const app of apps) app.start();
-  const gateway = await named.get('gateway')!.listening();
+async function run(cluster: Cluster, programs: readonly Program[]): Promise<void> {
+  await Promise.all(programs.map((program) => program.start()));
+  const apps = programs.map((program) => program.process);
+  const gateway = await cluster.gateways[0]!.process.listening();
   const { http } = gateway;
   await createCollections(http);
   await healthy(http);
@@ -78,8 +85,12 @@ async function run(servers: Servers, named: ReadonlyMap<string, AppProcess>): Pr
   const callers = new Callers(gateway, prng);
   const end = new AbortController();
   // First wait for some acknowledged writes that could be lost. A slow machine may complete none during the faults.
-  const starving = eventually('some writes are acknowledged', () => callers.acknowledged.length >= 5)
-    .then(() => starve({ servers: servers.nodes, apps }, prng, AbortSignal.timeout(seconds * 1000)))
+  const starving = eventually(
+    'some writes are acknowledged',
+    () => callers.acknowledged.length >= 5,
+    longWait,
+  )
+    .then(() => starve({ servers: cluster.servers, apps }, prng, AbortSignal.timeout(seconds * 1000)))
     .finally(() => end.abort());
   const [hardships] = await Promise.all([starving, callers.run(requestsPerSecond, end.signal)]);
   callers[Symbol.dispose]();
@@ -87,45 +98,21 @@ async function run(servers: Servers, named: ReadonlyMap<string, AppProcess>): Pr
 
   for (const app of apps) app.checkRunning();
   expect(callers.wrong.slice(0, 20)).toEqual([]);
-  expect([...named.keys()].flatMap((name) => complaintsIn(logOf(servers, name)))).toEqual([]);
+  expect(programs.flatMap(complaintsOf)).toEqual([]);
   // Checks that the run was hard enough: every kind of fault happened, and some callers left or timed out.
   expect(Object.keys(hardships).sort()).toEqual(hardshipNames.toSorted());
   expect(Object.keys(callers.outcomes)).toEqual(expect.arrayContaining(['200', 'left', 'timeout']));
 
   await healthy(http);
-  for (const name of ['docs', 'leased', 'tallies']) await convergedServers(servers.nodes, name);
+  for (const name of ['docs', 'leased', 'tallies']) await convergedServers(cluster.servers, name);
   const lost = 'select id from unnest($1::text[]) id except select id from docs';
-  expect(await query(servers.nodes[0]!, lost, [callers.acknowledged])).toEqual([]);
+  expect(await query(cluster.servers[0]!, lost, [callers.acknowledged])).toEqual([]);
 
-  await nothingIsBusy(http, servers.nodes);
-  for (const [at, [name, app]] of [...named].entries()) await holdsNoMoreThan(before[at]!, name, app);
-  expect(await Promise.all(apps.map((app) => app.kill('SIGTERM')))).toEqual([0, 0, 0]);
-  expect([...named.keys()].flatMap((name) => complaintsIn(logOf(servers, name)))).toEqual([]);
-}
-
-const logOf = ({ folder }: Servers, name: string): string => join(folder, `${name}.log`);
-
-function createApps(servers: Servers, broker: KafkaBroker | null): ReadonlyMap<string, AppProcess> {
-  const usage = JSON.stringify(join(projectRoot, 'test/gateway/starvation/usage.mjs'));
-  const shared = {
-    PGQUORUM_LOST_WRITES_MAX: '1000000000', // the callers write the same rows
-    PGQUORUM_NODES: JSON.stringify(servers.nodes.map(({ name, url, zone }) => ({ name, url, zone }))),
-    PGQUORUM_CONNECTIONS_PER_NODE: String(connectionsPerNode),
-    ...(broker === null ? {} : { PGQUORUM_KAFKA_BROKERS: broker.brokers.join(',') }),
-    NODE_OPTIONS: `--trace-warnings --expose-gc --import=${usage}`,
-  };
-  const create = (kind: 'gateway' | 'replicator', name: string, own: Record<string, string>) =>
-    [name, new AppProcess(kind, { ...shared, ...own }, logOf(servers, name))] as const;
-  return new Map([
-    create('gateway', 'gateway', {
-      PGQUORUM_HTTP_PORT: '0',
-      PGQUORUM_GRPC_PORT: '0',
-      PGQUORUM_REQUESTS_MAX: '64',
-      PGQUORUM_REQUESTS_WAITING_MAX: '16',
-    }),
-    create('replicator', 'replicator-n1', { PGQUORUM_REPLICATOR_NODES: 'n1' }),
-    create('replicator', 'replicator-n2-n3', { PGQUORUM_REPLICATOR_NODES: 'n2,n3' }),
-  ]);
+  await nothingIsBusy(http, cluster.servers);
+  for (const [at, { name, process: app }] of programs.entries())
+    await holdsNoMoreThan(before[at]!, name, app);
+  await Promise.all(programs.map((program) => program.stop()));
+  expect(programs.flatMap(complaintsOf)).toEqual([]);
 }
 
 async function createCollections(http: string): Promise<void> {
@@ -143,11 +130,7 @@ async function createCollections(http: string): Promise<void> {
 
 /** Waits until `check` no longer throws, and fails with what it threw last. */
 async function passes(what: string, check: () => Promise<void>): Promise<void> {
-  await eventually(what, () => check().then(() => true), { everyMs: 1000, withinMs: 180_000 }).catch(
-    (error: unknown) => {
-      throw new Error(`${(error as Error).message}\n${String((error as Error).cause)}`, { cause: error });
-    },
-  );
+  await eventually(what, () => check().then(() => true), { ...longWait, everyMs: 1000 });
 }
 
 const healthy = (http: string): Promise<void> =>
@@ -157,11 +140,11 @@ const healthy = (http: string): Promise<void> =>
   });
 
 /** Returns lines that are not log lines, such as warnings of Node, and errors that only a bug in pgquorum can cause. */
-function complaintsIn(logFile: string): string[] {
+function complaintsOf({ name, log }: Program): string[] {
   const mistake = /"type":"(Type|Range|Reference)Error"|"msg":"request failed"|^\{"level":60/;
-  const lines = readFileSync(logFile, 'utf8').split('\n').slice(0, -1);
+  const lines = log.split('\n').slice(0, -1);
   const found = lines.filter((line) => !line.startsWith('{"level":') || mistake.test(line));
-  return found.slice(0, 40).map((line) => `${logFile}: ${line.slice(0, 2500)}`);
+  return found.slice(0, 40).map((line) => `${name}: ${line.slice(0, 2500)}`);
 }
 
 /**

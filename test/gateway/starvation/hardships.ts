@@ -96,8 +96,8 @@ const hardships: Readonly<Record<string, (chosen: Chosen) => Promise<unknown>>> 
 export const hardshipNames = Object.keys(hardships);
 
 /**
- * Runs up to three hardships at once, until the signal aborts. Every kind runs once before any kind is repeated. Two
- * hardships never affect the same server at once, because one could keep the other from ending.
+ * Runs up to three hardships at once, until the signal aborts and every kind has run. Every kind runs once before any
+ * kind is repeated. Two hardships never affect the same server at once, because one could keep the other from ending.
  */
 export async function starve(
   { servers, apps }: Victims,
@@ -108,7 +108,7 @@ export async function starve(
   const left: string[] = [];
   await Promise.all(
     servers.map(async (server) => {
-      while (!signal.aborted) {
+      while (!signal.aborted || Object.keys(counts).length < hardshipNames.length) {
         if (left.length === 0) left.push(...hardshipNames);
         const [name] = left.splice(prng.below(left.length), 1) as [string];
         counts[name] = (counts[name] ?? 0) + 1;
