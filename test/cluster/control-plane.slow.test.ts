@@ -1,57 +1,47 @@
 /** The control plane on real servers, with one replicator process for each node, while nodes and leaders fail. */
-import { join } from 'node:path';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
-import { AppProcess } from '../harness/processes.ts';
-import { startGateway, type TestGateway } from '../support/gateway-fixture.ts';
-import { type Servers, startServers } from '#testing/servers.pg.ts';
-import type { NodeAddress } from '#core/platform/config/settings.ts';
-import { eventually } from '#testing/wait.ts';
+import { freshNodes } from '#testing/fresh-nodes.pg.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
+import type { Program } from '../harness/program.ts';
+import { untilHealthy } from '../health/health-fixture.ts';
+import { type TestGateway } from '../support/gateway-fixture.ts';
+import { eventually, longWait } from '#testing/wait.ts';
 import { withConnection } from '#core/postgres/connect.pg.ts';
 import { readMemberStatus } from '#core/cluster/control/tables.pg.ts';
-import { freshNodes } from '#testing/fresh-nodes.pg.ts';
 import { query } from '#testing/query.pg.ts';
 
-const cluster = 'control';
 const places = [0, 1, 2];
-let servers: Servers;
-let replicators: AppProcess[];
+let cluster: Cluster;
+let replicators: readonly Program[];
 let gateway: TestGateway;
 
-const addresses = (): NodeAddress[] =>
-  servers.nodes.map(({ name, url, zone }) => ({ name, url, zone, weight: 1 }));
-
 beforeAll(async () => {
-  servers = await startServers({ count: 3 });
-  gateway = await startGateway({ nodes: servers.nodes, cluster });
-  replicators = servers.nodes.map(({ name }) => {
-    const env = {
-      PGQUORUM_NODES: JSON.stringify(addresses()),
-      PGQUORUM_CLUSTER: cluster,
-      PGQUORUM_REPLICATOR_NODES: name,
-      // With this low threshold, a node that was down catches up from a Raft snapshot.
-      PGQUORUM_SNAPSHOT_THRESHOLD: '2',
-    };
-    return new AppProcess('replicator', env, join(servers.folder, `${name}.log`));
+  cluster = await startCluster({
+    servers: true,
+    replicators: 'each',
+    children: 'replicators',
+    // With this low threshold, a node that was down catches up from a Raft snapshot.
+    replicatorEnv: { PGQUORUM_SNAPSHOT_THRESHOLD: '2' },
   });
-  for (const replicator of replicators) replicator.start();
+  ({ gateway, replicators } = cluster);
 });
 
-afterAll(async () => {
-  await gateway[Symbol.asyncDispose]();
-  await Promise.all(replicators.map((replicator) => replicator.kill('SIGKILL')));
-  await servers[Symbol.asyncDispose]();
-});
+afterAll(() => cluster?.[Symbol.asyncDispose]());
 
 /** Waits until these nodes agree on a leader among them, and returns the index of the leader. */
 const leaderOf = (among: readonly number[]): Promise<number> =>
-  eventually('they have a leader', async () => {
-    const views = await Promise.all(
-      among.map((place) =>
-        withConnection(servers.nodes[place]!, { application: 'a test' }, readMemberStatus),
-      ),
-    );
-    return among.find((place) => views.every((view) => view!.isRunning && view!.leader === place + 1));
-  });
+  eventually(
+    'they have a leader',
+    async () => {
+      const views = await Promise.all(
+        among.map((place) =>
+          withConnection(cluster.servers[place]!, { application: 'a test' }, readMemberStatus),
+        ),
+      );
+      return among.find((place) => views.every((view) => view!.isRunning && view!.leader === place + 1));
+    },
+    { everyMs: 250 },
+  );
 
 const path = (name: string): string => `/v1/collections/${name}`;
 const put = (name: string, dimension = 3) =>
@@ -65,11 +55,6 @@ const idsOn = async (place: number, table: string): Promise<string[]> =>
 const settles = (table: string, ids: readonly string[]) =>
   eventually(`${table} has ${ids.join()} on all nodes`, async () => {
     expect(await Promise.all(places.map((place) => idsOn(place, table)))).toEqual(places.map(() => ids));
-    return true;
-  });
-const healthy = () =>
-  eventually('the cluster is healthy', async () => {
-    expect((await gateway.send('GET', '/v1/cluster/health')).body).toMatchObject({ status: 'healthy' });
     return true;
   });
 const histories = () =>
@@ -87,11 +72,11 @@ test('collections come, change and go while a node is down, and its late changes
   for (const name of ['reborn', 'gone', 'changed']) expect(await put(name)).toMatchObject({ status: 201 });
   await leaderOf(places);
   // Stop the replicators of n1 and n2, so that the next rows are not replicated before n3 goes down.
-  for (const replicator of replicators.slice(0, 2)) await replicator.kill('SIGTERM');
+  for (const replicator of replicators.slice(0, 2)) await replicator.stop();
   for (const name of ['reborn', 'gone', 'changed'])
     await gateway.sql(2, `insert into ${name} (id) values ('late')`);
-  await servers.nodes[2]!.kill9();
-  for (const replicator of replicators.slice(0, 2)) replicator.start();
+  await cluster.servers[2]!.kill9();
+  await Promise.all(replicators.slice(0, 2).map((replicator) => replicator.start()));
   await leaderOf([0, 1]);
 
   for (const name of ['reborn', 'gone'])
@@ -105,8 +90,8 @@ test('collections come, change and go while a node is down, and its late changes
 
   // The server of n3 comes back without its replicator, so it does not learn of the decisions. The gateway must not
   // write into the old table on n3, because such a write would be lost.
-  await replicators[2]!.kill('SIGKILL');
-  await servers.nodes[2]!.start();
+  await replicators[2]!.kill();
+  await cluster.servers[2]!.start();
   await eventually('the gateway reaches n3', async () => {
     const { items } = (await gateway.send('GET', '/v1/cluster/nodes')).body as {
       items: { breaker: string }[];
@@ -117,7 +102,7 @@ test('collections come, change and go while a node is down, and its late changes
   for (const id of keys) expect(await write('reborn', id)).toMatchObject({ status: 200 });
   expect(await idsOn(2, 'reborn')).toEqual(['late']);
 
-  replicators[2]!.start();
+  await replicators[2]!.start();
   await settles('reborn', ['new', ...keys]);
   await settles('fresh', ['new']);
   await settles('changed', ['late']);
@@ -133,7 +118,7 @@ test('collections come, change and go while a node is down, and its late changes
       `select definition -> 'conflicts' as conflicts from pgquorum.collection where name = 'changed'`,
     ),
   ).toMatchObject([body]);
-  await healthy();
+  await untilHealthy(gateway);
   expect(await histories()).toEqual(
     expect.arrayContaining(['create collection fresh', 'drop or detach collection gone']),
   );
@@ -149,7 +134,7 @@ test('collections come, change and go while a node is down, and its late changes
 
 test('a locked table delays its own drop on its own node, and nothing else', async () => {
   expect(await put('held')).toMatchObject({ status: 201 });
-  await withConnection(servers.nodes[1]!, { application: 'a user' }, async (user) => {
+  await withConnection(cluster.servers[1]!, { application: 'a user' }, async (user) => {
     await user.query('begin; select from held');
     expect(await gateway.send('DELETE', path('held'))).toMatchObject({ status: 204 });
     expect(await gateway.send('GET', `${path('held')}/vectors/k`)).toMatchObject({
@@ -172,7 +157,7 @@ test('a locked table delays its own drop on its own node, and nothing else', asy
     'n2 has dropped it',
     async () => (await gateway.sql(1, `select where to_regclass('held') is null`)).length === 1,
   );
-  await healthy();
+  await untilHealthy(gateway);
 });
 
 type Step = (place: number) => Promise<unknown> | void;
@@ -180,7 +165,7 @@ type Step = (place: number) => Promise<unknown> | void;
 test.each<[string, Step, Step]>([
   [
     'its process is killed',
-    (place: number) => replicators[place]!.kill('SIGKILL'),
+    (place: number) => replicators[place]!.kill(),
     (place: number) => replicators[place]!.start(),
   ],
   [
@@ -190,13 +175,13 @@ test.each<[string, Step, Step]>([
   ],
   [
     'its server is killed',
-    (place: number) => servers.nodes[place]!.kill9(),
-    (place: number) => servers.nodes[place]!.start(),
+    (place: number) => cluster.servers[place]!.kill9(),
+    (place: number) => cluster.servers[place]!.start(),
   ],
   [
     'its server is frozen',
-    (place: number) => servers.nodes[place]!.signal('SIGSTOP'),
-    (place: number) => servers.nodes[place]!.signal('SIGCONT'),
+    (place: number) => cluster.servers[place]!.signal('SIGSTOP'),
+    (place: number) => cluster.servers[place]!.signal('SIGCONT'),
   ],
 ])('when the leader fails because %s, writes go on and the others decide', async (how, fail, mend) => {
   const name = how.replaceAll(' ', '_');
@@ -216,12 +201,12 @@ test.each<[string, Step, Step]>([
   await settles(name, ['k']);
   await leaderOf(places);
   expect(await histories()).toContain(`create collection ${name}`);
-  await healthy();
+  await untilHealthy(gateway);
 });
 
 test('with most voters down, writes at ONE go on and nothing is decided, until they are back', async () => {
   expect(await put('alone')).toMatchObject({ status: 201 });
-  for (const place of [0, 1]) await servers.nodes[place]!.kill9();
+  for (const place of [0, 1]) await cluster.servers[place]!.kill9();
   expect(await write('alone', 'a')).toMatchObject({ status: 200 });
   await gateway.sql(2, `insert into alone (id) values ('b')`);
   expect(await put('refused')).toMatchObject({
@@ -229,15 +214,14 @@ test('with most voters down, writes at ONE go on and nothing is decided, until t
     body: { code: 'replicas_unavailable', detail: expect.stringContaining('only 1 of 3 voters') },
   });
   await expect(idsOn(2, 'refused')).rejects.toMatchObject({ code: '42P01' });
-  for (const place of [0, 1]) await servers.nodes[place]!.start();
+  for (const place of [0, 1]) await cluster.servers[place]!.start();
   await leaderOf(places);
   expect(await put('refused')).toMatchObject({ status: 201 });
   await settles('alone', ['a', 'b']);
 });
 
 test('edges between two nodes go on while a third one is added, and the new node gets a vote', async () => {
-  await healthy();
-  await using fresh = await freshNodes({ count: 1 });
+  await untilHealthy(gateway);
   const readers = () =>
     gateway.sql(
       0,
@@ -245,6 +229,8 @@ test('edges between two nodes go on while a third one is added, and the new node
     );
   const before = await readers();
   expect(before).toEqual([{ active_pid: expect.any(Number) }, { active_pid: expect.any(Number) }]);
+  // This database has the password of n1. So its replicator can open the sealed addresses of the other nodes.
+  const fresh = cluster.outlasting(await freshNodes({ count: 1 }));
   const added = { name: 'n4', url: fresh.nodes[0]!.url, zone: 'z4' };
   expect(await gateway.send('POST', '/v1/replication/replicas', { body: added })).toMatchObject({
     status: 202,
@@ -255,20 +241,17 @@ test('edges between two nodes go on while a third one is added, and the new node
   );
   const env = {
     PGQUORUM_NODES: JSON.stringify([added]),
-    PGQUORUM_CLUSTER: cluster,
     PGQUORUM_REPLICATOR_NODES: 'n4',
   };
-  const replicator = new AppProcess('replicator', env, join(servers.folder, 'n4.log'));
-  replicators.push(replicator);
-  replicator.start();
+  await cluster.program('replicator', { env }).start();
   await eventually(
     'it votes',
     async () =>
       (await gateway.sql(0, `select from pgquorum.topology_node where votes and state = 'active'`)).length ===
       4,
+    longWait,
   );
   await query(added, `insert into alone (id) values ('c')`);
   await settles('alone', ['a', 'b', 'c']);
   expect(await readers()).toEqual(before);
-  await Promise.all(replicators.map((one) => one.kill('SIGKILL')));
 });

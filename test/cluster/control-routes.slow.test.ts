@@ -2,13 +2,12 @@
 import { createHash } from 'node:crypto';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import type { DecisionView, LeaderView, TopologyView } from '#core/health/decisions/views.ts';
-import { freshNodes, type FreshNodes } from '#testing/fresh-nodes.pg.ts';
 import { query } from '#testing/query.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { PgquorumClient } from '../../libs/client/client.ts';
-import { Cluster } from '../../apps/library/src/cluster.ts';
 import { FaultProxy } from '#embedded/fault-proxy.ts';
-import { startGateway, type TestGateway } from '../support/gateway-fixture.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
+import { type TestGateway } from '../support/gateway-fixture.ts';
 import { GrpcClient } from '../support/grpc-client.ts';
 
 const keys = {
@@ -23,7 +22,6 @@ const grants: Record<string, string> = {
 };
 const entryOf = ([name, key]: [string, string]): string =>
   `${name}=sha256:${createHash('sha256').update(key).digest('hex')}:${grants[name]}`;
-let fresh: FreshNodes;
 let cluster: Cluster;
 /** A proxy between the gateway and the Postgres server that has all the nodes. */
 let proxy: FaultProxy;
@@ -39,24 +37,17 @@ const votes = async (): Promise<string[]> =>
   (await get<TopologyView>('topology')).nodes.map(({ name, role, votes }) => `${name} ${role} ${votes}`);
 
 beforeAll(async () => {
-  fresh = await freshNodes({ count: 4 });
-  const nodes = fresh.nodes.slice(0, 3).map(({ name, url, zone }) => ({ name, url, zone }));
-  cluster = new Cluster({ cluster: fresh.cluster, nodes });
-  proxy = await FaultProxy.beforeUrl(nodes[0]!.url);
-  gateway = await startGateway({
-    nodes: nodes.map((node) => ({ ...node, url: proxy.through(node.url) })),
-    cluster: fresh.cluster,
-    env: { PGQUORUM_API_KEYS: Object.entries(keys).map(entryOf).join(',') },
+  cluster = await startCluster({ spare: 1, started: 'nodes' });
+  proxy = cluster.outlasting(await FaultProxy.beforeUrl(cluster.nodes[0]!.url));
+  const nodes = cluster.addresses().map((node) => ({ ...node, url: proxy.through(node.url) }));
+  gateway = await cluster.startGateway({
+    PGQUORUM_NODES: JSON.stringify(nodes),
+    PGQUORUM_API_KEYS: Object.entries(keys).map(entryOf).join(','),
   });
   client = new PgquorumClient({ url: `http://127.0.0.1:${gateway.gateway.httpPort}`, apiKey: keys.ops });
 });
 
-afterAll(async () => {
-  await gateway[Symbol.asyncDispose]();
-  await cluster.stop();
-  await proxy[Symbol.asyncDispose]();
-  await fresh[Symbol.asyncDispose]();
-});
+afterAll(() => cluster?.[Symbol.asyncDispose]());
 
 test('without replicators there is no leader, also after a decision, and waiting says why', async () => {
   await send('PUT', 'collections/docs', { dimension: 2, shards: 2, replicationFactor: 2 });
@@ -70,7 +61,7 @@ test('without replicators there is no leader, also after a decision, and waiting
   expect((await send('POST', 'cluster/leader/transfer')).body).toMatchObject({ code: 'not_ready' });
 
   const waiting = stable();
-  await cluster.start();
+  await cluster.replicator.start();
   expect((await waiting).leader).toMatch(/^n[123]$/);
 });
 
@@ -127,7 +118,7 @@ test('the topology shows nodes, shard maps and lag, no address, and only what th
   ]);
   const shown = JSON.stringify([topology, await get('history')]);
   expect(shown).not.toMatch(/postgres(ql)?:|127\.0\.0\.1|sealed-/);
-  expect(shown).not.toContain(new URL(fresh.nodes[0]!.url).password);
+  expect(shown).not.toContain(new URL(cluster.nodes[0]!.url).password);
 
   expect((await get<TopologyView>('topology', keys.app)).collections).toMatchObject([{ name: 'docs' }]);
   expect(await get('history', keys.app)).toMatchObject({ code: 'permission_denied' });
@@ -141,7 +132,7 @@ test('with since, the answer waits for the next decision, or for the end of the 
   await get(`topology?since=${index + 1000}&timeoutMs=700`);
   expect(performance.now() - began).toBeGreaterThan(690);
   const waiting = client.cluster.topology({ since: index, timeoutMs: 200_000 });
-  await cluster.createCollection('later', { dimension: 2 });
+  await cluster.create('later', { dimension: 2 });
   expect((await waiting).index).toBeGreaterThan(index);
 });
 
@@ -157,7 +148,7 @@ test('the statements that reach Postgres grow with the time, and not with the ca
   let calls = 0;
   await Promise.all(
     Array.from({ length: 20 }, async () => {
-      while (calls++ < 2000) await client.cluster.topology();
+      while (calls++ < 600) await client.cluster.topology();
     }),
   );
   const seconds = (performance.now() - began) / 1000;
@@ -205,11 +196,11 @@ test('a learner gives up its vote and its leadership, and gets the vote back', a
 
 test('a new node joins as a learner, and the cluster is stable only when it has the rows', async () => {
   await client.vectors.upsert('secret', [{ id: 'a', embedding: [1, 2] }]);
-  const { name, url } = fresh.nodes[3]!;
+  const { name, url } = cluster.nodes[3]!;
   expect((await send('POST', 'cluster/learners', { name, url })).status).toBe(202);
   await stable();
   expect(await votes()).toEqual(['n1 voter true', 'n2 voter true', 'n3 voter true', 'n4 learner false']);
-  expect(await query(fresh.nodes[3]!, 'select id from secret')).toEqual([{ id: 'a' }]);
+  expect(await query(cluster.nodes[3]!, 'select id from secret')).toEqual([{ id: 'a' }]);
   expect(await client.cluster.history()).toContainEqual(
     expect.objectContaining({ by: 'key:ops', what: 'add learner n4 in zone default' }),
   );

@@ -1,7 +1,7 @@
 /** What the leader decides about nodes whose server or replicator is killed or frozen, and about their return. */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import pg from 'pg';
-import { eventually } from '#testing/wait.ts';
+import { eventually, longWait } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 
 /** Long enough that a busy machine makes no node suspect. */
@@ -29,14 +29,18 @@ const statuses = async (): Promise<string[]> =>
     ({ status }) => status,
   );
 const allAlive = (): Promise<unknown> =>
-  eventually('all nodes are alive', async () => {
-    const { status } = await cluster.call<{ status: string }>('GET', '/v1/cluster/health');
-    return status === 'healthy' && (await statuses()).join() === 'alive,alive,alive';
-  });
+  eventually(
+    'all nodes are alive',
+    async () => {
+      const { status } = await cluster.call<{ status: string }>('GET', '/v1/cluster/health');
+      return status === 'healthy' && (await statuses()).join() === 'alive,alive,alive';
+    },
+    { ...longWait, everyMs: 300 },
+  );
 const livenessOf = (node: number): Promise<string> =>
   one((node + 1) % 3, `select liveness from pgquorum.topology_node where name = '${nameOf(node)}'`);
 const becomes = (node: number, state: string): Promise<unknown> =>
-  eventually(`${nameOf(node)} is ${state}`, async () => (await livenessOf(node)) === state);
+  eventually(`${nameOf(node)} is ${state}`, async () => (await livenessOf(node)) === state, longWait);
 
 /** Returns the indexes of the three nodes, with the leader first. */
 async function roles(): Promise<[number, number, number]> {

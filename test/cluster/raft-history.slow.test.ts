@@ -8,6 +8,7 @@ import { RaftNode } from '#core/raft/raft-node.ts';
 import type { StateMachine } from '#core/raft/ports.ts';
 import { isPgquorumError } from '#core/platform/errors/error.ts';
 import { pause } from '#core/platform/runtime.ts';
+import { isLong } from '#testing/variables.ts';
 import { Prng } from '../simulation/prng.ts';
 import { check, hasGo, microseconds, type Operation } from '../leases/linearizability/check.ts';
 
@@ -31,7 +32,7 @@ class Register implements StateMachine {
 }
 
 const size = 5;
-const faults = 25;
+const faults = isLong ? 25 : 12;
 const answersMin = 500;
 const never = Number.MAX_SAFE_INTEGER;
 

@@ -1,6 +1,6 @@
 /**
- * n1 leads the cluster and writes a leased collection. Then it goes on answering, but cannot write. The other nodes
- * must take over, and n1 must come back when the advice of health is followed.
+ * A node leads the cluster and writes a leased collection. Then it goes on answering, but cannot write. The other
+ * nodes must take over, and the node must come back when the advice of health is followed.
  */
 import { existsSync, rmSync, symlinkSync } from 'node:fs';
 import { join } from 'node:path';
@@ -8,25 +8,26 @@ import { afterAll, afterEach, beforeAll, beforeEach, expect, test } from '@jest/
 import { newestTopology, TopologyStore } from '#core/cluster/control/store.pg.ts';
 import type { HealthProblem } from '#core/health/problems/problem.ts';
 import { withConnection } from '#core/postgres/connect.pg.ts';
-import { listeningLogger } from '#testing/logger.ts';
 import { query } from '#testing/query.pg.ts';
-import { startServers, type Servers } from '#testing/servers.pg.ts';
 import { isLong } from '#testing/variables.ts';
 import { eventually } from '#testing/wait.ts';
-import { startReplicator } from '../../apps/replicator/src/app.module.ts';
-import { settingsFor, startGateway, type TestGateway } from '../support/gateway-fixture.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
+import { type TestGateway } from '../support/gateway-fixture.ts';
 import { followAdvice, healthOf, untilHealthy, untilProblem } from '../health/health-fixture.ts';
 
-const cluster = 'unwritable';
 const ttlMs = 3000;
-const env = { PGQUORUM_HEARTBEAT_INTERVAL_MS: '300', PGQUORUM_FAILURE_TIMEOUT_MS: String(ttlMs) };
+const env = { PGQUORUM_HEARTBEAT_INTERVAL_MS: '600', PGQUORUM_FAILURE_TIMEOUT_MS: String(ttlMs) };
 const definition = { dimension: 1, shards: 4 };
-const stack = new AsyncDisposableStack();
-let servers: Servers;
+let cluster: Cluster;
 let gateway: TestGateway;
+/** The place and the name of the node that fails. The nodes take turns, because each failure delays the next return. */
+let failing = -1;
+let node: string;
 
-const asSuper = <R extends object>(sql: string, place = 0) =>
-  query<R>({ url: servers.nodes[place]!.superUrl }, sql);
+const next = (): number => (failing + 1) % 3;
+
+const asSuper = <R extends object>(sql: string, place = failing) =>
+  query<R>({ url: cluster.servers[place]!.superUrl }, sql);
 async function alterSystem(change: string): Promise<void> {
   await asSuper(`alter system ${change}`);
   await asSuper('select pg_reload_conf()');
@@ -35,18 +36,12 @@ const create = (name: string, more: object = {}) =>
   gateway.send('PUT', `/v1/collections/${name}`, { body: { ...definition, ...more } });
 
 beforeAll(async () => {
-  servers = stack.use(await startServers({ count: 3 }));
-  gateway = stack.use(await startGateway({ nodes: servers.nodes, cluster, env }));
-  const replicator = await startReplicator(
-    settingsFor(servers.nodes, cluster, env),
-    listeningLogger().logger,
-  );
-  stack.defer(() => replicator.close());
+  cluster = await startCluster({ servers: true, env });
+  ({ gateway } = cluster);
   await create('plain');
   await create('orders', { writes: 'leased' });
-  await gateway.send('POST', '/v1/cluster/writers/orders/transfer', { body: { to: 'n1' } });
 });
-afterAll(() => stack.disposeAsync());
+afterAll(() => cluster?.[Symbol.asyncDispose]());
 
 /** Writes some rows. Returns the nodes that have coordinated the writes. */
 async function write(collection: string, round: string): Promise<string[]> {
@@ -57,18 +52,25 @@ async function write(collection: string, round: string): Promise<string[]> {
   return [...new Set((body as { results: { coordinator: string }[] }).results.map((one) => one.coordinator))];
 }
 
-const shardsOfFirst = async (): Promise<number> =>
-  (await gateway.sql(1, `select from pgquorum.lease where holder = 'n1' and resource ~ '^pgquorum:shard'`))
-    .length;
+const shardsHeld = async (): Promise<number> =>
+  (
+    await gateway.sql(
+      next(),
+      `select from pgquorum.lease where holder = '${node}' and resource ~ '^pgquorum:shard'`,
+    )
+  ).length;
 
 beforeEach(async () => {
   await untilHealthy(gateway);
-  await eventually('n1 has all shards', async () => (await shardsOfFirst()) === definition.shards);
-  await eventually('n1 writes them', async () => (await write('orders', 'before')).join() === 'n1');
+  failing = next();
+  node = cluster.nodes[failing]!.name;
+  await gateway.send('POST', '/v1/cluster/writers/orders/transfer', { body: { to: node } });
+  await eventually('the node has all shards', async () => (await shardsHeld()) === definition.shards);
+  await eventually('the node writes them', async () => (await write('orders', 'before')).join() === node);
   await eventually(
-    'n1 leads',
+    'the node leads',
     async () =>
-      (await gateway.send('POST', '/v1/cluster/leader/transfer', { body: { to: 'n1' } })).status === 200,
+      (await gateway.send('POST', '/v1/cluster/leader/transfer', { body: { to: node } })).status === 200,
   );
 });
 
@@ -78,16 +80,18 @@ afterEach(async () => {
     await alterSystem(`reset ${setting}`);
 });
 
-/** Call this right after n1 has lost the ability to write. */
+/** Call this right after the node has lost the ability to write. */
 async function othersTakeOver(round: string, { code, cause }: Pick<HealthProblem, 'code' | 'cause'>) {
-  // No client writes meanwhile, so n1 must detect the failure by itself. The timeout allows for an election and a busy
-  // machine.
-  await eventually('n1 has no shards', async () => (await shardsOfFirst()) === 0, { withinMs: 10 * ttlMs });
-  expect(await gateway.sql(0, 'select from pgquorum.shard_writer')).toEqual([]);
-  await untilProblem(gateway, { code, node: 'n1', cause });
+  // No client writes meanwhile, so the node must detect the failure by itself. The timeout allows for an election and
+  // a busy machine.
+  await eventually('the node has no shards', async () => (await shardsHeld()) === 0, {
+    withinMs: 10 * ttlMs,
+  });
+  expect(await gateway.sql(failing, 'select from pgquorum.shard_writer')).toEqual([]);
+  await untilProblem(gateway, { code, node, cause });
   expect(await create(round)).toMatchObject({ status: 201 });
   for (const collection of ['orders', 'plain', round])
-    expect(await write(collection, round)).not.toContain('n1');
+    expect(await write(collection, round)).not.toContain(node);
   const mode = await gateway.send('PUT', '/v1/cluster/rebalance/mode', { body: { mode: 'off' } });
   expect(mode).toMatchObject({ status: 200 });
   const lease = await gateway.send('POST', `/v1/leases/${round}`, { body: { holder: 'a' } });
@@ -96,37 +100,45 @@ async function othersTakeOver(round: string, { code, cause }: Pick<HealthProblem
     body: { vectors: [{ id: 'all', embedding: [1] }] },
   });
   expect(JSON.stringify(all.body)).toContain('replicas_unavailable');
-  await using another = await startGateway({ nodes: servers.nodes, cluster, env });
+  await using another = await cluster.startGateway();
   expect(await another.send('GET', '/readyz')).toMatchObject({ status: 200 });
-  await eventually('the leader has declared n1 down', async () => {
-    const { liveness } = await newestTopology(settingsFor(servers.nodes, cluster).nodes!);
-    return liveness.get('1')?.state === 'down';
-  });
-  await eventually('health has one problem for all this', async () => {
-    expect((await healthOf(gateway)).problems).toMatchObject([{ code, node: 'n1', cause }]);
-    return true;
-  });
+  await eventually(
+    'the leader has declared the node down',
+    async () => {
+      const { liveness } = await newestTopology(cluster.addresses());
+      return liveness.get(String(failing + 1))?.state === 'down';
+    },
+    { everyMs: 500 },
+  );
+  await eventually(
+    'health has one problem for all this',
+    async () => {
+      expect((await healthOf(gateway)).problems).toMatchObject([{ code, node, cause }]);
+      return true;
+    },
+    { everyMs: 500 },
+  );
 }
 
 async function isBack(round: string): Promise<void> {
   await untilHealthy(gateway);
-  await eventually('n1 has all that it has missed', async () => {
+  await eventually('the node has all that it has missed', async () => {
     for (const table of ['orders', 'plain', round])
-      expect(await gateway.sql(0, `select from ${table} where id like '${round}%'`)).toHaveLength(20);
+      expect(await gateway.sql(failing, `select from ${table} where id like '${round}%'`)).toHaveLength(20);
     return true;
   });
   await eventually(
-    'n1 writes its shards again',
-    async () => (await write('orders', 'after')).join() === 'n1',
+    'the node writes its shards again',
+    async () => (await write('orders', 'after')).join() === node,
   );
 }
 
 test('a read-only node counts as down until it is writable again', async () => {
   await alterSystem('set default_transaction_read_only = on');
-  // Creating a collection must work even before the cluster has noticed that n1 is read-only.
+  // Creating a collection must work even before the cluster has noticed that the node is read-only.
   expect(await create('early')).toMatchObject({ status: 201 });
   await othersTakeOver('readonly', { code: 'node_read_only', cause: 'read_only' });
-  await followAdvice(gateway, { code: 'node_read_only', node: 'n1' }, ({ says }) =>
+  await followAdvice(gateway, { code: 'node_read_only', node }, ({ says }) =>
     alterSystem(`set ${says(/turn (\w+) off/)} = off`),
   );
   await isBack('readonly');
@@ -138,7 +150,7 @@ test('so does a database that is read-only for new sessions, and these sessions 
     `select pg_terminate_backend(pid) from pg_stat_activity where application_name ~ '^pgquorum gateway'`,
   );
   await othersTakeOver('fordatabase', { code: 'node_read_only', cause: 'read_only' });
-  await followAdvice(gateway, { code: 'node_read_only', node: 'n1' }, ({ says }) =>
+  await followAdvice(gateway, { code: 'node_read_only', node }, ({ says }) =>
     asSuper(`begin read write; alter database pgquorum set ${says(/turn (\w+) off/)} = off; commit`),
   );
   await isBack('fordatabase');
@@ -148,17 +160,17 @@ test('a node whose commits hang counts as down, and its sessions do not pile up'
   await alterSystem(`set synchronous_standby_names = 'gone'`);
   await othersTakeOver('hanging', { code: 'node_commits_hang', cause: 'commits_hang' });
   // Background loops give up after some seconds, and may retry. Wait for many such attempts, counting the heartbeats of
-  // n2 as a clock.
-  const [{ since }] = (await gateway.sql(1, 'select now()::text as since')) as [{ since: string }];
+  // another node as a clock.
+  const [{ since }] = (await gateway.sql(next(), 'select now()::text as since')) as [{ since: string }];
   await eventually('many attempts could have ended', async () => {
-    const beats = await gateway.sql(1, 'select from pgquorum.pulse where at > $1', [since]);
-    return beats.length > (isLong ? 90 : 40);
+    const beats = await gateway.sql(next(), 'select from pgquorum.pulse where at > $1', [since]);
+    return beats.length > (isLong ? 45 : 20);
   });
-  // The loops of three nodes connect to n1. Each loop may have one abandoned session and one new session: six in all.
+  // The loops of three nodes connect to it. Each loop may have one abandoned session and one new session: six in all.
   const piled = await asSuper(`select application_name, wait_event, count(*) from pg_stat_activity
     where wait_event in ('SyncRep', 'transactionid', 'tuple') group by 1, 2 having count(*) > 6`);
   expect(piled).toEqual([]);
-  await followAdvice(gateway, { code: 'node_commits_hang', node: 'n1' }, async ({ says }) => {
+  await followAdvice(gateway, { code: 'node_commits_hang', node }, async ({ says }) => {
     await asSuper(says(/alter system set synchronous_standby_names = ''/));
     await asSuper(says(/select pg_reload_conf\(\)/));
   });
@@ -167,7 +179,7 @@ test('a node whose commits hang counts as down, and its sessions do not pile up'
 
 /** From now on, Postgres gets "no space left on device" when this table grows. */
 async function fill(table: string, place: number): Promise<void> {
-  const { superUrl: url, dataDir } = servers.nodes[place]!;
+  const { superUrl: url, dataDir } = cluster.servers[place]!;
   await withConnection({ url }, { application: 'a test' }, async (client) => {
     // Truncate gives the table a new file, which no other session has opened yet.
     await client.query(`begin; truncate ${table}`);
@@ -182,9 +194,9 @@ const fullDevice = existsSync('/dev/full') ? 'available' : 'missing';
 const withFullDevice = fullDevice === 'available' ? test : test.skip;
 
 withFullDevice('a node whose disk is full counts as down until there is space again', async () => {
-  await fill(diskTest, 0);
+  await fill(diskTest, failing);
   await othersTakeOver('diskfull', { code: 'node_disk_full', cause: 'disk_full' });
-  await followAdvice(gateway, { code: 'node_disk_full', node: 'n1' }, ({ says }) => {
+  await followAdvice(gateway, { code: 'node_disk_full', node }, ({ says }) => {
     says(/free space/);
     return asSuper(`truncate ${diskTest}`);
   });
@@ -198,10 +210,14 @@ withFullDevice('a node whose disk is full counts as down until there is space ag
 withFullDevice('when all disks are full, a collection can still be dropped', async () => {
   for (const place of [0, 1, 2]) await fill(diskTest, place);
   await untilProblem(gateway, { code: 'no_writable_node', cause: 'disk_full' });
-  await eventually('no replicator takes part in decisions', async () => {
-    await using store = new TopologyStore(settingsFor(servers.nodes, cluster).nodes!);
-    return (await store.members()).every(({ isRunning }) => !isRunning);
-  });
+  await eventually(
+    'no replicator takes part in decisions',
+    async () => {
+      await using store = new TopologyStore(cluster.addresses());
+      return (await store.members()).every(({ isRunning }) => !isRunning);
+    },
+    { everyMs: 500 },
+  );
   expect(await gateway.send('DELETE', '/v1/collections/plain')).toMatchObject({ status: 204 });
   for (const place of [0, 1, 2])
     expect(await asSuper(`select to_regclass('plain') as found`, place)).toEqual([{ found: null }]);

@@ -4,26 +4,27 @@
  */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import type { TopologyView } from '#core/health/decisions/views.ts';
-import { freshNodes, type FreshNodes } from '#testing/fresh-nodes.pg.ts';
+import { freshNodes } from '#testing/fresh-nodes.pg.ts';
 import { query } from '#testing/query.pg.ts';
 import { startServers, type Servers } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { Cluster } from '../../apps/library/src/cluster.ts';
+import { Cluster as Library } from '../../apps/library/src/cluster.ts';
 import { FaultProxy } from '#embedded/fault-proxy.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { followAdvice, untilHealthy } from '../health/health-fixture.ts';
-import { startGateway, type NodeUrl, type TestGateway } from '../support/gateway-fixture.ts';
+import { type NodeUrl, type TestGateway } from '../support/gateway-fixture.ts';
 
-let fresh: FreshNodes;
+let cluster: Cluster;
 let servers: Servers;
 /** A proxy in front of n2. */
 let proxy: FaultProxy;
 let nodes: NodeUrl[];
 let witness: NodeUrl;
 let gateway: TestGateway;
-let replicators: Cluster[];
+let replicators: Library[];
 
-const replicator = (serves?: string[]): Cluster =>
-  new Cluster({ cluster: fresh.cluster, nodes, ...(serves === undefined ? {} : { serves }) });
+const replicator = (serves?: string[]): Library =>
+  new Library({ cluster: cluster.name, nodes, ...(serves === undefined ? {} : { serves }) });
 const topology = async (): Promise<TopologyView> =>
   (await gateway.send('GET', '/v1/cluster/topology')).body as TopologyView;
 const create = (name: string) => gateway.send('PUT', `/v1/collections/${name}`, { body: { dimension: 2 } });
@@ -54,30 +55,27 @@ async function withoutN2(work: () => Promise<void>): Promise<void> {
 }
 
 beforeAll(async () => {
-  fresh = await freshNodes({ count: 2 });
-  servers = await startServers({ count: 1, settings: { wal_level: 'replica' } });
+  cluster = await startCluster({ count: 2, started: false });
+  servers = cluster.outlasting(await startServers({ count: 1, settings: { wal_level: 'replica' } }));
   const { superUrl, port } = servers.nodes[0]!;
   await query({ url: superUrl }, `create role plain login password 'of-the-witness'`);
   await query({ url: superUrl }, 'create database small owner plain template template0');
   witness = { name: 'w', zone: 'third', url: `postgres://plain:of-the-witness@127.0.0.1:${port}/small` };
-  proxy = await FaultProxy.beforeUrl(fresh.nodes[1]!.url);
-  nodes = fresh.nodes.map(({ name, url, zone }) => ({
+  proxy = cluster.outlasting(await FaultProxy.beforeUrl(cluster.nodes[1]!.url));
+  nodes = cluster.nodes.map(({ name, url, zone }) => ({
     name,
     zone,
     url: name === 'n2' ? proxy.through(url) : url,
   }));
-  gateway = await startGateway({ nodes, cluster: fresh.cluster });
+  gateway = await cluster.startGateway({ PGQUORUM_NODES: JSON.stringify(nodes) });
   replicators = [replicator(['n1']), replicator(['n2'])];
   for (const one of replicators) await one.start();
   await stable();
 });
 
 afterAll(async () => {
-  await gateway[Symbol.asyncDispose]();
   await Promise.all(replicators.map((one) => one.stop()));
-  await proxy[Symbol.asyncDispose]();
-  await servers[Symbol.asyncDispose]();
-  await fresh[Symbol.asyncDispose]();
+  await cluster[Symbol.asyncDispose]();
 });
 
 test('of two programs, only the one that runs the leader says so', async () => {
