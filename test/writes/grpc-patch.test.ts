@@ -63,7 +63,7 @@ test('a patch changes row and fields, and reads and searches show them', async (
     results: [
       { id: 'a', coordinator: 'n1', acks: ['n1'], operation: { origin: 'n1', counter: expect.any(String) } },
     ],
-    consistency: 'one',
+    consistency: 'quorum',
   });
   expect(counted.results[0].version.text).toBe(before.results[0].version.text);
   const done = (await patch('a', {

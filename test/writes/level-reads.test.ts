@@ -3,7 +3,7 @@ import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { setTimeout as delay } from 'node:timers/promises';
 import { eventually } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
-import { startGateway, type TestGateway } from '../support/gateway-fixture.ts';
+import { type TestGateway } from '../support/gateway-fixture.ts';
 
 // The name of the collection `notes` makes n1 its primary.
 
@@ -28,10 +28,7 @@ beforeAll(async () => {
     ).toBe(201);
 });
 
-afterAll(async () => {
-  await gateway?.[Symbol.asyncDispose]();
-  await cluster?.[Symbol.asyncDispose]();
-});
+afterAll(() => cluster?.[Symbol.asyncDispose]());
 
 const at = (name: string): number => cluster.numbered.findIndex((node) => node.name === name);
 
@@ -177,12 +174,10 @@ test('a patch builds on the writes that were acknowledged without its primary', 
   const [merged, stale, current, deleted] = ['merged', 'stale', 'current', 'deleted'] as const;
   const old = await put(stale, 1, '?consistency=all');
   for (const id of [merged, current, deleted]) await put(id, 1, '?consistency=all');
-  const [first, ...others] = cluster.nodes;
+  const [first, ...others] = cluster.addresses();
   const closed = Object.assign(new URL(first!.url), { port: '1' }).href;
-  await using apart = await startGateway({
-    nodes: [{ ...first!, url: closed }, ...others],
-    cluster: cluster.name,
-  });
+  const nodes = [{ ...first, url: closed }, ...others];
+  await using apart = await cluster.startGateway({ PGQUORUM_NODES: JSON.stringify(nodes) });
   const vectors = '/v1/collections/notes/vectors';
   const written = await apart.send('POST', vectors, {
     body: { vectors: [current, merged, stale].map((id) => ({ id, embedding: null, metadata: { n: 2 } })) },
@@ -209,7 +204,9 @@ test('a patch at ONE builds on what the replica beside its gateway has', async (
   await using beside = await cluster.startGateway(env);
   await cluster.query(1, `insert into notes (id, metadata) values ($1, '{"n": 1}')`, [id]);
   const send = { body: { metadata: { m: 1 } } };
-  expect(await beside.send('PATCH', `/v1/collections/notes/vectors/${id}`, send)).toMatchObject({
+  expect(
+    await beside.send('PATCH', `/v1/collections/notes/vectors/${id}?consistency=one`, send),
+  ).toMatchObject({
     status: 200,
     body: { coordinator: 'n1' },
   });
@@ -228,7 +225,7 @@ test('a key is looked up, however small its table was when it was first read', a
   };
   await read();
   await cluster.everywhere(
-    `insert into grown (id, embedding, metadata) select i::text, '[1,2,3]', '{}' from generate_series(1, 20000) i`,
+    `insert into grown (id, embedding, metadata) select i::text, '[1,2,3]', '{}' from generate_series(1, 5000) i`,
   );
   const scanned = async (): Promise<number[]> =>
     Promise.all(
@@ -244,5 +241,5 @@ test('a key is looked up, however small its table was when it was first read', a
   await read();
   await delay(1100); // a session reports its statistics at most once per second
   await read();
-  for (const [place, rows] of (await scanned()).entries()) expect(rows - before[place]!).toBeLessThan(20_000);
+  for (const [place, rows] of (await scanned()).entries()) expect(rows - before[place]!).toBeLessThan(5000);
 });

@@ -35,10 +35,7 @@ beforeAll(async () => {
     ).toBe(201);
 });
 
-afterAll(async () => {
-  await gateway?.[Symbol.asyncDispose]();
-  await cluster?.[Symbol.asyncDispose]();
-});
+afterAll(() => cluster?.[Symbol.asyncDispose]());
 
 interface Result {
   readonly id: string;

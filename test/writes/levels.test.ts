@@ -1,11 +1,10 @@
 /** Writes at QUORUM and ALL. No replicator runs, so everything on the other nodes was sent there by the gateway. */
 import type pg from 'pg';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
-import { startServers, type Servers } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { confirming } from '../identity/confirming.ts';
-import { startGateway, type TestGateway } from '../support/gateway-fixture.ts';
+import { type TestGateway } from '../support/gateway-fixture.ts';
 import { failure, GrpcClient } from '../support/grpc-client.ts';
 
 interface Version {
@@ -35,17 +34,12 @@ interface WriteBody {
 }
 
 const names = ['n1', 'n2', 'n3'];
-let servers: Servers;
 let cluster: Cluster;
 let gateway: TestGateway;
 
 beforeAll(async () => {
-  servers = await startServers();
-  cluster = await startCluster({ nodes: servers.nodes, name: 'levels', started: 'nodes' });
-  gateway = await startGateway({
-    nodes: servers.nodes,
-    cluster: 'levels',
-  });
+  cluster = await startCluster({ servers: true, started: 'gateways' });
+  ({ gateway } = cluster);
   for (const [name, extra] of [
     ['docs', {}],
     ['spread', { replicationFactor: 2, shards: 8 }],
@@ -60,11 +54,7 @@ beforeAll(async () => {
     ).toBe(201);
 });
 
-afterAll(async () => {
-  await gateway?.[Symbol.asyncDispose]();
-  await cluster?.[Symbol.asyncDispose]();
-  await servers?.[Symbol.asyncDispose]();
-});
+afterAll(() => cluster?.[Symbol.asyncDispose]());
 
 async function write(
   path: string,
@@ -300,10 +290,10 @@ async function fallShortOverGrpc(id: string): Promise<void> {
 
 test('with a node down QUORUM goes on and ALL is refused before anything is written', async () => {
   await write('docs/vectors?consistency=all', vectors('j'));
-  await servers.nodes[2]!.kill9();
+  await cluster.servers[2]!.kill9();
   await eventually(
     'the loss is noticed',
-    async () => (await write('docs/vectors?consistency=all', vectors('j'))).status === 503,
+    async () => (await write('docs/vectors?consistency=all&timeoutMs=1000', vectors('j'))).status === 503,
   );
   const refused = await write('docs/vectors?consistency=all', vectors('never'));
   expect(refused).toMatchObject({ status: 503, body: { code: 'replicas_unavailable' } });
@@ -313,13 +303,13 @@ test('with a node down QUORUM goes on and ALL is refused before anything is writ
   const { status, body } = await write('docs/vectors', vectors('j', 'k', 'l'));
   expect(status).toBe(200);
   for (const result of body.results) expect(result.acks.toSorted()).toEqual(['n1', 'n2']);
-  await servers.nodes[1]!.kill9();
+  await cluster.servers[1]!.kill9();
   await eventually(
     'the second loss is noticed',
-    async () => (await write('docs/vectors', vectors('m'))).status === 503,
+    async () => (await write('docs/vectors?timeoutMs=1000', vectors('m'))).status === 503,
   );
   expect((await write('docs/vectors?consistency=one', vectors('m'))).status).toBe(200);
-  for (const place of [1, 2]) await servers.nodes[place]!.start();
+  for (const place of [1, 2]) await cluster.servers[place]!.start();
   const others = (name: string) => cluster.numbered.filter((node) => node.name !== name);
   await using stack = new AsyncDisposableStack();
   for (const node of cluster.numbered.slice(1)) stack.use(confirming(node, others(node.name)));

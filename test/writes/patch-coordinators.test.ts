@@ -4,24 +4,25 @@ import type { ConflictRules } from '#core/collections/conflict-rules.ts';
 import { eventually } from '#testing/wait.ts';
 import { FaultProxy } from '#embedded/fault-proxy.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
-import { startGateway, type NodeUrl, type TestGateway } from '../support/gateway-fixture.ts';
+import { type TestGateway } from '../support/gateway-fixture.ts';
 
 const conflicts: ConflictRules = {
   strategy: 'crdt',
   crdt: { views: 'g-counter', stock: 'pn-counter', tags: 'or-set' },
 };
+/** Writes are at ONE, so that the gateway does not bring them to the other node. */
+const twoNodes = { count: 2, env: { PGQUORUM_CONSISTENCY_LEVEL: 'one' }, started: 'nodes' } as const;
 const vectors = '/v1/collections/docs/vectors';
 
 /** Starts a gateway that cannot reach this node, because its address has a port on which nothing listens. */
 const gatewayWithout = (cluster: Cluster, place: number): Promise<TestGateway> =>
-  startGateway({
-    cluster: cluster.name,
-    nodes: cluster.nodes.map((node, at): NodeUrl => {
-      const url = new URL(node.url);
-      if (at === place) url.port = '1';
-      return { name: node.name, zone: node.zone, url: url.href };
-    }),
-  });
+  cluster.startGateway(
+    withUrl(cluster, place, Object.assign(new URL(cluster.nodes[place]!.url), { port: '1' }).href),
+  );
+
+const withUrl = (cluster: Cluster, place: number, url: string) => ({
+  PGQUORUM_NODES: JSON.stringify(cluster.addresses().with(place, { ...cluster.address(place), url })),
+});
 
 interface Result {
   readonly coordinator: string;
@@ -34,8 +35,7 @@ const settled = async (cluster: Cluster) => {
 };
 
 test('an increment that is repeated under its key on a second node counts once on both', async () => {
-  await using cluster = await startCluster({ count: 2, started: 'nodes' });
-  await cluster.create('docs', { conflicts });
+  await using cluster = await startCluster({ ...twoNodes, collections: { docs: { conflicts } } });
   await using first = await gatewayWithout(cluster, 1);
   await using second = await gatewayWithout(cluster, 0);
   await cluster.query(0, `insert into docs values ('a', '[1,2,3]', '{"n":0}'), ('b', '[1,2,3]', '{"n":0}')`);
@@ -99,7 +99,7 @@ test('an increment that is repeated under its key on a second node counts once o
 });
 
 test('a repeated compare-and-set that has lost is refused, and no other write is done twice', async () => {
-  await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
+  await using cluster = await startCluster({ ...twoNodes, collections: ['docs'] });
   await using first = await gatewayWithout(cluster, 1);
   await using second = await gatewayWithout(cluster, 0);
   await cluster.query(0, `insert into docs select unnest('{lost,buried,twice,plain}'::text[]), '[1,2,3]'`);
@@ -132,8 +132,7 @@ test('a repeated compare-and-set that has lost is refused, and no other write is
 });
 
 test('a repeat through another gateway is answered with what the first one did', async () => {
-  await using cluster = await startCluster({ count: 2, started: 'nodes' });
-  await cluster.create('docs', { conflicts });
+  await using cluster = await startCluster({ ...twoNodes, collections: { docs: { conflicts } } });
   const start = (zone: string) => cluster.startGateway({ PGQUORUM_ZONE: zone });
   await using near1 = await start(cluster.nodes[0]!.zone);
   await using near2 = await start(cluster.nodes[1]!.zone);
@@ -166,82 +165,74 @@ test('a repeat through another gateway is answered with what the first one did',
 });
 
 test('when the answer to a commit is lost, a patch goes on elsewhere only if it can not count twice', async () => {
-  await using cluster = await startCluster({ count: 2, started: 'nodes' });
-  await cluster.create('docs', { conflicts });
-  const proxy = await FaultProxy.beforeUrl(cluster.nodes[0]!.url);
-  try {
-    await using gateway = await startGateway({
-      cluster: cluster.name,
-      nodes: [{ name: 'n1', zone: 'near', url: proxy.through(cluster.nodes[0]!.url) }, cluster.nodes[1]!],
-      env: { PGQUORUM_ZONE: 'near' },
-    });
-    await cluster.query(
-      0,
-      `insert into docs select 'k' || i, '[1,2,3]', '{"n":0}' from generate_series(1, 4) i`,
-    );
-    cluster.edges.startAll();
-    await settled(cluster);
-    await cluster.edges.stop();
-    const send = async (id: string, body: object, headers: Record<string, string> = {}) => {
-      await eventually('n1 is used again', async () => {
-        const probe = await gateway.send('POST', `${vectors}?coordinator=nearest`, {
-          body: { vectors: [{ id: 'probe', embedding: null }] },
-        });
-        return (probe.body as { results: Result[] }).results[0]!.coordinator === 'n1';
+  await using cluster = await startCluster({ ...twoNodes, collections: { docs: { conflicts } } });
+  const { url, zone } = cluster.address(0);
+  const proxy = cluster.outlasting(await FaultProxy.beforeUrl(url));
+  const gateway = await cluster.startGateway({
+    ...withUrl(cluster, 0, proxy.through(url)),
+    PGQUORUM_ZONE: zone,
+  });
+  await cluster.query(
+    0,
+    `insert into docs select 'k' || i, '[1,2,3]', '{"n":0}' from generate_series(1, 4) i`,
+  );
+  cluster.edges.startAll();
+  await settled(cluster);
+  await cluster.edges.stop();
+  const send = async (id: string, body: object, headers: Record<string, string> = {}) => {
+    await eventually('n1 is used again', async () => {
+      const probe = await gateway.send('POST', `${vectors}?coordinator=nearest`, {
+        body: { vectors: [{ id: 'probe', embedding: null }] },
       });
-      proxy.toClient.cutWithin = (piece) => piece.includes('COMMIT\0');
-      const answer = await gateway.send('PATCH', `${vectors}/${id}?coordinator=nearest`, { body, headers });
-      proxy.heal();
-      return answer;
-    };
-    const increment = { crdt: { views: { increment: 1 } } };
-    expect(await send('k1', increment)).toMatchObject({
-      status: 504,
-      body: { code: 'write_outcome_unknown' },
+      return (probe.body as { results: Result[] }).results[0]!.coordinator === 'n1';
     });
-    expect(await send('k2', { metadata: { n: 1 } })).toMatchObject({
-      status: 200,
-      body: { coordinator: 'n2' },
-    });
-    const versions = await cluster.query<{ text: string }>(
-      1,
-      `select origin || '.' || counter as text from pgquorum.version_docs where id in ('k3', 'k4') order by id`,
-    );
-    const [k3, k4] = versions.map(({ text }) => ({ 'if-match': text }));
-    expect(await send('k3', { metadata: { n: 1 } }, k3)).toMatchObject({
-      status: 200,
-      body: { coordinator: 'n2' },
-    });
-    // The second node has another version, but the first one may have committed the patch. So this must not be reported
-    // as a simple mismatch.
-    await cluster.query(1, `update docs set metadata = '{"n":2}' where id = 'k4'`);
-    expect(await send('k4', { metadata: { n: 1 } }, k4)).toMatchObject({
-      status: 504,
-      body: { code: 'write_outcome_unknown' },
-    });
-    // The commit is sent together with the version check. The answer is lost, so the gateway cannot know that the first
-    // node has refused the patch too.
-    expect(await send('k4', { metadata: { n: 1 } }, k3)).toMatchObject({ status: 504 });
-    const answered = { body: { metadata: { n: 1 } }, headers: k3! };
-    expect(await gateway.send('PATCH', `${vectors}/k4`, answered)).toMatchObject({ status: 412 });
-    cluster.edges.startAll();
-    await settled(cluster);
-    for (const place of [0, 1]) {
-      expect(
-        await cluster.query(place, `select pgquorum.crdt_get('docs', 'k1') -> 'views' as views`),
-      ).toEqual([{ views: 1 }]);
-      expect(await cluster.query(place, `select metadata from docs where id in ('k2', 'k3')`)).toEqual([
-        { metadata: { n: 1 } },
-        { metadata: { n: 1 } },
-      ]);
-      expect(
-        await cluster.query(
-          place,
-          `select key from pgquorum.conflict where state = 'open' and key <> 'probe'`,
-        ),
-      ).toEqual([{ key: 'k4' }]);
-    }
-  } finally {
-    await proxy[Symbol.asyncDispose]();
+    proxy.toClient.cutWithin = (piece) => piece.includes('COMMIT\0');
+    const answer = await gateway.send('PATCH', `${vectors}/${id}?coordinator=nearest`, { body, headers });
+    proxy.heal();
+    return answer;
+  };
+  const increment = { crdt: { views: { increment: 1 } } };
+  expect(await send('k1', increment)).toMatchObject({
+    status: 504,
+    body: { code: 'write_outcome_unknown' },
+  });
+  expect(await send('k2', { metadata: { n: 1 } })).toMatchObject({
+    status: 200,
+    body: { coordinator: 'n2' },
+  });
+  const versions = await cluster.query<{ text: string }>(
+    1,
+    `select origin || '.' || counter as text from pgquorum.version_docs where id in ('k3', 'k4') order by id`,
+  );
+  const [k3, k4] = versions.map(({ text }) => ({ 'if-match': text }));
+  expect(await send('k3', { metadata: { n: 1 } }, k3)).toMatchObject({
+    status: 200,
+    body: { coordinator: 'n2' },
+  });
+  // The second node has another version, but the first one may have committed the patch. So this must not be reported
+  // as a simple mismatch.
+  await cluster.query(1, `update docs set metadata = '{"n":2}' where id = 'k4'`);
+  expect(await send('k4', { metadata: { n: 1 } }, k4)).toMatchObject({
+    status: 504,
+    body: { code: 'write_outcome_unknown' },
+  });
+  // The commit is sent together with the version check. The answer is lost, so the gateway cannot know that the first
+  // node has refused the patch too.
+  expect(await send('k4', { metadata: { n: 1 } }, k3)).toMatchObject({ status: 504 });
+  const answered = { body: { metadata: { n: 1 } }, headers: k3! };
+  expect(await gateway.send('PATCH', `${vectors}/k4`, answered)).toMatchObject({ status: 412 });
+  cluster.edges.startAll();
+  await settled(cluster);
+  for (const place of [0, 1]) {
+    expect(await cluster.query(place, `select pgquorum.crdt_get('docs', 'k1') -> 'views' as views`)).toEqual([
+      { views: 1 },
+    ]);
+    expect(await cluster.query(place, `select metadata from docs where id in ('k2', 'k3')`)).toEqual([
+      { metadata: { n: 1 } },
+      { metadata: { n: 1 } },
+    ]);
+    expect(
+      await cluster.query(place, `select key from pgquorum.conflict where state = 'open' and key <> 'probe'`),
+    ).toEqual([{ key: 'k4' }]);
   }
 });

@@ -1,6 +1,6 @@
 /**
- * Patches of single vectors. The row and its CRDT fields are compared, merged and written in one transaction while the
- * row is locked.
+ * Patches of single vectors at ONE. The row and its CRDT fields are compared, merged and written in one transaction
+ * while the row is locked.
  */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { freshGateway } from '../harness/cluster.ts';
@@ -11,7 +11,7 @@ const vectors = '/v1/collections/docs/vectors';
 const plain = '/v1/collections/plain/vectors';
 
 beforeAll(async () => {
-  gateway = await freshGateway();
+  gateway = await freshGateway({ env: { PGQUORUM_CONSISTENCY_LEVEL: 'one' } });
   const conflicts = {
     strategy: 'crdt',
     crdt: { views: 'g-counter', stock: 'pn-counter', title: 'lww-register', tags: 'or-set' },

@@ -2,7 +2,7 @@
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { eventually } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
-import { startGateway, type TestGateway } from '../support/gateway-fixture.ts';
+import { type TestGateway } from '../support/gateway-fixture.ts';
 import { GrpcClient } from '../support/grpc-client.ts';
 import { importLines } from '../imports/line-client.ts';
 
@@ -11,7 +11,8 @@ let gateways: TestGateway[];
 
 /** Starts one gateway in the zone of each node. */
 beforeAll(async () => {
-  cluster = await startCluster({ count: 3, started: 'nodes' });
+  // At QUORUM, reads would find the writes without a token.
+  cluster = await startCluster({ env: { PGQUORUM_CONSISTENCY_LEVEL: 'one' }, started: 'nodes' });
   gateways = await Promise.all(
     cluster.nodes.map((server) => cluster.startGateway({ PGQUORUM_ZONE: server.zone })),
   );
@@ -26,10 +27,7 @@ beforeAll(async () => {
     });
 });
 
-afterAll(async () => {
-  await Promise.all((gateways ?? []).map((gateway) => gateway[Symbol.asyncDispose]()));
-  await cluster?.[Symbol.asyncDispose]();
-});
+afterAll(() => cluster?.[Symbol.asyncDispose]());
 
 async function write(ids: readonly string[], n: number, collection = 'docs'): Promise<string> {
   const { status, body } = await gateways[0]!.send('POST', `/v1/collections/${collection}/vectors`, {
@@ -126,9 +124,9 @@ test('where nobody has it the read says so when its time is over, and nothing el
   const never = neverReached(await write(['c'], 1));
   // The timeout is generous. If not even the first attempt ends in time, the answer is `timeout` instead.
   const waiting = [
-    get(gateways[0]!, 'c', `?timeoutMs=5000&token=${never}`),
-    get(gateways[0]!, 'c', `?timeoutMs=5000&consistency=all&token=${never}`),
-    gateways[0]!.send('POST', '/v1/collections/docs/search?timeoutMs=5000', {
+    get(gateways[0]!, 'c', `?timeoutMs=3000&token=${never}`),
+    get(gateways[0]!, 'c', `?timeoutMs=3000&consistency=all&token=${never}`),
+    gateways[0]!.send('POST', '/v1/collections/docs/search?timeoutMs=3000', {
       body: { embedding: [1, 2, 3], token: never },
     }),
   ];
@@ -148,8 +146,8 @@ test('what is on its way is waited for', async () => {
   const origin = (await gateways[0]!.send('GET', '/v1/collections/docs/vectors/d')).body as { node: string };
   const from = cluster.numbered.findIndex((node) => node.name === origin.node);
   // This gateway does not know the node that took the write, so only the others can answer.
-  const others = cluster.nodes.filter((_, place) => place !== from);
-  await using reader = await startGateway({ nodes: others, cluster: cluster.name });
+  const others = cluster.addresses().filter((_, place) => place !== from);
+  await using reader = await cluster.startGateway({ PGQUORUM_NODES: JSON.stringify(others) });
   const waiting = get(reader, 'd', `?timeoutMs=20000&token=${token}`);
   const searching = search(reader, { token });
   cluster.edges.startAll();

@@ -4,13 +4,10 @@ import { copyRecords } from '#core/changelog/request-records.pg.ts';
 import { beginResync } from '#core/changelog/resync-state.pg.ts';
 import { batchRows } from '#core/data/rows/changer.pg.ts';
 import { pruneRequests } from '#core/data/writes/prune-requests.pg.ts';
-import { createLogger } from '#core/platform/observability/logger.ts';
-import { sharedKafka } from '#testing/broker.kafka.ts';
 import { changeLogs } from '#testing/change-logs.ts';
 import { eventually } from '#testing/wait.ts';
-import { startReplicator } from '../../apps/replicator/src/embedded.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
-import { settingsFor, type TestGateway } from '../support/gateway-fixture.ts';
+import { type TestGateway } from '../support/gateway-fixture.ts';
 
 const recordsOf = (cluster: Cluster) =>
   Promise.all(
@@ -123,14 +120,8 @@ test('a node that may have lost records does not count for the majority of a rep
 test.each(await changeLogs())(
   'the %s log brings records to all nodes, and a resync those that it lacks',
   async (log) => {
-    const env: Record<string, string> =
-      log === 'kafka' ? { PGQUORUM_KAFKA_BROKERS: (await sharedKafka()).brokers.join() } : {};
-    await using cluster = await startCluster({ count: 2, collections: ['docs'], log, started: 'nodes' });
-    await using stack = new AsyncDisposableStack();
-    const settings = settingsFor(cluster.nodes, cluster.name, env);
-    const replicator = await startReplicator(settings, createLogger({ app: 'test', level: 'silent' }));
-    stack.defer(() => replicator.close());
-    const gateway = stack.use(await cluster.startGateway(env));
+    await using cluster = await startCluster({ count: 2, collections: ['docs'], log });
+    const { gateway } = cluster;
     const allHave = (count: number) =>
       eventually(`each node has ${count} records`, async () => {
         const [first, second] = await recordsOf(cluster);
@@ -139,7 +130,7 @@ test.each(await changeLogs())(
     await remove(gateway, { ids: ['a'] }, 'one');
     await remove(gateway, { filter: { a: 1 } }, 'one');
     const operations = [{ op: 'upsert', collection: 'docs', vectors: [{ id: 'b', embedding: [1, 2, 3] }] }];
-    await gateway.send('POST', '/v1/transactions/run', {
+    await gateway.send('POST', '/v1/transactions/run?consistency=one', {
       body: { operations },
       headers: { 'idempotency-key': 'b' },
     });

@@ -6,7 +6,7 @@ import { type TestGateway } from '../support/gateway-fixture.ts';
 let gateway: TestGateway;
 
 beforeAll(async () => {
-  gateway = await freshGateway();
+  gateway = await freshGateway({ env: { PGQUORUM_CONSISTENCY_LEVEL: 'one' } });
   await gateway.send('PUT', '/v1/collections/docs', { body: { dimension: 3 } });
 });
 
