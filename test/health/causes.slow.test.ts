@@ -6,7 +6,6 @@ import { existsSync, readFileSync, rmSync, symlinkSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { setTimeout as delay } from 'node:timers/promises';
-import type { INestApplicationContext } from '@nestjs/common';
 import { afterAll, beforeAll, beforeEach, expect, test } from '@jest/globals';
 import pg from 'pg';
 import { decideOn, newestTopology } from '#core/cluster/control/store.pg.ts';
@@ -14,53 +13,42 @@ import { collectionNamed } from '#core/cluster/topology/topology.ts';
 import type { Health } from '#core/health/problems/problem.ts';
 import { projectRoot } from '#core/platform/config/project-root.ts';
 import { hasCondition } from '#core/postgres/sqlstate.ts';
-import { listeningLogger } from '#testing/logger.ts';
 import { query } from '#testing/query.pg.ts';
-import { startServers, type Servers } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { startReplicator } from '../../apps/replicator/src/app.module.ts';
-import { freshGateway } from '../harness/cluster.ts';
-import { settingsFor, startGateway, type TestGateway } from '../support/gateway-fixture.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
+import { type TestGateway } from '../support/gateway-fixture.ts';
 import { GrpcClient } from '../support/grpc-client.ts';
 import { followAdvice, healthOf, untilHealthy, untilProblem, type Advice } from './health-fixture.ts';
 import { metricIn } from '../support/metric-lines.ts';
 import { nameWithPrimary } from '../support/primaries.ts';
 
-const cluster = 'causes';
-const env = { PGQUORUM_HEARTBEAT_INTERVAL_MS: '200', PGQUORUM_LAG_READY_MAX_MS: '2000' };
-let servers: Servers;
+const env = { PGQUORUM_HEARTBEAT_INTERVAL_MS: '400', PGQUORUM_LAG_READY_MAX_MS: '2000' };
+let cluster: Cluster;
 let gateway: TestGateway;
-let replicator: INestApplicationContext;
 
 /** Runs SQL as superuser on n2, where the tests cause all problems. */
-const asSuper = <R extends object>(sql: string) => query<R>({ url: servers.nodes[1]!.superUrl }, sql);
-const addresses = () => settingsFor(servers.nodes, cluster).nodes!;
+const asSuper = <R extends object>(sql: string) => query<R>({ url: cluster.servers[1]!.superUrl }, sql);
 const put = (name: string) =>
   gateway.send('PUT', `/v1/collections/${name}`, {
     body: { dimension: 1, shards: 16 },
   });
 
 beforeAll(async () => {
-  servers = await startServers({ count: 2 });
-  gateway = await startGateway({ nodes: servers.nodes, cluster, env });
-  replicator = await startReplicator(settingsFor(servers.nodes, cluster, env), listeningLogger().logger);
+  cluster = await startCluster({ count: 2, servers: true, env });
+  ({ gateway } = cluster);
   await put('docs');
   await gateway.sql(0, `insert into docs (id) values ('secret')`);
   await eventually('n2 has the row', async () => (await gateway.sql(1, 'select from docs')).length === 1);
 });
 
-afterAll(async () => {
-  await replicator.close();
-  await gateway[Symbol.asyncDispose]();
-  await servers[Symbol.asyncDispose]();
-});
+afterAll(() => cluster?.[Symbol.asyncDispose]());
 
 beforeEach(() => untilHealthy(gateway));
 
 /** A session of another role on n2, with an open transaction. */
 async function holding(statement: string, application = 'billing') {
   const client = new pg.Client({
-    connectionString: servers.nodes[1]!.superUrl,
+    connectionString: cluster.servers[1]!.superUrl,
     application_name: application,
   });
   client.on('error', () => undefined); // a test may follow the advice to terminate this session
@@ -85,7 +73,7 @@ async function changed(change: string, undo: string): Promise<AsyncDisposable> {
 test('nobody looks for the holders of locks while nothing is wrong', async () => {
   await using _ = await changed(`alter system set log_statement = 'all'`, 'alter system reset log_statement');
   await asSuper('select pg_reload_conf()');
-  const log = (): string => readFileSync(servers.nodes[1]!.logFile, 'utf8');
+  const log = (): string => readFileSync(cluster.servers[1]!.logFile, 'utf8');
   await eventually('a healthy answer has asked for no lock', async () => {
     const from = log().length;
     const { status } = await healthOf(gateway);
@@ -159,9 +147,9 @@ test('a lagging edge names the lock that stops it', async () => {
 
 test('a collection that cannot be brought up to date names the lock on its table', async () => {
   await using user = await holding('select from docs');
-  const { revision } = collectionNamed(await newestTopology(addresses()), 'docs');
+  const { revision } = collectionNamed(await newestTopology(cluster.addresses()), 'docs');
   const statement = { job: 'a job', sql: 'alter table public.docs add column note text' };
-  await decideOn(addresses(), { kind: 'alter-table', name: 'docs', revision, statement });
+  await decideOn(cluster.addresses(), { kind: 'alter-table', name: 'docs', revision, statement });
   const problem = await untilProblem(gateway, { code: 'collection_behind', node: 'n2', collection: 'docs' });
   expect(problem).toMatchObject({
     cause: 'lock',
@@ -175,24 +163,14 @@ test('a collection that cannot be brought up to date names the lock on its table
 });
 
 test('an edge that cannot apply its first change names the lock in its way', async () => {
-  await using fresh = await freshGateway({ count: 2, env });
-  const [own] = await fresh.sql<{ cluster: string }>(0, 'select cluster from pgquorum.node');
-  const user = new pg.Client(fresh.nodes[1]!.url).on('error', () => undefined);
-  await user.connect();
+  await using fresh = await startCluster({ count: 2, env, started: 'gateways' });
+  const user = await fresh.session(1);
   await user.query('begin; lock table pgquorum.progress in exclusive mode');
-  const started = await startReplicator(
-    settingsFor(fresh.nodes, own!.cluster, env),
-    listeningLogger().logger,
+  await fresh.replicator.start();
+  await followAdvice(fresh.gateway, { code: 'edge_starting', node: 'n2', cause: 'lock' }, ({ says }) =>
+    fresh.query(1, says(terminating)),
   );
-  try {
-    await followAdvice(fresh, { code: 'edge_starting', node: 'n2', cause: 'lock' }, ({ says }) =>
-      fresh.sql(1, says(terminating)),
-    );
-    await untilHealthy(fresh);
-  } finally {
-    await user.end();
-    await started.close();
-  }
+  await untilHealthy(fresh.gateway);
 });
 
 /** Drops the replication slot on n2, so that the edge from n2 to n1 misses changes. */
@@ -236,7 +214,9 @@ test('the copy of one collection that waits for a prepared transaction names it'
 test('an edge that finds no free WAL sender names that limit', async () => {
   const readers: pg.Client[] = [];
   const takeOne = async (): Promise<boolean> => {
-    const reader = new pg.Client({ connectionString: `${servers.nodes[1]!.superUrl}?replication=database` });
+    const reader = new pg.Client({
+      connectionString: `${cluster.servers[1]!.superUrl}?replication=database`,
+    });
     try {
       await reader.connect();
     } catch (cause) {
@@ -419,7 +399,10 @@ test('pgquorum status prints each problem with its cause, and fails while there 
       execFile(
         join(projectRoot, 'node_modules/.bin/node'),
         [join(projectRoot, 'dist/apps/cli/src/main.js'), 'status', ...args],
-        { cwd: tmpdir(), env: { PATH: process.env['PATH'], PGQUORUM_NODES: JSON.stringify(addresses()) } },
+        {
+          cwd: tmpdir(),
+          env: { PATH: process.env['PATH'], PGQUORUM_NODES: JSON.stringify(cluster.addresses()) },
+        },
         (error, out) => resolve({ code: error === null ? 0 : Number(error.code), out }),
       );
     });
@@ -446,7 +429,7 @@ test('an edge that lags because the server has no free connection says so', asyn
   await using admin = await holding('commit');
   // The connections that are reserved for superusers are taken too, so that none becomes free for pgquorum.
   for (let isFull = false; !isFull;) {
-    const client = new pg.Client({ connectionString: servers.nodes[1]!.superUrl });
+    const client = new pg.Client({ connectionString: cluster.servers[1]!.superUrl });
     await client.connect().then(
       () => held.push(client),
       (cause: unknown) => {
@@ -477,7 +460,7 @@ const fullDevice = existsSync('/dev/full') ? 'available' : 'missing';
     // Gives the table a new file, which no session of the server has opened yet.
     await asSuper(`vacuum full ${blobs}`);
     const [file] = await asSuper<{ path: string }>(`select pg_relation_filepath('${blobs}') as path`);
-    const path = join(servers.nodes[1]!.dataDir, file!.path);
+    const path = join(cluster.servers[1]!.dataDir, file!.path);
     rmSync(path);
     symlinkSync('/dev/full', path);
     await gateway.sql(0, `insert into ${blobs} (id) values ('a')`);

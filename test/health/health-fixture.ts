@@ -3,20 +3,27 @@ import { expect } from '@jest/globals';
 import { allOperations } from '#api/catalog.ts';
 import type { Action } from '#core/platform/errors/actions.ts';
 import type { Health, HealthProblem } from '#core/health/problems/problem.ts';
-import { eventually } from '#testing/wait.ts';
+import { eventually, longWait } from '#testing/wait.ts';
 import type { Answer, TestGateway } from '../support/gateway-fixture.ts';
 
 type Asked = Pick<TestGateway, 'send'>;
 type Fields = Partial<HealthProblem>;
 
+/** A gateway keeps its status for 250 ms, so more frequent checks would see nothing new. */
+const patiently = { ...longWait, everyMs: 300 };
+
 export const healthOf = async (gateway: Asked): Promise<Health> =>
   (await gateway.send('GET', '/v1/cluster/health')).body as Health;
 
 export const untilHealthy = (gateway: Asked): Promise<unknown> =>
-  eventually('the cluster is healthy', async () => {
-    expect(await healthOf(gateway)).toMatchObject({ status: 'healthy', problems: [] });
-    return true;
-  });
+  eventually(
+    'the cluster is healthy',
+    async () => {
+      expect(await healthOf(gateway)).toMatchObject({ status: 'healthy', problems: [] });
+      return true;
+    },
+    patiently,
+  );
 
 /** Whether changes move between all nodes that are up. Other problems, such as dead letters, may exist. */
 export const isReplicating = ({ problems }: Health): boolean =>
@@ -26,13 +33,17 @@ export const isReplicating = ({ problems }: Health): boolean =>
 
 /** Returns the first problem that has these fields. */
 export const untilProblem = (gateway: Asked, fields: Fields): Promise<HealthProblem> =>
-  eventually(`health has a problem with ${JSON.stringify(fields)}`, async () => {
-    const { problems } = await healthOf(gateway);
-    expect(problems).toContainEqual(expect.objectContaining(fields));
-    return problems.find((problem) =>
-      Object.entries(fields).every(([name, value]) => problem[name as keyof HealthProblem] === value),
-    );
-  });
+  eventually(
+    `health has a problem with ${JSON.stringify(fields)}`,
+    async () => {
+      const { problems } = await healthOf(gateway);
+      expect(problems).toContainEqual(expect.objectContaining(fields));
+      return problems.find((problem) =>
+        Object.entries(fields).every(([name, value]) => problem[name as keyof HealthProblem] === value),
+      );
+    },
+    patiently,
+  );
 
 export interface Advice extends HealthProblem {
   /** The part of `next` that matches, or its first group. Fails if `next` does not say this. */
@@ -89,9 +100,13 @@ export async function followAdvice(
   await follow({ ...problem, says, call });
   // Ignore the cause and the texts: if the problem remains with another cause, it has not ended.
   const { cause: _cause, what: _what, why: _why, next: _next, since: _since, ...about } = fields;
-  await eventually(`${problem.code} ends after: ${problem.next}`, async () => {
-    expect((await healthOf(gateway)).problems).not.toContainEqual(expect.objectContaining(about));
-    return true;
-  });
+  await eventually(
+    `${problem.code} ends after: ${problem.next}`,
+    async () => {
+      expect((await healthOf(gateway)).problems).not.toContainEqual(expect.objectContaining(about));
+      return true;
+    },
+    patiently,
+  );
   return problem;
 }

@@ -2,32 +2,29 @@
  * Lag, status and their events from a replicator: in an idle cluster, with an edge that is stuck, and with a collection
  * that waits.
  */
-import type { INestApplicationContext } from '@nestjs/common';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import pg from 'pg';
 import { problemCodes } from '#core/health/problems/problem.ts';
-import { listeningLogger, type LogLine } from '#testing/logger.ts';
 import { eventually } from '#testing/wait.ts';
-import { startReplicator } from '../../apps/replicator/src/app.module.ts';
-import { freshGateway } from '../harness/cluster.ts';
-import { settingsFor, type TestGateway } from '../support/gateway-fixture.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
+import { type TestGateway } from '../support/gateway-fixture.ts';
 import { GrpcClient } from '../support/grpc-client.ts';
-import { metricIn, metricsAt } from '../support/metric-lines.ts';
+import { metricIn, metricsAt, metricsPortIn } from '../support/metric-lines.ts';
 
 const env = {
-  PGQUORUM_HEARTBEAT_INTERVAL_MS: '100',
+  PGQUORUM_HEARTBEAT_INTERVAL_MS: '200',
   PGQUORUM_LAG_READY_MAX_MS: '6000',
   PGQUORUM_LAG_EXCEEDED_MS: '5000',
   PGQUORUM_METRICS_PORT: '0',
 };
 let gateway: TestGateway;
-let replicator: INestApplicationContext;
+let cluster: Cluster;
 let client: GrpcClient;
-let lines: LogLine[];
 const reported: { type: string; body: Record<string, unknown> }[] = [];
 
 beforeAll(async () => {
-  gateway = await freshGateway({ count: 2, env });
+  cluster = await startCluster({ count: 2, env, started: 'gateways' });
+  ({ gateway } = cluster);
   await gateway.send('PUT', '/v1/collections/docs', { body: { dimension: 1 } });
   client = new GrpcClient(gateway.gateway.grpcPort);
   const stream = client.stream('Replication', 'Events', {
@@ -37,22 +34,13 @@ beforeAll(async () => {
     reported.push({ type, body: JSON.parse(bodyJson) as Record<string, unknown> }),
   );
   stream.on('error', () => undefined); // cancelled at the end
-  const listening = listeningLogger();
-  lines = listening.lines;
-  replicator = await startReplicator(
-    settingsFor(gateway.nodes, await clusterOf(gateway), env),
-    listening.logger,
-  );
+  await cluster.replicator.start();
 });
 
 afterAll(async () => {
   client[Symbol.dispose]();
-  await replicator.close();
-  await gateway[Symbol.asyncDispose]();
+  await cluster[Symbol.asyncDispose]();
 });
-
-const clusterOf = async (of: TestGateway): Promise<string> =>
-  (await of.sql<{ cluster: string }>(0, 'select cluster from pgquorum.node'))[0]!.cluster;
 
 interface Edge {
   readonly from: string;
@@ -83,7 +71,7 @@ const reportedOf = (type: string, fields: Record<string, unknown>) =>
         one.type === type && Object.entries(fields).every(([field, value]) => one.body[field] === value),
     ),
   );
-const port = (): number => lines.find((line) => line.msg === 'metrics are served')!['port'] as number;
+const port = (): number => metricsPortIn(cluster.log);
 /** Metrics of the edge into the second node. */
 const counted = async (name: string, outcome?: string): Promise<number> =>
   metricIn(await metricsAt(port()), `pgquorum_${name}`, {
@@ -247,7 +235,7 @@ test('a stuck edge has growing lag, and all stay ready; when it moves again, it 
   await eventually('nothing is behind', async () => (await edge('n2')).changes === 0);
   expect(await gateway.sql(1, `select from docs where id like 'stuck%'`)).toHaveLength(7);
   await eventually('nothing waits', async () => (await counted('lane_changes')) === 0);
-  // The same event is never repeated, although the lag is checked ten times per second.
+  // The same event is never repeated, although the lag is checked five times per second.
   const lags = reported
     .filter(({ type, body }) => type === 'lag-exceeded' && body['to'] === 'n2')
     .map(({ body }) => body['happened']);
@@ -297,11 +285,8 @@ test('what was told is not told again by a replicator that starts', async () => 
   const events = async (): Promise<number> =>
     (await gateway.sql(0, `select from pgquorum.event where type in ('replica-status', 'synced')`)).length;
   const before = await events();
-  await replicator.close();
-  const listening = listeningLogger();
-  lines = listening.lines;
-  const settings = settingsFor(gateway.nodes, await clusterOf(gateway), env);
-  replicator = await startReplicator(settings, listening.logger);
+  await cluster.replicator.stop();
+  await cluster.replicator.start();
   const beats = async (): Promise<string> =>
     (await gateway.sql<{ at: string }>(0, 'select max(at)::text as at from pgquorum.pulse'))[0]!.at;
   const started = await beats();

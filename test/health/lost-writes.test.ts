@@ -1,34 +1,24 @@
 /** Health counts the writes that have lost a conflict, whatever became of their records. */
-import type { INestApplicationContext } from '@nestjs/common';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import pg from 'pg';
 import { lostWritesSql } from '#core/health/status/report.pg.ts';
-import { listeningLogger } from '#testing/logger.ts';
 import { eventually } from '#testing/wait.ts';
-import { startReplicator } from '../../apps/replicator/src/app.module.ts';
-import { freshGateway } from '../harness/cluster.ts';
-import { settingsFor, type TestGateway } from '../support/gateway-fixture.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
+import { type TestGateway } from '../support/gateway-fixture.ts';
 import { metricIn } from '../support/metric-lines.ts';
 import { followAdvice, healthOf, untilHealthy } from './health-fixture.ts';
 
-const env = { PGQUORUM_HEARTBEAT_INTERVAL_MS: '100', PGQUORUM_LOST_WRITES_MAX: '10' };
+const env = { PGQUORUM_HEARTBEAT_INTERVAL_MS: '500', PGQUORUM_LOST_WRITES_MAX: '10' };
 const nodes = [0, 1, 2];
 let gateway: TestGateway;
-let replicator: INestApplicationContext;
+let cluster: Cluster;
 
 beforeAll(async () => {
-  gateway = await freshGateway({ count: 3, env });
-  const [node] = await gateway.sql<{ cluster: string }>(0, 'select cluster from pgquorum.node');
-  replicator = await startReplicator(
-    settingsFor(gateway.nodes, node!.cluster, env),
-    listeningLogger().logger,
-  );
+  cluster = await startCluster({ env });
+  ({ gateway } = cluster);
 });
 
-afterAll(async () => {
-  await replicator.close();
-  await gateway[Symbol.asyncDispose]();
-});
+afterAll(() => cluster?.[Symbol.asyncDispose]());
 
 /** Waits until the query returns `count` rows in total over all nodes. */
 const untilRows = (count: number, sql: string) =>

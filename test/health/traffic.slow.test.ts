@@ -1,47 +1,25 @@
 /** Throughput and lag, now and over time, while gateways, replicators and servers come and go. */
-import type { INestApplicationContext } from '@nestjs/common';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import type { Result } from '#api/catalog.ts';
 import type { Traffic } from '#core/health/traffic/samples.pg.ts';
-import { listeningLogger } from '#testing/logger.ts';
-import { startServers, type Servers } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { startReplicator } from '../../apps/replicator/src/app.module.ts';
-import { settingsFor, startGateway, type TestGateway } from '../support/gateway-fixture.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
+import { type TestGateway } from '../support/gateway-fixture.ts';
 import { GrpcClient } from '../support/grpc-client.ts';
 import { untilHealthy } from './health-fixture.ts';
 
-const cluster = 'traffic';
 const env = { PGQUORUM_HEARTBEAT_INTERVAL_MS: '100', PGQUORUM_METRICS_PORT: '0' };
 const hourMs = 3_600_000;
-let servers: Servers;
+let cluster: Cluster;
 let gateway: TestGateway;
-const replicators = new Map<string, INestApplicationContext>();
-
-async function start(name: string): Promise<void> {
-  const settings = settingsFor(servers.nodes, cluster, { ...env, PGQUORUM_REPLICATOR_NODES: name });
-  replicators.set(name, await startReplicator(settings, listeningLogger().logger));
-}
-
-async function stop(...names: string[]): Promise<void> {
-  await Promise.all(names.map((name) => replicators.get(name)!.close()));
-  for (const name of names) replicators.delete(name);
-}
 
 beforeAll(async () => {
-  servers = await startServers({ count: 2 });
-  gateway = await startGateway({ nodes: servers.nodes, cluster, env });
-  await gateway.send('PUT', '/v1/collections/docs', { body: { dimension: 1, shards: 1 } });
-  await start('n1');
-  await start('n2');
+  cluster = await startCluster({ count: 2, servers: true, replicators: 'each', env, collections: ['docs'] });
+  ({ gateway } = cluster);
   await untilHealthy(gateway);
 });
 
-afterAll(async () => {
-  await stop(...replicators.keys());
-  await gateway[Symbol.asyncDispose]();
-  await servers[Symbol.asyncDispose]();
-});
+afterAll(() => cluster?.[Symbol.asyncDispose]());
 
 const traffic = async (rangeMs = 360_000, of = gateway): Promise<Traffic> =>
   (await of.send('GET', `/v1/cluster/traffic?rangeMs=${rangeMs}`)).body as Traffic;
@@ -82,21 +60,21 @@ test('writes by SQL are counted on their node, and flow on its edge only', async
 });
 
 test('the lag of an edge is recorded while the replicator of its target is down', async () => {
-  await stop('n2');
+  await cluster.replicators[1]!.stop();
   await write();
   await untilLag(2500);
 });
 
 test('and while its target is down, also across a restart of the replicator that records it', async () => {
-  await servers.nodes[1]!.stop();
+  await cluster.servers[1]!.stop();
   try {
     await eventually('the edge is reported down', async () => {
       const down = `select from pgquorum.watched where state = 'down' and since < now() - interval '2 s'`;
       return (await gateway.sql(0, `${down} and kind = 'edge' and origin < target`)).length > 0;
     });
-    await stop('n1');
+    await cluster.replicators[0]!.stop();
     const restartMs = Date.now();
-    await start('n1');
+    await cluster.replicators[0]!.start();
     const found = await untilLag(3000);
     expect(found.unreachable).toEqual(['n2']);
     expect(since(restartMs, found, lagsOf(found, 'n1')).filter((lag) => lag !== null && lag < 2000)).toEqual(
@@ -106,7 +84,7 @@ test('and while its target is down, also across a restart of the replicator that
     expect(new Set(since(restartMs, found, [...writesOf(found, 'n2')]))).toEqual(new Set([null]));
     expect(writesOf(found, 'n2')).toContain(0);
   } finally {
-    await servers.nodes[1]!.start();
+    await cluster.servers[1]!.start();
   }
 });
 
@@ -131,7 +109,7 @@ test('a long range has the mean of writes and the peak of lag, and gaps, through
   await plant(1, atMs, [20, 900]);
   await plant(1, atMs + 1000, [40, 7]);
   await plant(0, atMs + 480_000, [3, 4]);
-  await using other = await startGateway({ nodes: servers.nodes, cluster, env });
+  await using other = await cluster.startGateway();
   for (const one of [gateway, other]) {
     const found = await eventually('both nodes answer', async () => {
       const answer = await traffic(24 * hourMs, one);
@@ -148,8 +126,8 @@ test('a long range has the mean of writes and the peak of lag, and gaps, through
 });
 
 test('the overview answers while no node does', async () => {
-  await stop('n1');
-  await Promise.all(servers.nodes.map((node) => node.stop()));
+  await cluster.replicators[0]!.stop();
+  await Promise.all(cluster.servers.map((node) => node.stop()));
   await eventually('all are down', async () => (await overview()).health.status === 'unavailable');
   await eventually('nothing is known', async () => (await overview()).collections === null);
   expect(await overview()).toMatchObject({ leader: null, nodes: [{ status: 'down' }, { status: 'down' }] });

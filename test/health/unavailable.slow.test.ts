@@ -1,19 +1,14 @@
 /** Health says what callers cannot do now. The tests compare that with the answers to real requests. */
-import type { INestApplicationContext } from '@nestjs/common';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import type { Health } from '#core/health/problems/problem.ts';
-import { listeningLogger } from '#testing/logger.ts';
 import { query } from '#testing/query.pg.ts';
-import { startServers, type Servers } from '#testing/servers.pg.ts';
-import { eventually } from '#testing/wait.ts';
-import { startReplicator } from '../../apps/replicator/src/app.module.ts';
-import { settingsFor, startGateway, type TestGateway } from '../support/gateway-fixture.ts';
+import { eventually, longWait } from '#testing/wait.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
+import { type TestGateway } from '../support/gateway-fixture.ts';
 import { GrpcClient } from '../support/grpc-client.ts';
 import { metricIn } from '../support/metric-lines.ts';
 import { healthOf, untilHealthy } from './health-fixture.ts';
 
-const cluster = 'outages';
-const env = { PGQUORUM_HEARTBEAT_INTERVAL_MS: '200' };
 const shards = 8;
 const collections = {
   everywhere: {},
@@ -24,16 +19,14 @@ const collections = {
   two_copies: { replicationFactor: 2 },
 };
 const names = Object.keys(collections);
-let servers: Servers;
+let cluster: Cluster;
 let gateway: TestGateway;
-let replicator: INestApplicationContext;
 /** A key of each shard. */
 let keys: string[];
 
 beforeAll(async () => {
-  servers = await startServers({ count: 3 });
-  gateway = await startGateway({ nodes: servers.nodes, cluster, env });
-  replicator = await startReplicator(settingsFor(servers.nodes, cluster, env), listeningLogger().logger);
+  cluster = await startCluster({ servers: true });
+  ({ gateway } = cluster);
   for (const [name, more] of Object.entries(collections)) {
     const body = { dimension: 1, shards, ...more };
     expect(await gateway.send('PUT', `/v1/collections/${name}`, { body })).toMatchObject({ status: 201 });
@@ -47,11 +40,7 @@ beforeAll(async () => {
   await untilHealthy(gateway);
 });
 
-afterAll(async () => {
-  await replicator.close();
-  await gateway[Symbol.asyncDispose]();
-  await servers[Symbol.asyncDispose]();
-});
+afterAll(() => cluster?.[Symbol.asyncDispose]());
 
 const all = Array.from({ length: shards }, (_, shard) => shard);
 
@@ -86,19 +75,23 @@ async function tried(collection: string) {
 
 /** Waits until `holds` passes, and what health reports for these collections matches the results of real requests. */
 const untilTrue = (some: readonly string[], holds: (health: Health) => void): Promise<Health> =>
-  eventually('health says what requests find', async () => {
-    const health = await healthOf(gateway);
-    holds(health);
-    expect(
-      some.map((collection) => ({
-        collection,
-        reads: said(health, collection, 'reads'),
-        searches: said(health, collection, 'searches').length > 0,
-        writes: said(health, collection, 'writes'),
-      })),
-    ).toEqual(await Promise.all(some.map(tried)));
-    return health;
-  });
+  eventually(
+    'health says what requests find',
+    async () => {
+      const health = await healthOf(gateway);
+      holds(health);
+      expect(
+        some.map((collection) => ({
+          collection,
+          reads: said(health, collection, 'reads'),
+          searches: said(health, collection, 'searches').length > 0,
+          writes: said(health, collection, 'writes'),
+        })),
+      ).toEqual(await Promise.all(some.map(tried)));
+      return health;
+    },
+    { ...longWait, everyMs: 500 },
+  );
 
 const failsFor = (health: Health, requests: string): string[] =>
   names.filter((name) => said(health, name, requests).length > 0);
@@ -121,7 +114,7 @@ test('a table that was renamed on one node takes no writes', async () => {
 });
 
 test('a node that cannot write stops the writes that need it, and no read', async () => {
-  const asSuper = (sql: string) => query({ url: servers.nodes[2]!.superUrl }, sql);
+  const asSuper = (sql: string) => query({ url: cluster.servers[2]!.superUrl }, sql);
   await asSuper('alter system set default_transaction_read_only = on');
   await asSuper('select pg_reload_conf()');
   await untilTrue(['everywhere', 'one_copy', 'strict', 'two_copies'], (health) => {
@@ -131,7 +124,7 @@ test('a node that cannot write stops the writes that need it, and no read', asyn
 });
 
 test('a node that is down stops its only copies, and the writes whose level needs it', async () => {
-  await servers.nodes[2]!.stop('immediate');
+  await cluster.servers[2]!.stop('immediate');
   const health = await untilTrue(names, (one) => {
     expect(failsFor(one, 'reads')).toEqual(['one_copy']);
     expect(failsFor(one, 'writes')).toEqual(['one_copy', 'strict', 'two_copies']);
@@ -161,7 +154,7 @@ test('a node that is down stops its only copies, and the writes whose level need
 });
 
 test('without a majority there are no decisions, no writes at quorum and no writers of leased shards', async () => {
-  await servers.nodes[1]!.stop('immediate');
+  await cluster.servers[1]!.stop('immediate');
   await untilTrue(names, (health) => {
     expect(failsFor(health, 'writes')).toEqual(names.filter((name) => name !== 'relaxed'));
     expect(health.unavailable).toContainEqual(expect.objectContaining({ fails: ['decisions'] }));
@@ -169,7 +162,7 @@ test('without a majority there are no decisions, no writes at quorum and no writ
 });
 
 test('without any node, all requests fail', async () => {
-  await servers.nodes[0]!.stop('immediate');
+  await cluster.servers[0]!.stop('immediate');
   await eventually('health says it', async () => {
     expect((await healthOf(gateway)).unavailable).toMatchObject([
       { fails: ['reads', 'searches', 'writes', 'decisions'], what: 'all requests fail: no node answers' },

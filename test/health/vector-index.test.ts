@@ -1,37 +1,23 @@
 /** Health, metrics and the API show the rows that wait for an asynchronous vector index, and its builds. */
-import type { INestApplicationContext } from '@nestjs/common';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import pg from 'pg';
-import { listeningLogger } from '#testing/logger.ts';
 import { eventually } from '#testing/wait.ts';
-import { startReplicator } from '../../apps/replicator/src/app.module.ts';
 import type { MeasuredCollection, SizedCollectionPage } from '../../libs/client/index.ts';
-import { freshGateway } from '../harness/cluster.ts';
-import { settingsFor, type TestGateway } from '../support/gateway-fixture.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
+import { type TestGateway } from '../support/gateway-fixture.ts';
 import { metricIn } from '../support/metric-lines.ts';
 import { followAdvice, healthOf, untilHealthy } from './health-fixture.ts';
 
 const env = { PGQUORUM_HEARTBEAT_INTERVAL_MS: '100' };
 let gateway: TestGateway;
-let replicator: INestApplicationContext;
-
-async function replicate(): Promise<void> {
-  const [node] = await gateway.sql<{ cluster: string }>(0, 'select cluster from pgquorum.node');
-  replicator = await startReplicator(
-    settingsFor(gateway.nodes, node!.cluster, env),
-    listeningLogger().logger,
-  );
-}
+let cluster: Cluster;
 
 beforeAll(async () => {
-  gateway = await freshGateway({ count: 1, env });
-  await replicate();
+  cluster = await startCluster({ count: 1, env });
+  ({ gateway } = cluster);
 });
 
-afterAll(async () => {
-  await replicator.close();
-  await gateway[Symbol.asyncDispose]();
-});
+afterAll(() => cluster?.[Symbol.asyncDispose]());
 
 /** Creates a collection whose index is cheap to build. */
 const create = (name: string) =>
@@ -102,7 +88,7 @@ test('the size of a collection includes its graph and its tail', async () => {
 });
 
 test('without a replicator the rows wait, and at their limit health says that writers are slow', async () => {
-  await replicator.close();
+  await cluster.replicator.stop();
   await insert('docs', 100);
   const { waitingMax } = await untilIndex('docs', { waiting: 100 });
   await eventually(
@@ -118,7 +104,7 @@ test('without a replicator the rows wait, and at their limit health says that wr
     { code: 'index_behind', collection: 'docs', cause: 'no_replicator' },
     ({ says }) => {
       says(/start a replicator for node n1/);
-      return replicate();
+      return cluster.replicator.start();
     },
   );
   await untilIndex('docs', { waiting: 0 });
@@ -138,8 +124,8 @@ test('health names the error that keeps an index from being built', async () => 
       says(/remove the cause on node n1/);
       await gateway.sql(0, `select setval('pgquorum.index_number', 1000)`);
       // Restart the replicator, or its next attempt would come only after half a minute.
-      await replicator.close();
-      await replicate();
+      await cluster.replicator.stop();
+      await cluster.replicator.start();
     },
   );
   await untilIndex('blocked', { waiting: 0, problem: null });
