@@ -47,7 +47,7 @@ function run(works: Record<string, JobWork>, awaited: readonly string[] = []): (
   const home = cluster.numbered[0]!;
   const done = runJobs(
     { home, nodes: [home], works, atOnceMax: 2, awaited, logger: listeningLogger().logger },
-    { everyMs: 500, signal: abort.signal },
+    { everyMs: 100, signal: abort.signal },
   );
   const stop = async (): Promise<void> => {
     abort.abort();

@@ -2,25 +2,21 @@
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { JobBoard } from '#core/data/jobs/board.pg.ts';
 import type { JobView } from '#core/jobs/job.ts';
-import { startServers, type Servers } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
-import { openCluster } from '#core/membership/startup/open-cluster.pg.ts';
-import { settingsFor, startGateway, type Answer, type TestGateway } from '../support/gateway-fixture.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
+import { type Answer, type TestGateway } from '../support/gateway-fixture.ts';
 import { GrpcClient } from '../support/grpc-client.ts';
 
-let servers: Servers;
+let cluster: Cluster;
 let gateway: TestGateway;
 
 beforeAll(async () => {
-  servers = await startServers({ count: 2 });
-  gateway = await startGateway({ nodes: servers.nodes, cluster: 'jobs' });
+  cluster = await startCluster({ count: 2, servers: true, started: 'gateways' });
+  ({ gateway } = cluster);
 });
 
-afterAll(async () => {
-  await gateway[Symbol.asyncDispose]();
-  await servers[Symbol.asyncDispose]();
-});
+afterAll(() => cluster?.[Symbol.asyncDispose]());
 
 const add = async (node: number, values: Record<string, unknown>): Promise<string> => {
   const { kind = 'work', state = 'waiting', result = null, error = null, at } = values;
@@ -132,9 +128,7 @@ test('gRPC has the same verbs', async () => {
 });
 
 test('a job begins at a node whose replicator is alive', async () => {
-  const { nodes: settings, cluster } = settingsFor(servers.nodes, 'jobs');
-  const { nodes: opened } = await openCluster({ nodes: settings!, cluster, log: 'wal' });
-  const nodes = new Nodes(opened, { poolMax: 2 });
+  const nodes = new Nodes(cluster.numbered, { poolMax: 2 });
   try {
     const board = new JobBoard(nodes, { failureTimeoutMs: 60_000 });
     for (const alive of [0, 1]) {
@@ -156,7 +150,7 @@ test('a job begins at a node whose replicator is alive', async () => {
 test('while a node is down, lists say that its jobs are missing, and a request says where a job may be', async () => {
   const there = await add(0, { kind: 'kept' });
   const gone = await add(1, { kind: 'kept' });
-  await servers.nodes[1]!.kill9();
+  await cluster.servers[1]!.kill9();
   const answer = await eventually('the node is missed', async () => {
     const found = await gateway.send('GET', '/v1/jobs?kind=kept');
     return (found.body as { unreachable?: string[] }).unreachable === undefined ? null : found;
@@ -167,7 +161,7 @@ test('while a node is down, lists say that its jobs are missing, and a request s
     status: 503,
     body: { code: 'replicas_unavailable', detail: expect.stringContaining('n2') },
   });
-  await servers.nodes[1]!.start();
+  await cluster.servers[1]!.start();
   await eventually(
     'it is found again',
     async () => (await gateway.send('GET', `/v1/jobs/${gone}`)).status === 200,
