@@ -3,14 +3,11 @@
  * clock must also be reported.
  */
 import { afterAll, beforeAll, describe, expect, jest, test } from '@jest/globals';
-import type { INestApplicationContext } from '@nestjs/common';
-import { createLogger } from '#core/platform/observability/logger.ts';
 import { FakeClock, findFakeClock } from '#testing/fake-clock.ts';
-import { startServers, type Servers } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { startReplicator } from '../../apps/replicator/src/app.module.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
-import { settingsFor, startGateway, type TestGateway } from '../support/gateway-fixture.ts';
+import type { Env } from '../harness/program.ts';
+import { type TestGateway } from '../support/gateway-fixture.ts';
 import type { Health } from '#core/health/problems/problem.ts';
 import { followAdvice } from '../health/health-fixture.ts';
 
@@ -33,34 +30,22 @@ interface NodeItem {
 
 (missing === undefined ? describe : describe.skip)('a node whose clock is wrong', () => {
   let clock: FakeClock;
-  let servers: Servers;
   let cluster: Cluster;
-  let replicator: INestApplicationContext;
   let gateway: TestGateway;
 
   beforeAll(async () => {
     if ('missing' in found) throw new Error(found.missing);
     clock = new FakeClock(found.library);
-    servers = await startServers({
-      count: 3,
-      environment: (place): Readonly<Record<string, string>> => (place === wrong ? clock.environment : {}),
-    });
     cluster = await startCluster({
-      nodes: servers.nodes,
-      name: 'clocks',
+      servers: { environment: (place): Env => (place === wrong ? clock.environment : {}) },
       collections: ['docs'],
-      started: 'nodes',
+      replicatorEnv: { PGQUORUM_HEARTBEAT_INTERVAL_MS: '200' },
     });
-    const settings = settingsFor(servers.nodes, 'clocks', { PGQUORUM_HEARTBEAT_INTERVAL_MS: '100' });
-    replicator = await startReplicator(settings, createLogger({ app: 'test', level: 'silent' }));
-    gateway = await startGateway({ nodes: servers.nodes, cluster: 'clocks' });
+    ({ gateway } = cluster);
   });
 
   afterAll(async () => {
-    await gateway[Symbol.asyncDispose]();
-    await replicator.close();
     await cluster[Symbol.asyncDispose]();
-    await servers[Symbol.asyncDispose]();
     clock[Symbol.dispose]();
   });
 

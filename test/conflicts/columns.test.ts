@@ -3,35 +3,23 @@
  * after. At the end the records must be the same on all nodes and can be restored.
  */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
-import type { INestApplicationContext } from '@nestjs/common';
-import { createLogger } from '#core/platform/observability/logger.ts';
-import { freshNodes, type FreshNodes } from '#testing/fresh-nodes.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { startReplicator } from '../../apps/replicator/src/app.module.ts';
-import { settingsFor, startGateway, type TestGateway } from '../support/gateway-fixture.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
+import { type TestGateway } from '../support/gateway-fixture.ts';
 
-let fresh: FreshNodes;
+let cluster: Cluster;
 let gateway: TestGateway;
-let replicator: INestApplicationContext | null = null;
 
 beforeAll(async () => {
-  fresh = await freshNodes({ count: 3 });
-  gateway = await startGateway({ nodes: fresh.nodes, cluster: fresh.cluster });
-  await gateway.send('PUT', '/v1/collections/docs', { body: { dimension: 3 } });
+  cluster = await startCluster({ collections: ['docs'], started: 'gateways' });
+  ({ gateway } = cluster);
 });
 
-afterAll(async () => {
-  await replicator?.close();
-  await gateway[Symbol.asyncDispose]();
-  await fresh[Symbol.asyncDispose]();
-});
+afterAll(() => cluster?.[Symbol.asyncDispose]());
 
 async function replicate(nodes: string): Promise<void> {
-  await replicator?.close();
-  replicator = await startReplicator(
-    settingsFor(fresh.nodes, fresh.cluster, { PGQUORUM_REPLICATOR_NODES: nodes }),
-    createLogger({ app: 'test', level: 'silent' }),
-  );
+  await cluster.replicator.stop();
+  await cluster.replicator.start({ PGQUORUM_REPLICATOR_NODES: nodes });
 }
 
 interface Stored {

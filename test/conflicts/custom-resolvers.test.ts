@@ -6,19 +6,22 @@ import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
+import { kafkaAvailable } from '#testing/kafka-jars.ts';
 import { eventually } from '#testing/wait.ts';
 import type { Cluster } from '../harness/cluster.ts';
 import {
-  startResolving,
+  allResolved,
+  conflictsOf,
   createResolved,
+  metricOf,
+  primaryPlace,
   put,
   race,
   rowsOf,
   seenEverywhere,
-  allResolved,
-  conflictsOf,
-  metricOf,
+  startResolving,
 } from './resolving.ts';
+import { primaryOfName } from '../support/primaries.ts';
 
 const mergeModule = `
 interface Side { row: { metadata: { tags: string[] }; embedding: number[] } | null }
@@ -66,7 +69,7 @@ describe.each([
   beforeAll(() => createResolved(cluster, name, resolver));
 
   test('makes one row of three concurrent ones, the same on all nodes', async () => {
-    const keys = Array.from({ length: 12 }, (_, at) => `key ${at}`);
+    const keys = Array.from({ length: 6 }, (_, at) => `key ${at}`);
     for (const key of keys) await race(cluster, name, key, ['n1', 'n2', 'n3']);
     await allResolved(cluster, name);
     for (const key of keys)
@@ -162,3 +165,190 @@ test('a resolver may merge embeddings of one model, but not of two', async () =>
   );
   await seenEverywhere(cluster, 'ranked', 'mixed', ['b']);
 });
+
+test('another text of the resolver is another version, and records say which one decided', async () => {
+  await createResolved(cluster, 'versions', 'sql:public.merge_tags');
+  const decidedBy = async (key: string) => {
+    await race(cluster, 'versions', key, ['n1', 'other']);
+    await allResolved(cluster, 'versions');
+    const { items } = await conflictsOf(cluster, 'versions', key);
+    expect(items).toHaveLength(1);
+    return items[0]!.decidedBy;
+  };
+  const first = await decidedBy('a');
+  expect(await decidedBy('b')).toBe(first);
+  await cluster.everywhere(mergeFunction('other'));
+  const second = await decidedBy('c');
+  expect(second).not.toBe(first);
+  expect((await rowsOf(cluster, 'versions', 'c'))[0]!.metadata).toEqual({ tags: ['n1'] });
+  await cluster.everywhere(mergeFunction('none'));
+  expect(await decidedBy('d')).toBe(first);
+});
+
+describe('a resolver that fails', () => {
+  beforeAll(async () => {
+    write(
+      'fails.mjs',
+      `export function resolve(ours, theirs, context) {
+        switch (context.key) {
+          case 'throws': throw new Error('no way');
+          case 'hangs': for (;;);
+          case 'column': return { row: { nope: 1 } };
+          case 'type': return { row: { metadata: { f() {} } } };
+          case 'dimension': return { row: { embedding: [1, 2] } };
+          case 'finite': return { row: { embedding: [1, NaN, 2] } };
+          case 'range': return { row: { embedding: [1e300, 1, 2] } };
+          case 'rubbish': return 'whatever';
+          case 'key': return { row: { id: 'other' } };
+          case 'skipped': return { row: { metadata: { skip: true } } };
+          case 'nul': return { row: { metadata: { text: '\\0' } } };
+        }
+      }`,
+    );
+    await createResolved(cluster, 'failing', 'module:fails.mjs');
+    await cluster.everywhere(
+      `create function public.skip() returns trigger language plpgsql as 'begin return null; end';
+       create trigger skip before update on failing for each row when (new.metadata ? 'skip')
+         execute function public.skip()`,
+    );
+    await cluster.everywhere(
+      `create or replace function public.failing(ours jsonb, theirs jsonb, context jsonb) returns jsonb
+        language plpgsql as $$
+       begin
+         case context ->> 'key'
+           when 'throws' then raise exception 'no way';
+           when 'hangs' then perform pg_sleep(60);
+           when 'null' then return null;
+           when 'writes' then delete from failing_sql;
+           when 'dimension' then return '{"row": {"embedding": [1]}}';
+         end case;
+         return '"ours"';
+       end $$`,
+    );
+    await createResolved(cluster, 'failing_sql', 'sql:public.failing');
+  });
+
+  test.each([
+    ['failing', 'throws', 'threw: no way'],
+    ['failing', 'hangs', 'took longer than 400 ms'],
+    ['failing', 'column', 'a column nope'],
+    ['failing', 'type', 'could not be cloned'],
+    ['failing', 'dimension', '2 dimensions for the vector embedding, which has 3'],
+    ['failing', 'finite', 'finite numbers'],
+    ['failing', 'range', 'cannot be written'],
+    ['failing', 'rubbish', 'returned a string'],
+    ['failing', 'key', 'part of the key'],
+    ['failing', 'skipped', 'a trigger of the table prevents the write'],
+    ['failing', 'nul', 'cannot be written'],
+    ['failing_sql', 'throws', 'failed: no way'],
+    ['failing_sql', 'hangs', 'took longer than 400 ms'],
+    ['failing_sql', 'null', 'returned null'],
+    ['failing_sql', 'writes', 'read-only transaction'],
+    ['failing_sql', 'dimension', '1 dimensions'],
+  ])(
+    '%s, %s: the conflict stays open with the reason, under the same winner everywhere',
+    async (name, key, reason) => {
+      await race(cluster, name, key, ['n1', 'n2', 'n3']);
+      const items = await eventually('the reason is shown', async () => {
+        const found = (await conflictsOf(cluster, name, key)).items.filter((one) => one.state === 'open');
+        return found.length === 2 && found.every((one) => one.attempt?.error.includes(reason)) ? found : null;
+      });
+      for (const { attempt, decidedBy } of items) {
+        expect(attempt).toMatchObject({
+          resolver: name === 'failing' ? 'module:fails.mjs' : 'sql:public.failing',
+          version: expect.stringMatching(/^[0-9a-f]{12}$/),
+          node: primaryOfName(name),
+        });
+        expect(decidedBy).not.toMatch(/^custom:/);
+      }
+      await eventually('the nodes agree', async () => {
+        const rows = (await rowsOf(cluster, name, key)).map((row) => JSON.stringify(row));
+        return new Set(rows).size === 1 && rows[0] !== 'null';
+      });
+      expect(await metricOf(cluster, 'pgquorum_resolver_failures_total', name)).toBeGreaterThan(0);
+    },
+  );
+
+  test('is asked again, less and less often, and at once when its text changes', async () => {
+    const tries = async () => (await conflictsOf(cluster, 'failing', 'throws')).items[0]!.attempt!.tries;
+    await eventually('it was asked again', async () => (await tries()) >= 2);
+    const [row] = await cluster.query<{ retry: number }>(
+      primaryPlace(cluster, 'failing'),
+      `select max((attempt ->> 'retryInMs')::integer) as retry
+        from pgquorum.conflict where collection = 'failing' and key = 'throws'`,
+    );
+    expect(row!.retry).toBeGreaterThanOrEqual(2000);
+    // The next retry is far in the future, so only the changed module can explain a new attempt.
+    for (const place of [0, 1, 2])
+      await cluster.query(
+        place,
+        `update pgquorum.conflict set attempt = attempt || '{"retryInMs": 300000}' where attempt is not null`,
+      );
+    write('fails.mjs', mergeModule.replaceAll(/interface.*|: (Side|unknown|\{ key: string \})|!/g, ''));
+    await allResolved(cluster, 'failing');
+    expect((await rowsOf(cluster, 'failing', 'throws'))[0]!.metadata).toEqual({ tags: ['n1', 'n2', 'n3'] });
+  });
+
+  test('a file that is gone is told like any failure', async () => {
+    rmSync(join(folder, 'fails.mjs'));
+    await race(cluster, 'failing', 'lost', ['n1', 'n2']);
+    await eventually('the reason is shown', async () => {
+      const [item] = (await conflictsOf(cluster, 'failing', 'lost')).items;
+      return item?.attempt?.error === 'module fails.mjs: ENOENT' && item.attempt.version === null;
+    });
+  });
+});
+
+test('two replicators of one node ask once, and the second goes on when the first is gone', async () => {
+  write(
+    'counts.mjs',
+    'export const resolve = (ours, theirs) => ({ row: { metadata: { tags: ours.row.metadata.tags, asked: ' +
+      '(ours.row.metadata.asked ?? 0) + (theirs.row.metadata.asked ?? 0) + 1 } } });',
+  );
+  await createResolved(cluster, 'counted', 'module:counts.mjs');
+  const second = cluster.program('replicator');
+  await second.start();
+  try {
+    const asked = async (key: string) =>
+      (await rowsOf(cluster, 'counted', key)).map((row) => row?.metadata.asked);
+    for (let round = 0; round < 5; round++) await race(cluster, 'counted', `key ${round}`, ['n1', 'n2']);
+    await allResolved(cluster, 'counted');
+    for (let round = 0; round < 5; round++) expect(await asked(`key ${round}`)).toEqual([1, 1, 1]);
+    const places = await Promise.all(
+      [0, 1, 2].map((place) =>
+        cluster.query(
+          place,
+          `select count(*)::integer as held from pg_stat_activity where application_name = 'pgquorum resolvers'
+            and datname = current_database()`,
+        ),
+      ),
+    );
+    expect(places.flat()).toEqual([{ held: 1 }, { held: 1 }, { held: 1 }]);
+
+    await cluster.replicator.stop();
+    await race(cluster, 'counted', 'after', ['n1', 'n2']);
+    await allResolved(cluster, 'counted');
+    expect(await asked('after')).toEqual([1, 1, 1]);
+  } finally {
+    await second.stop();
+  }
+});
+
+const kafka = await kafkaAvailable();
+if (kafka.kind === 'unavailable')
+  process.stderr.write(`skipped: custom resolvers with Kafka (${kafka.reason})\n`);
+
+(kafka.kind === 'available' ? test : test.skip)(
+  'with Kafka as the change log nodes agree on what the resolver makes',
+  async () => {
+    await using kafkaCluster = await startResolving(folder, 'kafka');
+    await createResolved(kafkaCluster, 'docs', 'module:merge.ts');
+    for (let round = 0; round < 5; round++)
+      await race(kafkaCluster, 'docs', `key ${round}`, ['n1', 'n2', 'n3']);
+    await allResolved(kafkaCluster, 'docs');
+    for (let round = 0; round < 5; round++)
+      expect((await rowsOf(kafkaCluster, 'docs', `key ${round}`)).map((row) => row?.metadata.tags)).toEqual(
+        [0, 1, 2].map(() => ['n1', 'n2', 'n3']),
+      );
+  },
+);

@@ -2,35 +2,27 @@
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import pg from 'pg';
 import { pruneEvents, readEvents } from '#core/jobs/events/log.pg.ts';
-import { freshNodes, type FreshNodes } from '#testing/fresh-nodes.pg.ts';
 import { eventually } from '#testing/wait.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { addRecord } from './conflict-records.ts';
-import { startGateway, type TestGateway } from '../support/gateway-fixture.ts';
+import { type TestGateway } from '../support/gateway-fixture.ts';
 import { GrpcClient } from '../support/grpc-client.ts';
 
 const key = 'the-key';
 const headers = { 'x-api-key': key };
-let fresh: FreshNodes;
+let cluster: Cluster;
 let gateway: TestGateway;
 let counter = 0;
 
-const start = () =>
-  startGateway({
-    nodes: fresh.nodes,
-    cluster: fresh.cluster,
-    env: { PGQUORUM_API_KEYS: key, PGQUORUM_ZONE: 'z1' },
-  });
+const start = () => cluster.startGateway({ PGQUORUM_API_KEYS: key, PGQUORUM_ZONE: 'z1' });
 
 beforeAll(async () => {
-  fresh = await freshNodes({ count: 3 });
+  cluster = await startCluster({ started: 'nodes' });
   gateway = await start();
   await gateway.send('PUT', '/v1/collections/docs', { body: { dimension: 3 }, headers });
 });
 
-afterAll(async () => {
-  await gateway[Symbol.asyncDispose]();
-  await fresh[Symbol.asyncDispose]();
-});
+afterAll(() => cluster?.[Symbol.asyncDispose]());
 
 interface Reported {
   readonly id: string;

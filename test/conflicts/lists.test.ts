@@ -35,15 +35,12 @@ beforeAll(async () => {
     ['dead', [1, 1, 1]],
   ] as const) {
     for (const collection of ['docs', 'others'])
-      await gateway.send('POST', `/v1/collections/${collection}/vectors`, {
+      await gateway.send('POST', `/v1/collections/${collection}/vectors?consistency=all`, {
         body: { vectors: [{ id, embedding, metadata: id === 'same' ? { a: 1 } : { b: 2 } }] },
       });
   }
   for (const collection of ['docs', 'others'])
-    await gateway.send('DELETE', `/v1/collections/${collection}/vectors/dead`);
-  // There is no replication in this test, so the rows and versions are copied from the nodes that took the writes to
-  // all others.
-  for (const collection of ['docs', 'others']) await spread(collection);
+    await gateway.send('DELETE', `/v1/collections/${collection}/vectors/dead?consistency=all`);
   let counter = 0;
   const at = (hour: number) => `2026-01-01T${String(hour).padStart(2, '0')}:00:00Z`;
   const add = (record: Omit<Parameters<typeof addRecord>[1], 'counter'>) =>
@@ -69,24 +66,6 @@ beforeAll(async () => {
 afterAll(async () => {
   await gateway[Symbol.asyncDispose]();
 });
-
-async function spread(collection: string): Promise<void> {
-  const rows = new Map<string, object>();
-  const versions = new Map<string, object>();
-  for (const node of gateway.nodes.keys()) {
-    for (const one of await gateway.sql<{ id: string }>(node, `select * from ${collection}`))
-      rows.set(one.id, one);
-    for (const one of await gateway.sql<{ id: string }>(node, `select * from pgquorum.version_${collection}`))
-      versions.set(one.id, one);
-  }
-  const fill = (table: string) =>
-    `insert into ${table} select * from jsonb_populate_recordset(null::${table}, $1) on conflict do nothing`;
-  for (const node of gateway.nodes.keys()) {
-    await gateway.sql(node, fill(collection), [JSON.stringify([...rows.values()])]);
-    await gateway.sql(node, `delete from pgquorum.version_${collection}`);
-    await gateway.sql(node, fill(`pgquorum.version_${collection}`), [JSON.stringify([...versions.values()])]);
-  }
-}
 
 const list = async (query: string): Promise<Item[]> => {
   const answer = await gateway.send('GET', `/v1/conflicts?${query}`);

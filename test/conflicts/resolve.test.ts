@@ -13,7 +13,8 @@ let gateway: TestGateway;
 const vectors = '/v1/collections/docs/vectors';
 
 beforeAll(async () => {
-  gateway = await freshGateway();
+  // The tests plant records whose losers no node has written. At ONE, the gateway does not merge such states.
+  gateway = await freshGateway({ env: { PGQUORUM_CONSISTENCY_LEVEL: 'one' } });
   await gateway.send('PUT', '/v1/collections/docs', {
     body: { dimension: 3, conflicts: { strategy: 'vector-clock' } },
   });

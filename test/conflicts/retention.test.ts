@@ -1,12 +1,9 @@
 /** How long conflict records are kept, and what the replicator reports about them. */
 import { expect, test } from '@jest/globals';
-import { createLogger } from '#core/platform/observability/logger.ts';
 import { pruneConflicts } from '#core/data/conflicts/prune.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { startReplicator } from '../../apps/replicator/src/app.module.ts';
-import { REPLICATION, type Replication } from '../../apps/replicator/src/tokens.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
-import { settingsFor } from '../support/gateway-fixture.ts';
+import { metricsAt, metricsPortIn } from '../support/metric-lines.ts';
 
 /** Adds a record in each state for each age. An age is the time since the state of the record last changed. */
 async function addRecords(cluster: Cluster, place: number, agesMs: readonly number[]): Promise<void> {
@@ -70,28 +67,22 @@ test('many records go in steps, all of them', async () => {
 test('the replicator forgets them on every node and counts the open ones by collection', async () => {
   await using cluster = await startCluster({ count: 2, collections: ['docs', 'quiet'], started: 'nodes' });
   for (const place of [0, 1]) await addRecords(cluster, place, [hour, 3 * hour]);
-  const settings = settingsFor(cluster.nodes, cluster.name, {
+  await cluster.replicator.start({
+    PGQUORUM_METRICS_PORT: '0',
     PGQUORUM_CONFLICTS_KEPT_MS: String(2 * hour),
     PGQUORUM_CONFLICTS_KEPT_MAX: '2',
   });
-  const replicator = await startReplicator(settings, createLogger({ app: 'test', level: 'silent' }));
-  try {
-    const { metrics } = replicator.get<Replication>(REPLICATION);
-    for (const place of [0, 1])
-      await eventually('old records are forgotten', async () => {
-        const { open, ...closed } = await kept(cluster, place);
-        return open === 2 && Object.values(closed).reduce((sum, count) => sum + count, 0) === 2;
-      });
-    const gauge = async () =>
-      Object.fromEntries(
-        (await metrics.openConflicts.get()).values.map(({ labels, value }) => [
-          `${labels.node} ${labels.collection}`,
-          value,
-        ]),
-      );
-    await eventually('open ones are counted', async () => Object.keys(await gauge()).length === 4);
-    expect(await gauge()).toEqual({ 'n1 docs': 2, 'n1 quiet': 0, 'n2 docs': 2, 'n2 quiet': 0 });
-  } finally {
-    await replicator.close();
-  }
+
+  for (const place of [0, 1])
+    await eventually('old records are forgotten', async () => {
+      const { open, ...closed } = await kept(cluster, place);
+      return open === 2 && Object.values(closed).reduce((sum, count) => sum + count, 0) === 2;
+    });
+  const gauge = async () => {
+    const text = await metricsAt(metricsPortIn(cluster.log));
+    const lines = text.matchAll(/^pgquorum_conflicts_open\{node="(\w+)",collection="(\w+)".* (\d+)$/gm);
+    return Object.fromEntries([...lines].map(([, node, name, count]) => [`${node} ${name}`, Number(count)]));
+  };
+  await eventually('open ones are counted', async () => Object.keys(await gauge()).length === 4);
+  expect(await gauge()).toEqual({ 'n1 docs': 2, 'n1 quiet': 0, 'n2 docs': 2, 'n2 quiet': 0 });
 });

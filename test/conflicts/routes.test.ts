@@ -40,7 +40,7 @@ test('a restore writes the losing row again, exactly, and what it replaces becom
     metadata: '{"deep": {"n": 12345678901234567890, "t": "ü\\"\\\\"}}',
   };
   const id = await addRecord({ key: 'a', row, counter: 1000 });
-  const restored = await gateway.send('POST', `/v1/conflicts/${id}/restore`);
+  const restored = await gateway.send('POST', `/v1/conflicts/${id}/restore?consistency=one`);
   expect(restored.status).toBe(200);
   const { coordinator, replaced, version } = restored.body as Restored;
   const node = gateway.nodes.findIndex((one) => one.name === coordinator);
