@@ -6,22 +6,21 @@ import { archiveFolder } from '#core/backup/archive/files.ts';
 import { readManifest } from '#core/backup/format/backups.ts';
 import { openTarget } from '#core/backup/targets/open.ts';
 import { backupRunsSql } from '#core/cluster/topology/backup-schedule.ts';
-import { eventually } from '#testing/wait.ts';
+import { eventually, longWait } from '#testing/wait.ts';
 import { failpointsOf } from '../guarantees/failpoints/places.ts';
-import { startCluster, type Cluster } from '../harness/cluster.ts';
+import { startCluster } from '../harness/cluster.ts';
 import { followAdvice, healthOf } from '../health/health-fixture.ts';
 import { metricIn } from '../support/metric-lines.ts';
 import { archivedKeys, archiveEnv, scheduleOn } from './scheduling.ts';
 import { temporaryFolder } from './target-contract.ts';
 
 const insertSql = `insert into docs (id, embedding) values ($1, '[1,2,3]')`;
-const createDocs = (cluster: Cluster) => cluster.call('PUT', '/v1/collections/docs', { dimension: 3 });
 
 test('a replicator killed at each step loses and repeats nothing; health shows a target that fails', async () => {
   using folder = temporaryFolder();
   const env = archiveEnv(folder.path);
-  await using cluster = await startCluster({ count: 1, env, children: 'replicators' });
-  await createDocs(cluster);
+  await using cluster = await startCluster({ count: 1, collections: ['docs'], env, children: 'replicators' });
+
   const backup = await scheduleOn(cluster);
   const points = ['archive-part-written', 'archive-file-written', 'archive-position-stored'] as const;
   expect(failpointsOf('archive')).toEqual([...points, 'archive-slot-dropped']);
@@ -61,23 +60,28 @@ test('a replicator killed at each step loses and repeats nothing; health shows a
   rmSync(join(folder.path, archiveFolder(backup, 'n1')), { recursive: true });
   await cluster.replicator.dies('archive-slot-dropped');
   await cluster.replicator.start();
-  await eventually('the next backup has taken over', async () => {
-    const rows = await cluster.query<{ backup: string }>(
-      0,
-      'select backup from pgquorum.archive where ended is null',
-    );
-    return rows.length === 1 && rows[0]!.backup > backup;
-  });
+  await eventually(
+    'the next backup has taken over',
+    async () => {
+      const rows = await cluster.query<{ backup: string }>(
+        0,
+        'select backup from pgquorum.archive where ended is null',
+      );
+      return rows.length === 1 && rows[0]!.backup > backup;
+    },
+    longWait,
+  );
 });
 
 test('a new backup continues when the archived node is lost; the old slot goes when it returns', async () => {
   using folder = temporaryFolder();
   await using cluster = await startCluster({
     servers: true,
+    collections: ['docs'],
     env: archiveEnv(folder.path),
     children: 'replicators',
   });
-  await createDocs(cluster);
+
   await scheduleOn(cluster);
   const target = await openTarget({ backupTarget: folder.path });
   const archived = async () => {

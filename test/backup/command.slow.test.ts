@@ -7,7 +7,7 @@ import { expect, test } from '@jest/globals';
 import type { BackupResult } from '#core/backup/take/backup-job.ts';
 import { projectRoot } from '#core/platform/config/project-root.ts';
 import { startGuarded } from '#testing/guarded-server.ts';
-import { eventually } from '#testing/wait.ts';
+import { eventually, longWait } from '#testing/wait.ts';
 import { readClusterFile } from '../../apps/cli/src/supervisor/cluster-file.ts';
 import { PgquorumClient } from '../../libs/client/index.ts';
 import { cleanEnvironment } from '../harness/processes.ts';
@@ -37,10 +37,14 @@ test('a backup is made, listed, verified and restored on trial', async () => {
     env,
   });
   try {
-    const { http } = await eventually('the cluster is ready', () => {
-      if (!up.running()) throw new Error(up.log());
-      return readClusterFile(join(data, 'cluster.json'));
-    });
+    const { http } = await eventually(
+      'the cluster is ready',
+      () => {
+        if (!up.running()) throw new Error(up.log());
+        return readClusterFile(join(data, 'cluster.json'));
+      },
+      longWait,
+    );
     const client = new PgquorumClient({ url: http });
     for (const name of ['docs', 'other']) await client.collections.put(name, { dimension: 3 });
     await client.vectors.upsert('docs', [{ id: 'a', embedding: [1, 2, 3] }]);

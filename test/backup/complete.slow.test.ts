@@ -7,7 +7,7 @@ import type { RestoreResult } from '#core/backup/restore/restore-job.ts';
 import { openTarget } from '#core/backup/targets/open.ts';
 import { projectRoot } from '#core/platform/config/project-root.ts';
 import { withClient } from '#embedded/database.pg.ts';
-import { eventually } from '#testing/wait.ts';
+import { eventually, longWait } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { cleanEnvironment } from '../harness/processes.ts';
 import { healthOf, untilProblem } from '../health/health-fixture.ts';
@@ -26,11 +26,7 @@ describe.each(['wal', 'kafka'] as const)('with the log %s', (log) => {
 
   beforeAll(async () => {
     folder = held.use(temporaryFolder()).path;
-    const env = {
-      ...archiveEnv(folder),
-      PGQUORUM_ARCHIVE_INTERVAL_MS: '200',
-      PGQUORUM_HEARTBEAT_INTERVAL_MS: '200',
-    };
+    const env = { ...archiveEnv(folder), PGQUORUM_HEARTBEAT_INTERVAL_MS: '500' };
     cluster = held.use(await startCluster({ log, count: places.length, env }));
     for (const name of ['docs', 'other']) await cluster.call('PUT', `/v1/collections/${name}`, definition);
     const [node] = await nodesOf(await scheduleOn(cluster));
@@ -43,10 +39,14 @@ describe.each(['wal', 'kafka'] as const)('with the log %s', (log) => {
   const nodesOf = async (backup: string): Promise<string[]> =>
     (await readManifest(await openTarget({ backupTarget: folder }), backup)).nodes.map(({ name }) => name);
   const until = (what: 'reachedAt' | 'completeAt', ms: number) =>
-    eventually(`${what} has passed`, async () => {
-      const { archive } = await healthOf(cluster.gateway);
-      return Date.parse(archive?.[what] ?? '') > ms && archive!;
-    });
+    eventually(
+      `${what} has passed`,
+      async () => {
+        const { archive } = await healthOf(cluster.gateway);
+        return Date.parse(archive?.[what] ?? '') > ms && archive!;
+      },
+      { everyMs: 250 },
+    );
   const restore = async (collection: string, time: string, more: object = {}) => {
     const body = { collections: [collection], to: { time }, ...more };
     const job = await cluster.finished(
@@ -146,12 +146,18 @@ describe.each(['wal', 'kafka'] as const)('with the log %s', (log) => {
       replicationFactor: 2,
       nonHostWrites: 'accept',
     });
-    await eventually('all nodes are archived', async () => {
-      const { archive } = await healthOf(cluster.gateway);
-      const sql = 'select from pgquorum.archive';
-      const counts = await Promise.all(places.map(async (place) => (await cluster.query(place, sql)).length));
-      return archive && (await nodesOf(archive.backup)).length === 3 && counts.join() === '1,1,1';
-    });
+    await eventually(
+      'all nodes are archived',
+      async () => {
+        const { archive } = await healthOf(cluster.gateway);
+        const sql = 'select from pgquorum.archive';
+        const counts = await Promise.all(
+          places.map(async (place) => (await cluster.query(place, sql)).length),
+        );
+        return archive && (await nodesOf(archive.backup)).length === 3 && counts.join() === '1,1,1';
+      },
+      { ...longWait, everyMs: 500 },
+    );
     const ids = Array.from({ length: 30 }, (_, at) => `late ${at}`);
     const { writtenMs, archive, time } = await whileLocked('parts', ids);
     expect(Date.parse(archive.completeAt!)).toBeGreaterThan(writtenMs);

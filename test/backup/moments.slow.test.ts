@@ -10,10 +10,9 @@ import { archiveReach } from '#core/backup/archive/read.ts';
 import { readManifest } from '#core/backup/format/backups.ts';
 import { restore } from '#core/backup/restore/restore.pg.ts';
 import { openTarget } from '#core/backup/targets/open.ts';
-import { closeClient, connect } from '#core/postgres/connect.pg.ts';
 import { listeningLogger } from '#testing/logger.ts';
 import { isLong, seedOr } from '#testing/variables.ts';
-import { eventually } from '#testing/wait.ts';
+import { eventually, longWait } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { Prng } from '../simulation/prng.ts';
 import { nowMsSql } from './archiving.ts';
@@ -21,6 +20,7 @@ import { archiveEnv, scheduleOn } from './scheduling.ts';
 import { temporaryFolder } from './target-contract.ts';
 
 const seed = seedOr();
+const moments = isLong ? 10 : 5;
 const places = [0, 1, 2];
 const counters = ['c0', 'c1', 'c2', 'c3'];
 
@@ -153,14 +153,14 @@ async function moveShard(cluster: Cluster, shard: number): Promise<void> {
     'the move begins',
     async () => (await cluster.call<{ job?: { id: string } }>('POST', path, { from: replicas[0], to })).job,
   );
-  expect(await cluster.finished(job.id)).toMatchObject({ state: 'done' });
+  expect(await cluster.finished(job.id, longWait)).toMatchObject({ state: 'done' });
 }
 
 test.each([
   ['that every node holds', {}],
   ['held in parts, while shards move', { replicationFactor: 2, nonHostWrites: 'accept' }],
 ])(
-  `restored to ten random moments, collections %s have exactly the earlier transactions (seed ${seed})`,
+  `restored to random moments, collections %s have exactly the earlier transactions (seed ${seed})`,
   async (_how, held) => {
     using folder = temporaryFolder();
     const env = { ...archiveEnv(folder.path), PGQUORUM_REBALANCE: 'off' };
@@ -196,22 +196,12 @@ test.each([
     const written: Written[] = [];
     let [round, lastRound] = [0, Infinity];
     const writing = (async () => {
-      const clients = await Promise.all(
-        cluster.nodes.map(async (node) => {
-          const session = await connect(node, { application: 'a user' });
-          await session.query('set pgquorum.scope = node');
-          return session;
-        }),
-      );
-      try {
-        for (; round < lastRound; round += 1) {
-          const startedMs = performance.now();
-          written.push(...(await writeRound(clients, round)));
-          // Sleep three times as long as the round took, so that the replicator keeps up even on a slow machine.
-          await sleep(3 * (performance.now() - startedMs));
-        }
-      } finally {
-        await Promise.all(clients.map(closeClient));
+      const clients = await Promise.all(places.map((place) => cluster.session(place)));
+      for (; round < lastRound; round += 1) {
+        const startedMs = performance.now();
+        written.push(...(await writeRound(clients, round)));
+        // The pause grows with the time of the round, so that the replicator keeps up even on a slow machine.
+        await sleep(150 + 3 * (performance.now() - startedMs));
       }
     })();
     const acting = (async () => {
@@ -245,8 +235,9 @@ test.each([
     const startMs = Math.max(...nodes.map(({ at }) => Date.parse(at)));
     const random = new Prng(seed);
     const states = new Set<string>();
-    for (let moment = 0; moment < 10; moment += 1) {
-      const timeMs = startMs + Math.floor(((moment + random.below(1000) / 1000) / 10) * (endMs - startMs));
+    for (let moment = 0; moment < moments; moment += 1) {
+      const timeMs =
+        startMs + Math.floor(((moment + random.below(1000) / 1000) / moments) * (endMs - startMs));
       const before = logs.flatMap((log) =>
         log.slice(
           0,

@@ -9,7 +9,7 @@ import { archiveReach } from '#core/backup/archive/read.ts';
 import { readManifest } from '#core/backup/format/backups.ts';
 import { openTarget } from '#core/backup/targets/open.ts';
 import { projectRoot } from '#core/platform/config/project-root.ts';
-import { eventually } from '#testing/wait.ts';
+import { eventually, longWait } from '#testing/wait.ts';
 import { cleanEnvironment } from '../harness/processes.ts';
 import { failpointsOf } from '../guarantees/failpoints/places.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
@@ -18,7 +18,7 @@ import { pgBin } from './taking.ts';
 
 const page = readFileSync(join(projectRoot, 'docs/operating/restore.md'), 'utf8');
 const folder = realpathSync(mkdtempSync(join(tmpdir(), 'pgquorum-restore-')));
-const env = { PGQUORUM_BACKUP_TARGET: folder, PGQUORUM_PG_BIN: pgBin, PGQUORUM_ARCHIVE_INTERVAL_MS: '200' };
+const env = { PGQUORUM_BACKUP_TARGET: folder, PGQUORUM_PG_BIN: pgBin, PGQUORUM_ARCHIVE_INTERVAL_MS: '500' };
 let cluster: Cluster;
 let lostVersions: string[];
 let lost: { rows: string[][]; highest: number; timeMs: number };
@@ -127,11 +127,7 @@ test('all nodes are destroyed, and the commands of the page bring back what was 
     and h.shard = v.shard where v.deleted and pgquorum.clock_includes(h.clock, v.clock)`,
     ),
   ).toEqual(['(k20)']);
-  await eventually('the cluster is healthy', async () => {
-    const { problems } = await cluster.call<{ problems: unknown[] }>('GET', '/v1/cluster/health');
-    expect(problems).toEqual([]);
-    return true;
-  });
+  await cluster.healthy(longWait);
 });
 
 test('rows that were deleted come back with one command, or beside the later writes', async () => {

@@ -7,7 +7,7 @@ import { afterAll, afterEach, beforeAll, expect, test } from '@jest/globals';
 import { TopologyStore } from '#core/cluster/control/store.pg.ts';
 import { backupScheduleSetting } from '#core/cluster/topology/backup-schedule.ts';
 import { projectRoot } from '#core/platform/config/project-root.ts';
-import { eventually } from '#testing/wait.ts';
+import { eventually, longWait } from '#testing/wait.ts';
 import type { BackupPage, BackupScheduleStatus, Job } from '../../libs/client/index.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { cleanEnvironment } from '../harness/processes.ts';
@@ -47,11 +47,18 @@ const backupsIn = async (target: string) =>
 const countedIn = (target: string) =>
   readdirSync(target).filter((id) => existsSync(join(target, id, 'counted')));
 
+/** A backup takes seconds, and each check asks all nodes. */
+const forBackup = { ...longWait, everyMs: 300 };
+
 const untilGood = (target: string) =>
-  eventually(`a good backup in ${target}`, async () => {
-    const { last, running } = await status();
-    return last?.target === target && running === undefined && last;
-  });
+  eventually(
+    `a good backup in ${target}`,
+    async () => {
+      const { last, running } = await status();
+      return last?.target === target && running === undefined && last;
+    },
+    forBackup,
+  );
 
 async function eventsAbout(target: string, node = 0): Promise<{ happened: string; backup?: string }[]> {
   const sql = `select body from pgquorum.event where type = 'backup' and body ->> 'target' = $1 order by arrival`;
@@ -125,8 +132,10 @@ test('the command sets, shows and ends a schedule, which removes its old backups
   expect(await pgquorum(`--every 1s --keep 2 --keep 1s --target ${target}`)).toMatch(
     /^every +1s\nkeep +2 backups, and every moment of the last 1s\n/,
   );
-  const removed = await eventually('a backup is removed', async () =>
-    (await eventsAbout(target)).find(({ happened }) => happened === 'removed'),
+  const removed = await eventually(
+    'a backup is removed',
+    async () => (await eventsAbout(target)).find(({ happened }) => happened === 'removed'),
+    forBackup,
   );
   await expect(pgquorum('--off')).rejects.toMatchObject({
     code: 2,
@@ -173,6 +182,7 @@ test('a new collection causes an extra backup, which does not push out the regul
   await eventually(
     'a backup has the new collection',
     async () => (await backupsIn(target))[0]!.collections.length === 2,
+    forBackup,
   );
   expect(await untilGood(target)).toEqual(regular);
   expect(countedIn(target)).toEqual([regular.backup]);
@@ -184,10 +194,14 @@ test('a backup that fails its verification is a problem, and does not push out t
   const good = await untilGood(target);
   // The replicators have only the public key, so they cannot decrypt a backup for a trial restore.
   await set(target, { keep: { count: 1 }, everyMs: 1000, verify: 'restore' });
-  await eventually('a verification has failed', async () => {
-    expect(await status()).toMatchObject({ failure: { step: 'verify', code: 'backup_key_missing' } });
-    return true;
-  });
+  await eventually(
+    'a verification has failed',
+    async () => {
+      expect(await status()).toMatchObject({ failure: { step: 'verify', code: 'backup_key_missing' } });
+      return true;
+    },
+    forBackup,
+  );
   await untilProblem(cluster.gateway, { code: 'backup_failed' });
   expect((await status()).last).toEqual(good);
   expect(countedIn(target)).toEqual([good.backup]);

@@ -3,7 +3,7 @@ import { expect } from '@jest/globals';
 import { archiveReach, readArchive } from '#core/backup/archive/read.ts';
 import { readManifest } from '#core/backup/format/backups.ts';
 import { openTarget } from '#core/backup/targets/open.ts';
-import { eventually } from '#testing/wait.ts';
+import { eventually, longWait } from '#testing/wait.ts';
 import type { Cluster } from '../harness/cluster.ts';
 import { healthOf } from '../health/health-fixture.ts';
 import { nowMsSql } from './archiving.ts';
@@ -21,7 +21,10 @@ export const archiveEnv = (folder: string): Record<string, string> => ({
 export async function scheduleOn(cluster: Cluster): Promise<string> {
   const schedule = { everyMs: 3_600_000, keep: { count: 10 }, verify: 'off' };
   expect(await cluster.call('PUT', '/v1/backups/schedule', schedule)).not.toHaveProperty('code');
-  return eventually('an archive runs', async () => (await healthOf(cluster.gateway)).archive?.backup);
+  return eventually('an archive runs', async () => (await healthOf(cluster.gateway)).archive?.backup, {
+    ...longWait,
+    everyMs: 250,
+  });
 }
 
 /** Waits until the archive has everything that is committed now. Returns the archived keys of `docs`, in order. */

@@ -1,6 +1,7 @@
 /** Making a backup: what is in it, what may happen meanwhile, and what stays behind if it does not succeed. */
 import { mkdirSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
+import { setTimeout as sleep } from 'node:timers/promises';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { listBackups } from '#core/backup/format/backups.ts';
 import { cancelJob } from '#core/jobs/job-store.pg.ts';
@@ -54,6 +55,7 @@ test('while both nodes write, a backup is one moment, and pg_restore alone resto
     for (; isWriting; written[place]!++) {
       const row = `values ('w${place}-${written[place]}', '[1,1,1]')`;
       await cluster.query(place, `insert into left_half ${row}; insert into right_half ${row}`);
+      await sleep(5);
     }
   });
   await eventually('both have written', () => written.every((count) => count > 3));

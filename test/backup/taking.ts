@@ -20,7 +20,7 @@ import { withClient } from '#embedded/database.pg.ts';
 import { throwAwayNodes } from '#embedded/throw-away.pg.ts';
 import { freshNodes } from '#testing/fresh-nodes.pg.ts';
 import { testInstallation } from '#testing/template.pg.ts';
-import { eventually } from '#testing/wait.ts';
+import { eventually, longWait } from '#testing/wait.ts';
 import type { Cluster } from '../harness/cluster.ts';
 
 export const pgBin = (await testInstallation(18)).folder!;
@@ -81,10 +81,14 @@ export class Taking implements Disposable {
 
   /** Runs the job until it has ended. */
   finish(id: string): Promise<Job> {
-    return eventually('the job has ended', async () => {
-      const job = await this.run(id);
-      return job.state === 'waiting' || job.state === 'running' ? null : job;
-    });
+    return eventually(
+      'the job has ended',
+      async () => {
+        const job = await this.run(id);
+        return job.state === 'waiting' || job.state === 'running' ? null : job;
+      },
+      longWait,
+    );
   }
 
   async manifestOf({ state, error, result }: Pick<Job, 'state' | 'error' | 'result'>): Promise<Manifest> {

@@ -7,14 +7,12 @@ import { listBackups, readManifest } from '#core/backup/format/backups.ts';
 import { manifestName, type Manifest } from '#core/backup/format/manifest.ts';
 import type { BackupResult } from '#core/backup/take/backup-job.ts';
 import { openTarget } from '#core/backup/targets/open.ts';
-import { createCollection } from '#core/schema/create/change.pg.ts';
 import type { ShardNumber } from '#core/model/versioning/version.ts';
 import { testInstallation } from '#testing/template.pg.ts';
 import { isLong } from '#testing/variables.ts';
 import { eventually } from '#testing/wait.ts';
 import { PgquorumClient } from '../../libs/client/index.ts';
 import { attachAll } from '../attach/attaching.ts';
-import { definition, stoppedCluster } from '../guarantees/failpoints/killing.ts';
 import { failpointsOf } from '../guarantees/failpoints/places.ts';
 import { startCluster } from '../harness/cluster.ts';
 import { shardedCluster, createSharded } from '../shards/sharded.ts';
@@ -136,7 +134,7 @@ test('a collection held in parts is backed up whole while its shards move and ev
   let isBusy = true;
   const writing = cluster.clients.map(async (user, at) => {
     for (let count = 0; isBusy; count++)
-      await user.query(`insert into parts values ('w${at}-${count}', '[1,2,3]'); select pg_sleep(0.02)`);
+      await user.query(`insert into parts values ('w${at}-${count}', '[1,2,3]'); select pg_sleep(0.1)`);
   });
   let moves = 0;
   const moving = (async () => {
@@ -174,9 +172,7 @@ test('a collection held in parts is backed up whole while its shards move and ev
 
 test('the nodes of a small collection are dumped at the same time, and listed in their order', async () => {
   await using cluster = await startCluster({ count: 2, started: 'nodes' });
-  const parts = { ...definition, shards: 2, replicationFactor: 1 };
-  const nodes = cluster.numbered.map(({ address }) => address);
-  await createCollection({ nodes, name: 'parts', definition: parts, place: () => [['n1'], ['n2']] });
+  await cluster.create('parts', { shards: 2, replicationFactor: 1 });
   // Nothing replicates here, so the backup need not wait for that.
   using taking = new Taking(cluster, { catchUpWithinMs: 1 });
   const session = await cluster.session(0);
@@ -193,9 +189,7 @@ test('the nodes of a small collection are dumped at the same time, and listed in
 
 test('no backup is made while all replicas of a shard are away', async () => {
   await using cluster = await startCluster({ count: 2, started: 'nodes' });
-  const parts = { ...definition, shards: 2, replicationFactor: 1 };
-  const nodes = cluster.numbered.map(({ address }) => address);
-  await createCollection({ nodes, name: 'parts', definition: parts, place: () => [['n1'], ['n2']] });
+  await cluster.create('parts', { shards: 2, replicationFactor: 1 });
   using taking = new Taking({ name: cluster.name, numbered: cluster.numbered.slice(0, 1) });
   const id = await taking.start();
   // A failed attempt must not count as progress. Otherwise `failures` would not grow, and the job would never give up.
@@ -212,11 +206,13 @@ test('no backup is made while all replicas of a shard are away', async () => {
 
 test('a backup whose replicator is killed leaves nothing that looks like one, and begins again', async () => {
   using place = new Taking({ name: '', numbered: [] });
-  await using cluster = await stoppedCluster(1, {
+  await using cluster = await startCluster({
+    count: 1,
+    collections: ['docs'],
+    children: 'replicators',
+    started: 'nodes',
     env: { PGQUORUM_BACKUP_TARGET: place.folder, PGQUORUM_PG_BIN: pgBin },
   });
-  await cluster.initialize();
-  await cluster.create('docs', definition);
   await cluster.query(0, `insert into docs (id) select 'k' || i from generate_series(1, 200) i`);
   using taking = new Taking(cluster);
   const id = await taking.start({ target: place.folder });

@@ -10,10 +10,9 @@ import { restore } from '#core/backup/restore/restore.pg.ts';
 import { openTarget } from '#core/backup/targets/open.ts';
 import { newestTopology } from '#core/cluster/control/store.pg.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
-import { createCollection, dropCollection } from '#core/schema/create/change.pg.ts';
+import { dropCollection } from '#core/schema/create/change.pg.ts';
 import { withConnection } from '#core/postgres/connect.pg.ts';
 import { reconcileNode } from '#core/schema/reconcile-node.pg.ts';
-import { testDefinition } from '#testing/definition.ts';
 import { listeningLogger } from '#testing/logger.ts';
 import { eventually } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
@@ -22,7 +21,6 @@ import { attach, crdtRules, lines, restoreInto, withFields } from './restoring.t
 import { Taking } from './taking.ts';
 
 const { logger } = listeningLogger();
-const addresses = ({ numbered: nodes }: Cluster) => nodes.map(({ address }) => address);
 
 const shopSql = `create schema shop; create type shop.mood as enum ('glad', 'sad');
   create function shop.stamp() returns trigger language plpgsql
@@ -146,13 +144,7 @@ test('a restore neither changes other tables nor converts values without saying 
 test('parts are joined, with writes that were on their way, and spread over the new nodes', async () => {
   await using cluster = await startCluster({ count: 3, started: 'nodes' });
   using taking = new Taking(cluster, { catchUpWithinMs: 0 });
-  const definition = { ...testDefinition, shards: 3, replicationFactor: 2, nonHostWrites: 'accept' } as const;
-  const replicas = [
-    ['n1', 'n2'],
-    ['n2', 'n3'],
-    ['n3', 'n1'],
-  ];
-  await createCollection({ nodes: addresses(cluster), name: 'parts', definition, place: () => replicas });
+  await cluster.create('parts', { shards: 3, replicationFactor: 2, nonHostWrites: 'accept' });
   cluster.edges.startAll();
   await cluster.query(0, `insert into parts select 'k' || i, '[1,1,1]' from generate_series(1, 60) i`);
   await cluster.edges.applied();
@@ -197,7 +189,7 @@ test('parts are joined, with writes that were on their way, and spread over the 
   expect(await rowsOn()).toEqual(rows);
 
   // The collection is created again with another epoch, and the restored versions must match that epoch.
-  await dropCollection({ nodes: addresses(cluster), name: 'parts' });
+  await dropCollection({ nodes: cluster.addresses(), name: 'parts' });
   const { collections } = await restoreInto(cluster, taking);
   expect(collections).toMatchObject([{ how: 'created', rows: new Set(rows.flat()).size }]);
   expect(await whole(cluster)).toEqual(converged);
@@ -244,9 +236,9 @@ test('a node that is down converges, and its own write of a restored row is kept
   await restoreInto({ numbered: nodes }, taking, { as: 'before' });
 
   await cluster.edges.stop();
-  await withConnection(addresses(cluster)[2]!, { application: 'a replicator' }, async (client) =>
-    reconcileNode(client, await newestTopology(addresses(cluster)), {
-      peers: addresses(cluster).slice(0, 2),
+  await withConnection(cluster.addresses()[2]!, { application: 'a replicator' }, async (client) =>
+    reconcileNode(client, await newestTopology(cluster.addresses()), {
+      peers: cluster.addresses().slice(0, 2),
       logger,
     }),
   );
@@ -303,7 +295,7 @@ test('a bad backup changes nothing, and its SQL has only the rights of pgquorum'
   await cluster.query(0, `insert into a_live values ('k'); insert into b_dropped values ('k')`);
   const manifest = await taking.backUp();
   await cluster.query(0, 'delete from a_live');
-  await dropCollection({ nodes: addresses(cluster), name: 'b_dropped' });
+  await dropCollection({ nodes: cluster.addresses(), name: 'b_dropped' });
   const refused = (request: object, code: string, detail: RegExp) =>
     expect(restoreInto(cluster, taking, request)).rejects.toMatchObject({
       code,
@@ -417,7 +409,7 @@ test('a moment has the transactions before it, also rows that a constraint of th
   await restoreInto(cluster, from, { to: 'snapshot', as: 'first' });
   expect(await lines(cluster, 0, 'table first')).toEqual([]);
   const newest = await lines(cluster, 0, 'table docs');
-  await dropCollection({ nodes: addresses(cluster), name: 'docs' });
+  await dropCollection({ nodes: cluster.addresses(), name: 'docs' });
   expect((await restoreInto(cluster, from)).warnings).toEqual([expect.stringContaining('single UNIQUE')]);
   expect(await lines(cluster, 0, 'table docs')).toEqual(newest);
 });
