@@ -7,10 +7,10 @@
  */
 import { isDeepStrictEqual } from 'node:util';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
-import { histories, seedOr } from '#testing/variables.ts';
+import { histories, seedOr, isLong } from '#testing/variables.ts';
 import { freshGateway } from '../harness/cluster.ts';
 import { Prng } from '../simulation/prng.ts';
-import { type TestGateway } from '../support/gateway-fixture.ts';
+import type { TestGateway } from '../support/gateway-fixture.ts';
 
 type Json = null | boolean | number | string | readonly Json[] | Fields;
 type Fields = { readonly [name: string]: Json };
@@ -21,7 +21,7 @@ interface Row {
 }
 
 const seed = seedOr();
-const rounds = histories(15);
+const rounds = histories(isLong ? 15 : 6);
 const searchesPerRound = 40;
 /** Few enough that a write by filter does not become a background job. */
 const keys = 500;

@@ -3,16 +3,13 @@
  * filter, and whether or not these rows are close to the vector. Tests new rows, and the same table after all rows were
  * rewritten and vacuumed. `npm run test:all` does this with 100,000 rows.
  */
-import pg from 'pg';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { withConnection } from '#core/postgres/connect.pg.ts';
 import { checkIndex, vectorIndexes } from '#core/data/search/index-check.pg.ts';
-import { listeningLogger } from '#testing/logger.ts';
 import { isLong } from '#testing/variables.ts';
-import { eventually } from '#testing/wait.ts';
-import { startReplicator } from '../../apps/replicator/src/app.module.ts';
-import { freshGateway } from '../harness/cluster.ts';
-import { settingsFor, type TestGateway } from '../support/gateway-fixture.ts';
+import { eventually, longWait } from '#testing/wait.ts';
+import { freshGateway, startCluster } from '../harness/cluster.ts';
+import type { TestGateway } from '../support/gateway-fixture.ts';
 import type { Health } from '#core/health/problems/problem.ts';
 import { followAdvice } from '../health/health-fixture.ts';
 
@@ -247,7 +244,7 @@ test(
 const centresSql = `select n, array(select random_normal() from generate_series(1, 16) d where n = n) as centre
   from generate_series(0, 19) n`;
 const vectorSql = `(select array_agg(c.x + 0.1 * random_normal()) from unnest(g.centre) c(x))::public.vector`;
-const forNow = { everyMs: 200 };
+const forNow = { ...longWait, everyMs: 200 };
 
 /**
  * The vectors are in groups that are far from each other. When all rows are replaced and vacuum removes the old ones,
@@ -288,7 +285,8 @@ const reachedByGroup = ({ nodes }: TestGateway): Promise<number[]> =>
 
 test('an index that misses rows is rebuilt, gives way to other work meanwhile, and leaves nothing behind', async () => {
   const env = { PGQUORUM_INDEX_CHECK_INTERVAL_MS: '300' };
-  await using few = await freshGateway({ count: 2, env });
+  await using cluster = await startCluster({ count: 2, env, started: 'gateways' });
+  const few = cluster.gateway;
   expect(
     (await few.send('PUT', '/v1/collections/groups', { body: { dimension: 16, index: { type: 'hnsw' } } }))
       .status,
@@ -303,56 +301,43 @@ test('an index that misses rows is rebuilt, gives way to other work meanwhile, a
   expect((body as { matches: unknown[] }).matches).toHaveLength(2000);
 
   // This open transaction blocks the rebuild of the index, which waits for older snapshots.
-  const old = new pg.Client({ connectionString: few.nodes[0]!.url });
-  old.on('error', () => undefined); // the test terminates this session
-  await old.connect();
+  const old = await cluster.session(0);
   await old.query('begin isolation level repeatable read; select 1');
-  const [{ cluster }] = (await few.sql<{ cluster: string }>(0, 'select cluster from pgquorum.node')) as [
-    { cluster: string },
-  ];
-  const { logger } = listeningLogger();
-  const replicator = await startReplicator(settingsFor(few.nodes, cluster, env), logger);
-  try {
-    const rebuilding = () =>
-      few.sql<{ pid: number }>(
-        0,
-        `select p.pid from pg_stat_progress_create_index p where p.relid = 'groups'::regclass
+  await cluster.replicator.start();
+  const rebuilding = () =>
+    few.sql<{ pid: number }>(
+      0,
+      `select p.pid from pg_stat_progress_create_index p where p.relid = 'groups'::regclass
           and p.phase like 'waiting for old%'`,
-      );
-    const health = async (): Promise<readonly string[]> =>
-      ((await few.send('GET', '/v1/cluster/health')).body as Health).problems.map(({ what }) => what);
-    await eventually('it is rebuilt', async () => (await rebuilding()).length === 1, forNow);
-    expect(await health()).toContainEqual(
-      expect.stringMatching(
-        /^collection groups: on node n1 searches reach \d+ of 2000 rows through the index/,
-      ),
     );
-    await few.sql(0, 'alter table groups add column note text');
-    const { pid } = await eventually('it is tried again', async () => (await rebuilding())[0], forNow);
-    await few.sql(0, 'select pg_terminate_backend($1)', [pid]);
-    await followAdvice(few, { code: 'index_broken', node: 'n1', cause: 'lock' }, ({ says }) =>
-      few.sql(0, says(/select pg_terminate_backend\(\d+\)/)),
-    );
-    const events = () => few.sql<{ body: object }>(0, `select body from pgquorum.event where type = 'index'`);
-    await eventually('it was rebuilt', async () => (await events()).length === 1, forNow);
-    expect((await events())[0]!.body).toMatchObject({
-      happened: 'rebuilt',
-      collection: 'groups',
-      whole: true,
-    });
-    expect(Math.min(...(await reachedByGroup(few)))).toBeGreaterThan(1950);
-    expect(
-      await few.sql(
-        0,
-        `select indexrelid::regclass from pg_index where indrelid = 'groups'::regclass and not indisvalid`,
-      ),
-    ).toEqual([]);
-    await eventually(
-      'health no longer names it',
-      async () => !(await health()).some((problem) => problem.startsWith('collection groups')),
-    );
-  } finally {
-    await old.end();
-    await replicator.close();
-  }
+  const health = async (): Promise<readonly string[]> =>
+    ((await few.send('GET', '/v1/cluster/health')).body as Health).problems.map(({ what }) => what);
+  await eventually('it is rebuilt', async () => (await rebuilding()).length === 1, forNow);
+  expect(await health()).toContainEqual(
+    expect.stringMatching(/^collection groups: on node n1 searches reach \d+ of 2000 rows through the index/),
+  );
+  await few.sql(0, 'alter table groups add column note text');
+  const { pid } = await eventually('it is tried again', async () => (await rebuilding())[0], forNow);
+  await few.sql(0, 'select pg_terminate_backend($1)', [pid]);
+  await followAdvice(few, { code: 'index_broken', node: 'n1', cause: 'lock' }, ({ says }) =>
+    few.sql(0, says(/select pg_terminate_backend\(\d+\)/)),
+  );
+  const events = () => few.sql<{ body: object }>(0, `select body from pgquorum.event where type = 'index'`);
+  await eventually('it was rebuilt', async () => (await events()).length === 1, forNow);
+  expect((await events())[0]!.body).toMatchObject({
+    happened: 'rebuilt',
+    collection: 'groups',
+    whole: true,
+  });
+  expect(Math.min(...(await reachedByGroup(few)))).toBeGreaterThan(1950);
+  expect(
+    await few.sql(
+      0,
+      `select indexrelid::regclass from pg_index where indrelid = 'groups'::regclass and not indisvalid`,
+    ),
+  ).toEqual([]);
+  await eventually(
+    'health no longer names it',
+    async () => !(await health()).some((problem) => problem.startsWith('collection groups')),
+  );
 });

@@ -3,36 +3,28 @@
  * nobody waits for it any more.
  */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
-import pg from 'pg';
-import { freshNodes } from '#testing/fresh-nodes.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { FaultProxy } from '#embedded/fault-proxy.ts';
-import { startGateway, type TestGateway } from '../support/gateway-fixture.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
+import type { TestGateway } from '../support/gateway-fixture.ts';
 
 /** A node counts as down after two seconds of silence. A request that waits for that exceeds this limit. */
 const soonMs = 1500;
 
+let cluster: Cluster;
 let gateway: TestGateway;
 let proxy: FaultProxy;
-let direct: string;
 
 beforeAll(async () => {
-  const fresh = await freshNodes({ count: 2 });
-  const [first, second] = fresh.nodes;
-  direct = first!.url;
-  proxy = await FaultProxy.beforeUrl(direct);
-  gateway = await startGateway({
-    nodes: [{ ...first!, url: proxy.through(direct) }, second!],
-    cluster: fresh.cluster,
-    below: fresh,
-  });
+  cluster = await startCluster({ count: 2, started: 'nodes' });
+  const direct = cluster.nodes[0]!.url;
+  proxy = cluster.outlasting(await FaultProxy.beforeUrl(direct));
+  const nodes = [{ ...cluster.address(0), url: proxy.through(direct) }, cluster.address(1)];
+  gateway = await cluster.startGateway({ PGQUORUM_NODES: JSON.stringify(nodes) });
   await gateway.send('PUT', '/v1/collections/docs', { body: { dimension: 2 } });
   for (const node of [0, 1]) await gateway.sql(node, `insert into docs values ('a', '[1,2]')`);
 });
-afterAll(async () => {
-  await gateway?.[Symbol.asyncDispose]();
-  await proxy?.[Symbol.asyncDispose]();
-});
+afterAll(() => cluster?.[Symbol.asyncDispose]());
 
 /** Returns which nodes answered, and the longest time. */
 async function searchOften(times: number): Promise<{ nodes: string[]; slowestMs: number }> {
@@ -56,9 +48,7 @@ const won = async (): Promise<number> => {
 };
 
 test('a search that one node lets wait is answered by another, and ends where it waited', async () => {
-  await using stack = new AsyncDisposableStack();
-  const user = stack.adopt(new pg.Client(direct), (client) => client.end());
-  await user.connect();
+  await using user = await cluster.session(0);
   // On a busy machine n1 may be late without any lock, and is then avoided for a second. Then the round is repeated.
   let isShown = false;
   for (let round = 0; round < 10 && !isShown; round += 1) {

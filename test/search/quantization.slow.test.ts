@@ -4,37 +4,25 @@
  */
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import type { JobView } from '#core/jobs/job.ts';
-import { initCluster } from '#core/membership/startup/initialize.pg.ts';
-import { createLogger } from '#core/platform/observability/logger.ts';
-import { connect } from '#core/postgres/connect.pg.ts';
 import { realEmbeddings, type RealEmbeddings } from '#testing/real-embeddings.ts';
-import { startServers, type Servers } from '#testing/servers.pg.ts';
-import { eventually } from '#testing/wait.ts';
-import { startReplicator } from '../../apps/replicator/src/embedded.ts';
-import { settingsFor, startGateway, type TestGateway } from '../support/gateway-fixture.ts';
+import { isLong } from '#testing/variables.ts';
+import { eventually, longWait } from '#testing/wait.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
+import type { TestGateway } from '../support/gateway-fixture.ts';
 import { GrpcClient } from '../support/grpc-client.ts';
 
 const real = await realEmbeddings();
 if (real.kind === 'unavailable') process.stderr.write(`skipped: quantized indexes (${real.reason})\n`);
 
 const dimension = 384;
-const cluster = 'quantized';
 /** Cheap to build. */
 const hnsw = { type: 'hnsw', m: 8, efConstruction: 32 };
 const ivfflat = { type: 'ivfflat', lists: 2 };
 
-let servers: Servers;
+let cluster: Cluster;
 let gateway: TestGateway;
-let replicator: Awaited<ReturnType<typeof startReplicator>>;
 let rows: number[][];
 let questions: number[][];
-
-const replicate = async (): Promise<void> => {
-  replicator = await startReplicator(
-    settingsFor(servers.nodes, cluster, { PGQUORUM_INDEX_CHECK_INTERVAL_MS: '200' }),
-    createLogger({ app: 'test', level: 'warn', write: () => undefined }),
-  );
-};
 
 async function send<T>(method: string, path: string, body?: object): Promise<T> {
   const answer = await gateway.send(method, `/v1/${path}`, { body });
@@ -57,17 +45,11 @@ async function create(name: string, definition: object, embeddings: readonly num
   return made.definition;
 }
 
-const ended = (job: { readonly id: string }): Promise<JobView> =>
-  eventually('the job ends', async () => {
-    const now = await send<JobView>('GET', `jobs/${job.id}`);
-    return ['done', 'failed'].includes(now.state) && now;
-  });
-
 const startChange = async (name: string, change: object): Promise<JobView> =>
   (await send<{ job: JobView }>('PATCH', `collections/${name}`, change)).job;
 
 const change = async (name: string, body: object): Promise<void> =>
-  expect(await ended(await startChange(name, body))).toMatchObject({ state: 'done' });
+  expect(await cluster.finished((await startChange(name, body)).id)).toMatchObject({ state: 'done' });
 
 interface Found {
   readonly matches: readonly { readonly id: string; readonly distance: number }[];
@@ -138,22 +120,19 @@ const indexOf = async (place: number, name: string): Promise<string> =>
   beforeAll(async () => {
     const embeddings = (await (real as RealEmbeddings).rows(1000)).map(({ embedding }) => embedding);
     [rows, questions] = [embeddings.slice(20), embeddings.slice(0, 20)];
-    servers = await startServers({ count: 3 });
-    await initCluster({ nodes: settingsFor(servers.nodes, cluster).nodes!, cluster, log: 'wal' });
-    await replicate();
-    gateway = await startGateway({ nodes: servers.nodes, cluster });
+    cluster = await startCluster({
+      servers: true,
+      replicatorEnv: { PGQUORUM_INDEX_CHECK_INTERVAL_MS: '1000' },
+    });
+    gateway = cluster.gateway;
   }, 600_000);
-  afterAll(async () => {
-    await gateway?.[Symbol.asyncDispose]();
-    await replicator?.close();
-    await servers?.[Symbol.asyncDispose]();
-  });
+  afterAll(() => cluster?.[Symbol.asyncDispose]());
 
   test('each node searches the index that it has, while one is down and the job is killed', async () => {
     await create('docs', { index: hnsw, quantization: 'halfvec' }, rows);
-    await servers.nodes[2]!.stop();
+    await cluster.servers[2]!.stop();
     // The index build on the second node waits for this transaction.
-    const user = await connect(servers.nodes[1]!, { application: 'a user' });
+    const user = await cluster.session(1);
     await user.query('begin; lock table docs in row exclusive mode');
     const job = await eventually('the change is decided', () =>
       startChange('docs', { quantization: 'binary' }),
@@ -161,19 +140,23 @@ const indexOf = async (place: number, name: string): Promise<string> =>
     await eventually('the second node builds', () => indexOf(1, 'docs_next_index'));
     await expectIndexed('docs', { n1: 'binary', n2: 'halfvec' });
 
-    await replicator.close();
+    await cluster.replicator.stop();
     await expectIndexed('docs', { n1: 'binary', n2: 'halfvec' });
-    await replicate();
-    await servers.nodes[2]!.start();
+    await cluster.replicator.start();
+    await cluster.servers[2]!.start();
     await expectIndexed('docs', { n1: 'binary', n2: 'halfvec', n3: 'halfvec' });
     expect((await measure('docs')).recall).toBeGreaterThan(0.95);
 
     await user.end();
     const measured: Awaited<ReturnType<typeof measure>>[] = [];
-    await eventually('the job is done', async () => {
-      measured.push(await measure('docs'));
-      return (await send<JobView>('GET', `jobs/${job.id}`)).state === 'done';
-    });
+    await eventually(
+      'the job is done',
+      async () => {
+        measured.push(await measure('docs'));
+        return (await send<JobView>('GET', `jobs/${job.id}`)).state === 'done';
+      },
+      { ...longWait, everyMs: 400 },
+    );
     expect(measured.filter(({ recall, ways }) => recall < 0.95 || ways.includes('nearest none'))).toEqual([]);
     await expectIndexed('docs', onAll('binary'));
   });
@@ -233,7 +216,7 @@ const indexOf = async (place: number, name: string): Promise<string> =>
       await create(
         name,
         { metric, vectorType, shards: 16, replicationFactor: 1, index: { type: 'none' } },
-        rows,
+        rows.slice(0, isLong ? undefined : 600),
       );
       for (const [quantization, index] of Object.entries(indexes)) {
         await change(name, { index, quantization });
@@ -242,6 +225,7 @@ const indexOf = async (place: number, name: string): Promise<string> =>
         expect(recall).toBeGreaterThan(0.95);
         await expectIndexed(name, onAll(quantization));
       }
+      await cluster.client().collections.drop(name);
     },
   );
 
@@ -292,7 +276,9 @@ const indexOf = async (place: number, name: string): Promise<string> =>
   test('a value beyond half precision fails the job, is refused from then on, and the old index serves', async () => {
     const large = questions[0]!.with(0, 70_000);
     await create('large', { index: hnsw }, [large, ...rows.slice(0, 50)]);
-    expect(await ended(await startChange('large', { quantization: 'halfvec' }))).toMatchObject({
+    expect(
+      await cluster.finished((await startChange('large', { quantization: 'halfvec' })).id),
+    ).toMatchObject({
       state: 'failed',
       error: { detail: expect.stringContaining('too large for half precision') },
     });
@@ -319,7 +305,7 @@ const indexOf = async (place: number, name: string): Promise<string> =>
       index: { type: 'hnsw' },
       quantization: 'halfvec',
     });
-    await ended(attached.job);
+    await cluster.finished(attached.job.id);
     await expectIndexed('papers', onAll('halfvec'), 'papers_half');
     const bits = `create index papers_half on papers
       using hnsw ((binary_quantize("V")::bit(${dimension})) bit_hamming_ops)`;

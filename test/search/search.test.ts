@@ -4,7 +4,7 @@
  */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { freshGateway } from '../harness/cluster.ts';
-import { type TestGateway } from '../support/gateway-fixture.ts';
+import type { TestGateway } from '../support/gateway-fixture.ts';
 import { GrpcClient } from '../support/grpc-client.ts';
 import { textPlan } from '../capture/text-plan.ts';
 
@@ -28,10 +28,10 @@ beforeAll(async () => {
     body: { dimension: 2, vectorType: 'halfvec', index: { type: 'hnsw', m: 8, efConstruction: 32 } },
   });
   await gateway.send('PUT', '/v1/collections/plain', {
-    body: { dimension: 2, metric: 'l2' },
+    body: { dimension: 2, metric: 'l2', index: { type: 'none' } },
   });
   await gateway.send('PUT', '/v1/collections/unindexed', {
-    body: { dimension: 2 },
+    body: { dimension: 2, index: { type: 'none' } },
   });
   for (const node of [0, 1]) {
     await gateway.sql(

@@ -2,20 +2,19 @@
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { smallTenantRows } from '#core/data/search/tenant-sql.ts';
 import { withConnection } from '#core/postgres/connect.pg.ts';
-import { freshNodes, type FreshNodes } from '#testing/fresh-nodes.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { PgquorumClient, type SearchRequest } from '../../libs/client/index.ts';
-import { startGateway } from '../support/gateway-fixture.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
 
 const usualRows = 20;
 const largeRows = 3 * smallTenantRows;
 const k = 10;
-let fresh: FreshNodes;
+let cluster: Cluster;
 
 /** Runs a statement on a new connection. Closing that connection flushes its statistics. */
 const sql = <Row extends object>(text: string): Promise<Row[]> =>
   withConnection(
-    fresh.nodes[0]!,
+    cluster.nodes[0]!,
     { application: 'a test' },
     async (client) => (await client.query<Row>(text)).rows,
   );
@@ -24,7 +23,7 @@ async function withClient<T>(
   tenant: string | undefined,
   work: (client: PgquorumClient) => Promise<T>,
 ): Promise<T> {
-  await using gateway = await startGateway({ nodes: fresh.nodes, cluster: fresh.cluster });
+  await using gateway = await cluster.startGateway();
   return await work(new PgquorumClient({ url: `http://127.0.0.1:${gateway.gateway.httpPort}`, tenant }));
 }
 
@@ -70,7 +69,7 @@ async function searched(tenant: string, more: Pick<SearchRequest, 'filter' | 'ex
 }
 
 beforeAll(async () => {
-  fresh = await freshNodes({ count: 1 });
+  cluster = await startCluster({ count: 1, started: 'nodes' });
   const definition = {
     dimension: 3,
     metric: 'l2',
@@ -92,7 +91,7 @@ beforeAll(async () => {
   await sql('vacuum analyze public.docs');
 });
 
-afterAll(async () => fresh?.[Symbol.asyncDispose]());
+afterAll(async () => cluster?.[Symbol.asyncDispose]());
 
 test.each([[{}], [{ filter: { even: true } }], [{ exact: true }]])(
   'a small tenant finds all of its nearest rows, and reads at most twice as many rows as it has: %j',

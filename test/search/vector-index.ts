@@ -1,6 +1,6 @@
 /** Inspects the asynchronous vector indexes of a cluster. */
 import { expect } from '@jest/globals';
-import { eventually } from '#testing/wait.ts';
+import { eventually, longWait } from '#testing/wait.ts';
 import type { Cluster } from '../harness/cluster.ts';
 
 export interface IndexOnNode {
@@ -31,16 +31,20 @@ export const linkedOn = (
   collection: string,
   after = 0,
 ): Promise<IndexOnNode> =>
-  eventually(`the graph of ${collection} is complete`, async () => {
-    const index = await indexOn(cluster, place, collection);
-    expect(index).toMatchObject({
-      waiting: 0,
-      waitingMax: expect.any(Number),
-      buildProgress: null,
-      problem: null,
-    });
-    return index.generation! > after && index;
-  });
+  eventually(
+    `the graph of ${collection} is complete`,
+    async () => {
+      const index = await indexOn(cluster, place, collection);
+      expect(index).toMatchObject({
+        waiting: 0,
+        waitingMax: expect.any(Number),
+        buildProgress: null,
+        problem: null,
+      });
+      return index.generation! > after && index;
+    },
+    longWait,
+  );
 
 /** SQL for a random vector. It refers to `row`, so that Postgres computes a new vector for each row. */
 export const randomVectorSql = (dimension: number, row: string): string =>

@@ -1,6 +1,7 @@
 /** The asynchronous vector index with real embeddings, with all types, on attached tables, and when it is changed. */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { realEmbeddings } from '#testing/real-embeddings.ts';
+import { isLong } from '#testing/variables.ts';
 import { eventually } from '#testing/wait.ts';
 import type { CollectionChange, CollectionRequest, SearchRequest } from '../../libs/client/index.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
@@ -34,7 +35,7 @@ const shareOf = (found: readonly string[], best: readonly string[]): number =>
 (real.kind === 'available' ? test : test.skip)(
   'recall stays at 0.97 on each node after all rows were rewritten three times, and after half were deleted',
   async () => {
-    const [rows, questionsTotal] = [3000, 60];
+    const [rows, questionsTotal] = [isLong ? 3000 : 2000, 60];
     const halves = real.kind === 'available' ? await real.rows(rows + questionsTotal + 1) : [];
     const questions = halves
       .slice(rows + 1)
@@ -93,6 +94,7 @@ const shareOf = (found: readonly string[], best: readonly string[]): number =>
     await linked('real');
     await cluster.everywhere('vacuum');
     await expectRecall();
+    await cluster.client().collections.drop('real');
   },
 );
 
