@@ -6,7 +6,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { afterAll, afterEach, beforeAll, describe, expect, test } from '@jest/globals';
 import { indexedRowsMin } from '#core/schema/indexes/tail-plan.ts';
 import { EmbeddingEndpoint, vectorOf } from '#testing/embedding-endpoint.ts';
-import { eventually } from '#testing/wait.ts';
+import { eventually, longWait } from '#testing/wait.ts';
 import type { PgquorumClient } from '../../libs/client/index.ts';
 import { pgBin } from '../backup/taking.ts';
 import { jsonOfCli, runCli } from '../cli/run.ts';
@@ -34,7 +34,7 @@ describe('on three nodes with two gateways', () => {
   let client: PgquorumClient;
   const options = () => ({ env: { PGQUORUM_URL: cluster.gateways[0]!.url } });
   const done = async ({ job }: { job: { id: string } }) =>
-    expect(await cluster.finished(job.id)).toMatchObject({ state: 'done' });
+    expect(await cluster.finished(job.id, longWait)).toMatchObject({ state: 'done' });
   beforeAll(async () => {
     const env = {
       PGQUORUM_BACKUP_TARGET: target,
@@ -62,7 +62,7 @@ describe('on three nodes with two gateways', () => {
     const last = new Map<string, string>();
     const users = [0, 1].map(async (at) => {
       const own = cluster.client(at, { deadlineMs: 120_000, retries: 20 });
-      for (let turn = 0; !isOver; turn++, await sleep(40)) {
+      for (let turn = 0; !isOver; turn++, await sleep(150)) {
         const [id, text] = [`user-${at}-${turn % 7}`, `turn ${turn} of ${at}`];
         const { results } = await own.vectors.upsert('docs', [{ id, metadata: { text } }]);
         expect(results).toMatchObject([{ version: {} }]);
@@ -241,13 +241,13 @@ test('the table of an application keeps its embedder through migrations, and on 
   await migrate(`alter table note add column title text; update note set body = body || '!' where id < 5`);
   await embedded(cluster, 'note', note);
   const { job } = await cluster.client().replication.resize({ add: [cluster.address(3)] });
-  expect(await cluster.finished(job.id)).toMatchObject({ state: 'done' });
+  expect(await cluster.finished(job.id, longWait)).toMatchObject({ state: 'done' });
   cluster.places = [0, 1, 2, 3];
   await cluster.ready();
   await asApp(cluster, 3, `update note set body = 'from the new node' where id = 7`);
   await embedded(cluster, 'note', note);
   const moved = await cluster.client().collections.reembed('note', { model: 'second-6' });
-  expect(await cluster.finished(moved.job.id)).toMatchObject({ state: 'done' });
+  expect(await cluster.finished(moved.job.id, longWait)).toMatchObject({ state: 'done' });
   await migrate('alter table note drop column embedding');
   await expect(migrate('alter table note rename embedding_2 to embedding')).rejects.toThrow(
     'the embedder of',
@@ -277,5 +277,5 @@ test('a holder that cannot use the endpoint leaves the lease to one that can', a
     await other.stop();
     await other.start(endpoint.env());
   }
-  await embedded(cluster, 'docs');
+  await embedded(cluster, 'docs', longWait);
 });

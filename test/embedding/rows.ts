@@ -1,10 +1,10 @@
 /** Checks that rows have the embeddings of their texts. */
 import { expect } from '@jest/globals';
 import { vectorOf } from '#testing/embedding-endpoint.ts';
-import { eventually } from '#testing/wait.ts';
+import { eventually, type WaitOptions } from '#testing/wait.ts';
 import type { Cluster } from '../harness/cluster.ts';
 
-interface Expected {
+interface Expected extends WaitOptions {
   /** Default: the name of the collection. */
   readonly table?: string;
   /** The SQL expression for the text of a row. */
@@ -20,15 +20,19 @@ export async function embedded(cluster: Cluster, name: string, expected: Expecte
   const { table = name } = expected;
   const sql = `select ${text} as text, ${column}::real[] as vector from ${table} where ${where} and ${text} <> ''`;
   await cluster.caughtUp();
-  const wrong = await eventually(`all rows of ${table} have an embedding`, async () => {
-    const rows = (await cluster.everywhere<{ text: string; vector: number[] | null }>(sql)).flat();
-    const found = rows.filter(
-      (row) => row.vector !== null && row.vector.join() !== vectorOf(row.text, model).join(),
-    );
-    const waiting = rows.filter(({ vector }) => vector === null);
-    if (found.length === 0 && waiting.length > 0) throw new Error(JSON.stringify(waiting.slice(0, 5)));
-    return rows.length > 0 && found;
-  });
+  const wrong = await eventually(
+    `all rows of ${table} have an embedding`,
+    async () => {
+      const rows = (await cluster.everywhere<{ text: string; vector: number[] | null }>(sql)).flat();
+      const found = rows.filter(
+        (row) => row.vector !== null && row.vector.join() !== vectorOf(row.text, model).join(),
+      );
+      const waiting = rows.filter(({ vector }) => vector === null);
+      if (found.length === 0 && waiting.length > 0) throw new Error(JSON.stringify(waiting.slice(0, 5)));
+      return rows.length > 0 && found;
+    },
+    expected,
+  );
   expect(wrong).toEqual([]);
   await cluster.converged(name);
 }
