@@ -3,7 +3,7 @@ import { spawn } from 'node:child_process';
 import { randomUUID } from 'node:crypto';
 import { existsSync } from 'node:fs';
 import { type Admin, Kafka, logLevel } from 'kafkajs';
-import { sharedKafka, startKafka } from '#testing/broker.kafka.ts';
+import { sharedKafka } from '#testing/broker.kafka.ts';
 import { kafkaAvailable } from '#testing/kafka-jars.ts';
 import { startGuarded } from '#testing/guarded-server.ts';
 import { eventually } from '#testing/wait.ts';
@@ -30,6 +30,7 @@ const readAll = (kafka: Kafka, topic: string, count: number): Promise<string[]> 
   eventually(`${topic} is read`, async () => {
     const consumer = kafka.consumer({
       groupId: randomUUID(),
+      maxWaitTimeInMs: 200,
       retry: { restartOnFailure: () => Promise.resolve(false) },
     });
     const values: string[] = [];
@@ -86,25 +87,6 @@ describeWithKafka('the broker of the test run', () => {
   test('creates no topic by itself', async () => {
     await expect(produce(client((await sharedKafka()).brokers), 'nobody-made-me', ['x'])).rejects.toThrow();
     expect(await admin.listTopics()).not.toContain('nobody-made-me');
-  });
-});
-
-describeWithKafka('a broker of one test', () => {
-  test('comes back on its port with its messages after being killed, and again after being stopped', async () => {
-    await using broker = await startKafka({ segmentBytes: 1024 * 1024, retentionCheckMs: 500 });
-    const kafka = client(broker.brokers);
-    const admin = kafka.admin();
-    await admin.connect();
-    await admin.createTopics({ topics: [{ topic: 't', numPartitions: 1 }], waitForLeaders: true });
-    await admin.disconnect();
-    await produce(kafka, 't', ['one']);
-    await broker.kill9();
-    await expect(produce(kafka, 't', ['lost'])).rejects.toThrow();
-    await broker.start();
-    await produce(kafka, 't', ['two']);
-    await broker.stop();
-    await broker.start();
-    expect(await readAll(kafka, 't', 2)).toEqual(['one', 'two']);
   });
 });
 

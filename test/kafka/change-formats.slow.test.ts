@@ -3,29 +3,22 @@
  * CloudEvents.
  */
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
-import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
+import { readFileSync, writeFileSync } from 'node:fs';
 import { spawn } from 'node:child_process';
-import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { text } from 'node:stream/consumers';
-import type { INestApplicationContext } from '@nestjs/common';
 import { Kafka, logLevel, type Admin } from 'kafkajs';
 import { withClient } from '#embedded/database.pg.ts';
 import { projectRoot } from '#core/platform/config/project-root.ts';
-import { createLogger } from '#core/platform/observability/logger.ts';
-import { sharedKafka } from '#testing/broker.kafka.ts';
-import { testDefinition } from '#testing/definition.ts';
-import { freshNodes, type FreshNodes } from '#testing/fresh-nodes.pg.ts';
+import { freshNodes } from '#testing/fresh-nodes.pg.ts';
 import { startGuarded } from '#testing/guarded-server.ts';
 import { connectAvailable, kafkaAvailable } from '#testing/kafka-jars.ts';
-import { eventually } from '#testing/wait.ts';
+import { eventually, longWait } from '#testing/wait.ts';
 import { formatTopicName } from '#core/model/names.ts';
-import { startReplicator } from '../../apps/replicator/src/app.module.ts';
-import { REPLICATION, type Replication } from '../../apps/replicator/src/tokens.ts';
 import { consumeChanges } from '../../libs/kafka/index.ts';
-import { settingsFor } from '../support/gateway-fixture.ts';
-import { metricIn } from '../support/metric-lines.ts';
-import { createCollection } from '#core/schema/create/change.pg.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
+import type { Program } from '../harness/program.ts';
+import { metricIn, metricsAt, metricsPortIn } from '../support/metric-lines.ts';
 
 const kafka = await kafkaAvailable();
 const connect = await connectAvailable();
@@ -51,40 +44,30 @@ interface Message {
 describeWithConnect('topics in the formats of others', () => {
   const formats = ['debezium', 'debezium-schema', 'cloudevents'] as const;
   let brokers: string[];
-  let fresh: FreshNodes;
+  let cluster: Cluster;
   let folder: string;
-  const replicators: INestApplicationContext[] = [];
-  const replicate = async (format: string): Promise<INestApplicationContext> => {
-    const replicator = await startReplicator(
-      settingsFor(fresh.nodes, fresh.cluster, {
-        PGQUORUM_KAFKA_BROKERS: brokers.join(','),
-        PGQUORUM_KAFKA_PARTITIONS: '2',
-        PGQUORUM_CHANGE_FORMAT: format,
-      }),
-      createLogger({ app: 'test', level: 'silent' }),
-    );
+  const replicators: Program[] = [];
+  const replicate = async (format: string): Promise<void> => {
+    const replicator = cluster.program('replicator', { env: { PGQUORUM_CHANGE_FORMAT: format } });
     replicators.push(replicator);
-    return replicator;
+    await replicator.start();
   };
-  const sql = async (node: number, statement: string): Promise<void> => {
-    await rowsOf(fresh.nodes[node]!.url, statement);
-  };
+  const stopReplicators = () => Promise.all(replicators.splice(0).map((replicator) => replicator.stop()));
+  const sql = (node: number, statement: string) => cluster.query(node, statement);
 
   beforeAll(async () => {
-    ({ brokers } = await sharedKafka());
-    fresh = await freshNodes({ count: 3 });
-    folder = mkdtempSync(join(tmpdir(), 'pgquorum-connect-'));
-    await replicate(formats[0]);
-    const nodes = fresh.nodes.map(({ name, url, zone }) => ({ name, url, zone, weight: 1 }));
-    await createCollection({ nodes, name: 'docs', definition: testDefinition });
-    await createCollection({ nodes, name: 'notes', definition: testDefinition });
-    for (const node of [0, 1, 2])
-      await sql(
-        node,
-        `alter table docs add column n int8, add column price numeric(10,2), add column on_day date,
-          add column at timestamptz, add column ok boolean, add column f float4, add column raw bytea`,
-      );
-    await Promise.all(formats.slice(1).map(replicate));
+    const replicatorEnv = { PGQUORUM_KAFKA_PARTITIONS: '2', PGQUORUM_METRICS_PORT: '0' };
+    cluster = await startCluster({
+      log: 'kafka',
+      collections: ['docs', 'notes'],
+      replicatorEnv,
+      started: 'nodes',
+    });
+    brokers = [...cluster.brokers];
+    folder = cluster.folder;
+    await cluster.everywhere(`alter table docs add column n int8, add column price numeric(10,2), add column on_day date,
+         add column at timestamptz, add column ok boolean, add column f float4, add column raw bytea`);
+    for (const format of formats) await replicate(format);
     await sql(0, `insert into docs (id, embedding, metadata) values ('first', '[1,0.1,-2]', '{"a": 1}')`);
     await sql(
       0,
@@ -94,21 +77,17 @@ describeWithConnect('topics in the formats of others', () => {
     await sql(0, `delete from docs where id = 'first'`);
   });
 
-  afterAll(async () => {
-    await Promise.all(replicators.map((replicator) => replicator.close()));
-    await fresh[Symbol.asyncDispose]();
-    rmSync(folder, { recursive: true, force: true });
-  });
+  afterAll(() => cluster?.[Symbol.asyncDispose]());
 
   /** Returns all messages of a topic as soon as it has the expected number. */
   async function messages(format: string, count: number): Promise<Message[]> {
-    const topic = formatTopicName(fresh.cluster, 'n1', format);
+    const topic = formatTopicName(cluster.name, 'n1', format);
     const client = new Kafka({ brokers, logLevel: logLevel.NOTHING });
     const admin = client.admin();
     await admin.connect();
     await eventually(`${topic} is there`, async () => (await admin.listTopics()).includes(topic));
     await admin.disconnect();
-    const consumer = client.consumer({ groupId: `${topic}.${Date.now()}` });
+    const consumer = client.consumer({ groupId: `${topic}.${Date.now()}`, maxWaitTimeInMs: 200 });
     const found: Message[] = [];
     await consumer.connect();
     await consumer.subscribe({ topic, fromBeginning: true });
@@ -130,17 +109,17 @@ describeWithConnect('topics in the formats of others', () => {
   test('Debezium without schemas: before, after, source, op and ts_ms; its deserializer reads the rows', async () => {
     const found = await messages('debezium', 3);
     expect(found.length).toBe(3);
-    const { metrics } = replicators[0]!.get<Replication>(REPLICATION);
+    const metrics = await metricsAt(metricsPortIn(replicators[0]!.log));
     const counted = { origin: 'n1', format: 'debezium' };
-    expect(metricIn(await metrics.registry.metrics(), 'pgquorum_changes_published_total', counted)).toBe(3);
+    expect(metricIn(metrics, 'pgquorum_changes_published_total', counted)).toBe(3);
     const [upsert, deletion] = found.filter(({ key }) => key === '{"__collection":"docs","id":"first"}');
     expect(JSON.parse(upsert!.value)).toMatchObject({
       before: null,
       after: { id: 'first', embedding: [1, 0.1, -2], metadata: '{"a": 1}', n: null, price: null },
       source: {
         connector: 'pgquorum',
-        name: `pgquorum.${fresh.cluster}.n1`,
-        db: fresh.cluster,
+        name: `pgquorum.${cluster.name}.n1`,
+        db: cluster.name,
         schema: 'public',
         table: 'docs',
         origin: 'n1',
@@ -183,7 +162,7 @@ describeWithConnect('topics in the formats of others', () => {
     expect(JSON.parse(full.value)).toMatchObject({
       specversion: '1.0',
       id: full.headers['id'],
-      source: `/pgquorum/${fresh.cluster}/n1`,
+      source: `/pgquorum/${cluster.name}/n1`,
       type: 'pgquorum.change.upsert',
       subject: 'docs/full',
       time: expect.stringMatching(/Z$/),
@@ -202,7 +181,7 @@ describeWithConnect('topics in the formats of others', () => {
   });
 
   test('a replicator that starts again goes on where it was', async () => {
-    await Promise.all(replicators.splice(0).map((replicator) => replicator.close()));
+    await stopReplicators();
     await sql(0, `insert into docs (id, embedding) values ('later', '[1,2,3]')`);
     await replicate('cloudevents');
     const found = await messages('cloudevents', 4);
@@ -237,7 +216,7 @@ describeWithConnect('topics in the formats of others', () => {
         'plugin.discovery=service_load\noffset.flush.interval.ms=1000\n',
       file:
         'name=file\nconnector.class=org.apache.kafka.connect.file.FileStreamSinkConnector\ntasks.max=1\n' +
-        `file=${file}\ntopics=${formatTopicName(fresh.cluster, 'n1', 'debezium-schema')}\ntransforms=unwrap\n` +
+        `file=${file}\ntopics=${formatTopicName(cluster.name, 'n1', 'debezium-schema')}\ntransforms=unwrap\n` +
         'transforms.unwrap.type=io.debezium.transforms.ExtractNewRecordState\n' +
         'transforms.unwrap.delete.tombstone.handling.mode=rewrite\ntransforms.unwrap.add.fields=op,' +
         'source.origin\n',
@@ -245,7 +224,7 @@ describeWithConnect('topics in the formats of others', () => {
         .replace('127.0.0.1:5432/warehouse', target.host + target.pathname)
         .replace('=connect\n', `=${target.username}\n`)
         .replace('=secret\n', `=${decodeURIComponent(target.password)}\n`)
-        .replace('[.]default[.]', `[.]${fresh.cluster}[.]`),
+        .replace('[.]default[.]', `[.]${cluster.name}[.]`),
     };
     for (const [name, lines] of Object.entries(properties))
       writeFileSync(join(folder, `${name}.properties`), lines);
@@ -265,6 +244,7 @@ describeWithConnect('topics in the formats of others', () => {
   }
 
   test('Kafka Connect: the recipe keeps the newest rows of three nodes, and columns have their types', async () => {
+    await stopReplicators();
     await replicate('debezium-schema');
     await writeOnAllNodes();
     // Kafka orders messages only within a partition. So the rows that signal the end must go into all shards.
@@ -278,8 +258,8 @@ describeWithConnect('topics in the formats of others', () => {
     const allThere = new AbortController();
     await consumeChanges({
       kafka: { brokers, logLevel: logLevel.NOTHING },
-      cluster: fresh.cluster,
-      groupId: `${fresh.cluster}-ends`,
+      cluster: cluster.name,
+      groupId: `${cluster.name}-ends`,
       format: 'debezium-schema',
       signal: allThere.signal,
       onChange: ({ key }) => key.startsWith('end') && ends.add(key).size === 3 * endRows && allThere.abort(),
@@ -291,7 +271,7 @@ describeWithConnect('topics in the formats of others', () => {
     const admin = new Kafka({ brokers, logLevel: logLevel.NOTHING }).admin();
     const worker = await startConnect(new URL(url), file);
     try {
-      const topics = fresh.nodes.map(({ name }) => formatTopicName(fresh.cluster, name, 'debezium-schema'));
+      const topics = cluster.nodes.map(({ name }) => formatTopicName(cluster.name, name, 'debezium-schema'));
       const hasFailed = (): boolean =>
         !worker.running() || /ERROR.*(unrecoverable|Failed)/.test(worker.log());
       await eventually(
@@ -300,6 +280,7 @@ describeWithConnect('topics in the formats of others', () => {
           hasFailed() ||
           ((await hasRead(admin, 'connect-copy', topics)) &&
             hasRead(admin, 'connect-file', topics.slice(0, 1))),
+        { ...longWait, everyMs: 500 },
       );
       if (hasFailed()) throw new Error(worker.log().slice(-9000));
     } finally {
@@ -309,7 +290,7 @@ describeWithConnect('topics in the formats of others', () => {
     const columns = 'embedding::text, metadata';
     const held = `select 'docs' as name, id, ${columns} from docs union all select 'notes', id, ${columns} from notes`;
     const onNodes = await eventually('the nodes agree', async () => {
-      const found = await Promise.all(fresh.nodes.map((node) => rowsOf(node.url, `${held} order by 1, 2`)));
+      const found = await cluster.everywhere(`${held} order by 1, 2`);
       return new Set(found.map((rows) => JSON.stringify(rows))).size === 1 && found[0]!;
     });
     expect(onNodes).toContainEqual({

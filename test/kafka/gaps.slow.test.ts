@@ -24,7 +24,7 @@ import { allReady, finish, happened, showsAndRepairs, sourceOn, startWithKafka }
 
 const availability = await kafkaAvailable();
 const describeWithKafka = availability.kind === 'available' ? describe : describe.skip;
-/** If set, the expensive tests run too. */
+
 let admin: Admin;
 let writing: WrittenCluster;
 let cluster: Cluster;

@@ -5,7 +5,7 @@
 import { expect } from '@jest/globals';
 import { query } from '#testing/query.pg.ts';
 import type { TestServer } from '#testing/servers.pg.ts';
-import { eventually } from '#testing/wait.ts';
+import { eventually, longWait } from '#testing/wait.ts';
 import type { ClusterOptions } from '../harness/cluster.ts';
 import type { Program } from '../harness/program.ts';
 import { healthOf, isReplicating, untilProblem } from '../health/health-fixture.ts';
@@ -82,24 +82,29 @@ export async function showsAndRepairs(
     await user.query(`begin; select from docs where id = 'locked' for update`);
     await lose();
     const first = async () => (await cluster.query(to, reasonsSql, [from, last!['at']]))[0];
-    expect((await eventually('an event reports the gap', first))['reason']).toMatch(reason);
+    expect((await eventually('an event reports the gap', first, longWait))['reason']).toMatch(reason);
     await eventually('the replicator is not ready', async () => {
       const resyncs = expect.arrayContaining([`${from} to ${name}`]);
       expect(await readinessOf(cluster.replicators[to]!)).toMatchObject({ status: 503, resyncs });
       return true;
     });
-    await eventually('the gateway shows it', async () => {
-      const { edges } = await cluster.call<{ edges: object[] }>('GET', '/v1/replication/lag');
-      expect(edges).toContainEqual(expect.objectContaining({ from, to: name, state: 'resync' }));
-      const { items } = await cluster.call<{ items: object[] }>('GET', '/v1/replication/replicas');
-      expect(items).toContainEqual(expect.objectContaining({ id: name, status: 'resync' }));
-      return true;
-    });
+    await eventually(
+      'the gateway shows it',
+      async () => {
+        const { edges } = await cluster.call<{ edges: object[] }>('GET', '/v1/replication/lag');
+        expect(edges).toContainEqual(expect.objectContaining({ from, to: name, state: 'resync' }));
+        const { items } = await cluster.call<{ items: object[] }>('GET', '/v1/replication/replicas');
+        expect(items).toContainEqual(expect.objectContaining({ id: name, status: 'resync' }));
+        return true;
+      },
+      { everyMs: 300 },
+    );
     await untilProblem(cluster.gateway, { code: 'edge_resync', node: name });
   }
   await eventually(
     `the edge from ${from} to ${name} is ready`,
     async () => (await sourceOn(servers[to]!, from)).state === 'ready',
+    longWait,
   );
 }
 

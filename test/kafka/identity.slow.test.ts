@@ -22,7 +22,7 @@ import { allReady, finish, happened, readinessOf, showsAndRepairs, startWithKafk
 
 const availability = await kafkaAvailable();
 const describeWithKafka = availability.kind === 'available' ? describe : describe.skip;
-/** If set, the expensive tests run too. */
+
 let writing: WrittenCluster;
 let cluster: Cluster;
 let servers: TestServer[];

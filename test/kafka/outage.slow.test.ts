@@ -75,6 +75,9 @@ describeWithKafka('while the broker is killed and comes back', () => {
       expect(first).toEqual(first.toSorted((a, b) => a - b));
       expect(first.length).toBe(rounds);
     }
+    // The broker still has the messages from before the kill and the stop.
+    const again = keysOf(await read(openReader(log), rounds * keys.length));
+    expect(again.length).toBeGreaterThanOrEqual(rounds * keys.length);
     expect(failed).toEqual(new Set(['reading', 'appending']));
     expect(recovered).toEqual(new Set(['reading', 'appending']));
   });

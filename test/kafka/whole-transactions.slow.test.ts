@@ -1,63 +1,37 @@
 /** Transactions arrive whole through Kafka, with the default number of partitions. */
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
-import pg from 'pg';
+import type pg from 'pg';
 import { changeCodec } from '#core/changelog/encoding/codec.ts';
 import { KafkaLogWriter } from '#core/changelog/kafka/writer.kafka.ts';
-import { initCluster } from '#core/membership/startup/initialize.pg.ts';
 import { topicName } from '#core/model/names.ts';
-import { createLogger } from '#core/platform/observability/logger.ts';
+import { loadSettings } from '#core/platform/config/settings.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
-import { createCollection } from '#core/schema/create/change.pg.ts';
-import { sharedKafka } from '#testing/broker.kafka.ts';
-import { testDefinition } from '#testing/definition.ts';
-import { freshNodes, type FreshNodes } from '#testing/fresh-nodes.pg.ts';
 import { kafkaAvailable } from '#testing/kafka-jars.ts';
 import { eventually } from '#testing/wait.ts';
-import { startReplicator } from '../../apps/replicator/src/app.module.ts';
 import { readTopicToEnd } from '../../apps/replicator/src/change-log.ts';
 import { countedRowByRow } from '../apply/whole.ts';
 import { BatchSource } from '../changelog/log-batches.ts';
-import { settingsFor } from '../support/gateway-fixture.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
 
 const availability = await kafkaAvailable();
 const describeWithKafka = availability.kind === 'available' ? describe : describe.skip;
 
 describeWithKafka('through Kafka', () => {
-  let fresh: FreshNodes;
-  let nodes: readonly ClusterNode[];
-  let brokers: string[];
+  let cluster: Cluster;
   let clients: [origin: pg.Client, target: pg.Client, locker: pg.Client];
 
-  const settingsOf = (more: Record<string, string> = {}) =>
-    settingsFor(fresh.nodes, fresh.cluster, { PGQUORUM_KAFKA_BROKERS: brokers.join(','), ...more });
-
-  async function replicate(more: Record<string, string> = {}): Promise<AsyncDisposable> {
-    const replicator = await startReplicator(
-      settingsOf(more),
-      createLogger({ app: 'test', level: 'silent' }),
-    );
-    return { [Symbol.asyncDispose]: () => replicator.close() };
+  async function replicate(beside?: number): Promise<AsyncDisposable> {
+    const replicator = cluster.program('replicator', { beside });
+    await replicator.start();
+    return replicator;
   }
 
   beforeAll(async () => {
-    ({ brokers } = await sharedKafka());
-    fresh = await freshNodes({ count: 2 });
-    const listed = fresh.nodes.map(({ name, url, zone }) => ({ name, url, zone, weight: 1 }));
-    nodes = await initCluster({ nodes: listed, cluster: fresh.cluster, log: 'kafka' });
-    await createCollection({
-      nodes: listed,
-      name: 'docs',
-      definition: { ...testDefinition, dimension: 768 },
-    });
-    const [origin, target] = listed.map(({ url }) => url);
-    clients = [new pg.Client(origin), new pg.Client(target), new pg.Client(target)];
-    for (const client of clients) await client.connect();
+    const collections = { docs: { dimension: 768 } };
+    cluster = await startCluster({ count: 2, log: 'kafka', collections, started: 'nodes' });
+    clients = await Promise.all([cluster.session(0), cluster.session(1), cluster.session(1)]);
   });
-
-  afterAll(async () => {
-    for (const client of clients) await client.end();
-    await fresh[Symbol.asyncDispose]();
-  });
+  afterAll(() => cluster?.[Symbol.asyncDispose]());
 
   const balances = async (): Promise<string> => {
     const { rows } = await clients[1].query<{ all: string | null }>(
@@ -115,10 +89,10 @@ describeWithKafka('through Kafka', () => {
   });
 
   test('a node is lost in the middle of a transaction: nothing of it is applied, and nobody waits for it', async () => {
-    const [origin, target] = nodes as [ClusterNode, ClusterNode];
+    const [origin, target] = cluster.numbered as [ClusterNode, ClusterNode];
     const writer = await KafkaLogWriter.open({
-      kafka: { brokers },
-      topic: topicName(fresh.cluster, origin.name),
+      kafka: { brokers: [...cluster.brokers] },
+      topic: topicName(cluster.name, origin.name),
       origin: origin.number,
       originName: origin.name,
       codec: changeCodec(),
@@ -129,8 +103,13 @@ describeWithKafka('through Kafka', () => {
     const begun = { ...batch, changes: [gap, ...batch.changes], commitLsn: 2n ** 60n, position: null };
     await writer.append([begun]);
     await writer.close();
-    await using _ = await replicate({ PGQUORUM_REPLICATOR_NODES: target.name });
-    await readTopicToEnd({ settings: settingsOf() }, origin, [target], new AbortController().signal);
+    await using _ = await replicate(1);
+    await readTopicToEnd(
+      { settings: loadSettings(cluster.env()) },
+      origin,
+      [target],
+      new AbortController().signal,
+    );
     expect((await clients[1].query('select from pgquorum.pause')).rowCount).toBe(0);
   });
 });
