@@ -3,51 +3,30 @@
  * resumed at another gateway while a node is down, and returns 410 if the topic was replaced.
  */
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
-import type { INestApplicationContext } from '@nestjs/common';
 import { Kafka, logLevel } from 'kafkajs';
-import { createLogger } from '#core/platform/observability/logger.ts';
-import { sharedKafka } from '#testing/broker.kafka.ts';
-import { freshNodes, type FreshNodes } from '#testing/fresh-nodes.pg.ts';
 import { kafkaAvailable } from '#testing/kafka-jars.ts';
 import { eventually } from '#testing/wait.ts';
 import { topicName } from '#core/model/names.ts';
-import { startReplicator } from '../../apps/replicator/src/app.module.ts';
 import { PgquorumClient } from '../../libs/client/index.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { allOf } from '../imports/line-client.ts';
 import { ChangeListener, listen } from './change-listener.ts';
-import { settingsFor, startGateway, type TestGateway } from '../support/gateway-fixture.ts';
 
 const availability = await kafkaAvailable();
 const describeWithKafka = availability.kind === 'available' ? describe : describe.skip;
 
 describeWithKafka('streams of changes from Kafka', () => {
-  let fresh: FreshNodes;
-  let env: Record<string, string>;
-  let replicator: INestApplicationContext;
-  let gateway: TestGateway;
-  const start = () => startGateway({ nodes: fresh.nodes, cluster: fresh.cluster, env });
-  const base = (): string => `http://127.0.0.1:${gateway.gateway.httpPort}`;
+  let cluster: Cluster;
+  const base = (): string => cluster.gateways[0]!.url;
 
   beforeAll(async () => {
-    const { brokers } = await sharedKafka();
-    fresh = await freshNodes({ count: 2 });
-    env = { PGQUORUM_KAFKA_BROKERS: brokers.join(','), PGQUORUM_KAFKA_PARTITIONS: '3' };
-    replicator = await startReplicator(
-      settingsFor(fresh.nodes, fresh.cluster, env),
-      createLogger({ app: 'test', level: 'silent' }),
-    );
-    gateway = await start();
-    await gateway.send('PUT', '/v1/collections/docs', { body: { dimension: 3 } });
+    const env = { PGQUORUM_KAFKA_PARTITIONS: '3' };
+    cluster = await startCluster({ count: 2, log: 'kafka', collections: ['docs'], env });
   });
-
-  afterAll(async () => {
-    await gateway[Symbol.asyncDispose]();
-    await replicator.close().catch(() => undefined); // a test has already closed it
-    await fresh[Symbol.asyncDispose]();
-  });
+  afterAll(() => cluster?.[Symbol.asyncDispose]());
 
   const insert = (node: number, ids: readonly string[]) =>
-    gateway.sql(
+    cluster.query(
       node,
       `insert into docs (id, embedding) select i, '[1,2,3]' from unnest($1::text[]) i on conflict (id) do update
         set embedding = excluded.embedding`,
@@ -83,8 +62,8 @@ describeWithKafka('streams of changes from Kafka', () => {
     for (const { transaction } of first.changes)
       expect(transaction).toEqual({ index: 0, last: true, rowByRow: 'partitions' });
     await first.close();
-    await gateway[Symbol.asyncDispose]();
-    gateway = await start();
+    await cluster.gateways[0]!.stop();
+    await cluster.gateways[0]!.start();
     await insert(0, ids);
     await insert(0, ids);
     await using second = await listen(base(), { from: first.last });
@@ -102,12 +81,9 @@ describeWithKafka('streams of changes from Kafka', () => {
     await insert(1, ['x']);
     await before.until(1);
     await before.close();
-    await replicator.close(); // otherwise it would recreate the topic itself
-    const topic = topicName(fresh.cluster, 'n2');
-    const admin = new Kafka({
-      brokers: env['PGQUORUM_KAFKA_BROKERS']!.split(','),
-      logLevel: logLevel.NOTHING,
-    }).admin();
+    await cluster.replicator.stop(); // otherwise it would recreate the topic itself
+    const topic = topicName(cluster.name, 'n2');
+    const admin = new Kafka({ brokers: [...cluster.brokers], logLevel: logLevel.NOTHING }).admin();
     await admin.connect();
     await admin.deleteTopics({ topics: [topic] });
     await eventually('it is gone', async () => !(await admin.listTopics()).includes(topic));

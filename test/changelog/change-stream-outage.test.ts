@@ -3,33 +3,28 @@
  * committed follow when it is back, and everything stays in order.
  */
 import { expect, test } from '@jest/globals';
-import { startServers } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { initCluster } from '#core/membership/startup/initialize.pg.ts';
+import { startCluster } from '../harness/cluster.ts';
 import { ChangeListener, listen } from './change-listener.ts';
-import { startGateway } from '../support/gateway-fixture.ts';
 import { confirming } from '../identity/confirming.ts';
 
-const cluster = 'outage';
-
 test('a node that crashes holds up nobody, and its changes come when it is back', async () => {
-  await using servers = await startServers({ count: 2 });
-  await using gateway = await startGateway({ nodes: servers.nodes, cluster });
-  const [peer, origin] = await initCluster({
-    nodes: servers.nodes.map(({ name, url, zone }) => ({ name, url, zone, weight: 1 })),
-    cluster,
-    log: 'wal',
+  await using cluster = await startCluster({
+    count: 2,
+    servers: true,
+    collections: ['docs'],
+    started: 'gateways',
   });
-  await gateway.send('PUT', '/v1/collections/docs', { body: { dimension: 3 } });
-  const base = `http://127.0.0.1:${gateway.gateway.httpPort}`;
+  const [peer, origin] = cluster.numbered;
+  const base = cluster.gateways[0]!.url;
   const insert = (node: number, id: string) =>
-    gateway.sql(node, `insert into docs (id, embedding) values ($1, '[1,2,3]')`, [id]);
+    cluster.query(node, `insert into docs (id, embedding) values ($1, '[1,2,3]')`, [id]);
   await using listener = await listen(base);
   await insert(0, 'a1');
   await insert(1, 'b1');
   await listener.until(2);
   const { last } = listener;
-  await servers.nodes[1]!.kill9();
+  await cluster.servers[1]!.kill9();
   await insert(0, 'a2');
   await listener.until(3);
   expect(listener.keys[2]).toBe('a2');
@@ -44,7 +39,7 @@ test('a node that crashes holds up nobody, and its changes come when it is back'
     return !(answer instanceof ChangeListener) && answer;
   });
   expect(refused).toMatchObject({ status: 503, code: 'replicas_unavailable' });
-  await servers.nodes[1]!.start();
+  await cluster.servers[1]!.start();
   await using _ = confirming(origin!, [peer!]);
   await insert(1, 'b2');
   await insert(0, 'a3');

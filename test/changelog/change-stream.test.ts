@@ -6,37 +6,26 @@ import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import pg from 'pg';
 import { PgquorumClient } from '../../libs/client/index.ts';
 import { limitAnchor } from '#core/changelog/streams/anchor.pg.ts';
-import { freshNodes, type FreshNodes } from '#testing/fresh-nodes.pg.ts';
 import { eventually } from '#testing/wait.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { ChangeListener, listen } from './change-listener.ts';
-import { startGateway, type TestGateway } from '../support/gateway-fixture.ts';
+import type { TestGateway } from '../support/gateway-fixture.ts';
 import { allOf } from '../imports/line-client.ts';
 import { GrpcClient } from '../support/grpc-client.ts';
 
 const key = 'the-key';
 const headers = { 'x-api-key': key };
-let fresh: FreshNodes;
+let cluster: Cluster;
 let gateway: TestGateway;
 
-const start = () =>
-  startGateway({
-    nodes: fresh.nodes,
-    cluster: fresh.cluster,
-    env: { PGQUORUM_API_KEYS: key, PGQUORUM_TRANSACTION_BYTES_MAX: '65536' },
-  });
+const start = () => cluster.startGateway({ PGQUORUM_API_KEYS: key, PGQUORUM_TRANSACTION_BYTES_MAX: '65536' });
 const base = (one = gateway): string => `http://127.0.0.1:${one.gateway.httpPort}`;
 
 beforeAll(async () => {
-  fresh = await freshNodes({ count: 3 });
+  cluster = await startCluster({ collections: ['docs', 'others'], started: 'nodes' });
   gateway = await start();
-  await gateway.send('PUT', '/v1/collections/docs', { body: { dimension: 3 }, headers });
-  await gateway.send('PUT', '/v1/collections/others', { body: { dimension: 3 }, headers });
 });
-
-afterAll(async () => {
-  await gateway[Symbol.asyncDispose]();
-  await fresh[Symbol.asyncDispose]();
-});
+afterAll(() => cluster?.[Symbol.asyncDispose]());
 
 const insert = (node: number, ids: readonly string[], collection = 'docs') =>
   gateway.sql(
@@ -65,7 +54,7 @@ const fillWal = (node: number, bytes: number) =>
   );
 
 async function limit(node: number, options: { keptBytes: number; unusedMs: number }): Promise<string> {
-  const client = new pg.Client(fresh.nodes[node]!.url);
+  const client = new pg.Client(cluster.nodes[node]!.url);
   await client.connect();
   try {
     return await limitAnchor(client, options);

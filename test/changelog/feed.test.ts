@@ -1,19 +1,16 @@
 /** The feed copies changes from the WAL into a change log. Tests its position when the origin or the log fails. */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { expect, test } from '@jest/globals';
-import pg from 'pg';
+import type pg from 'pg';
 import type { LogBatch } from '#core/model/changes/change.ts';
 import { runFeed, type FeedOptions } from '#core/changelog/kafka/feed.pg.ts';
 import { runRepublish } from '#core/changelog/kafka/republish.pg.ts';
 import { MemoryLog } from '#core/changelog/memory.ts';
 import type { ChangeLogWriter } from '#core/changelog/port.ts';
 import { WalChangeLog } from '#core/changelog/wal/log.pg.ts';
-import { testDefinition } from '#testing/definition.ts';
-import { freshNodes, type FreshNodes } from '#testing/fresh-nodes.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
-import { initCluster } from '#core/membership/startup/initialize.pg.ts';
-import { createCollection } from '#core/schema/create/change.pg.ts';
+import { startCluster } from '../harness/cluster.ts';
 
 interface Fed {
   readonly log: MemoryLog;
@@ -30,12 +27,12 @@ interface Fed {
 }
 
 async function withFeed(work: (fed: Fed) => Promise<void>): Promise<void> {
-  await using fresh: FreshNodes = await freshNodes({ count: 2 });
-  const nodes = fresh.nodes.map(({ name, url, zone }) => ({ name, url, zone, weight: 1 }));
-  const [origin] = await initCluster({ nodes, cluster: fresh.cluster, log: 'kafka' });
-  await createCollection({ nodes, name: 'docs', definition: testDefinition });
-  const client = new pg.Client({ connectionString: nodes[0]!.url });
-  await client.connect();
+  await using cluster = await startCluster({ count: 2, started: false });
+  // A log in memory takes the place of Kafka, so the cluster needs no broker.
+  await cluster.initialize('kafka');
+  await cluster.create('docs');
+  const [origin] = cluster.numbered;
+  const client = await cluster.session(0);
   const log = new MemoryLog({ origin: origin!.number, streams: 1 });
   const running: (() => Promise<unknown>)[] = [];
   try {
@@ -77,7 +74,6 @@ async function withFeed(work: (fed: Fed) => Promise<void>): Promise<void> {
     });
   } finally {
     await Promise.all(running.map((stop) => stop()));
-    await client.end();
   }
 }
 
