@@ -4,16 +4,12 @@
 import { createHash } from 'node:crypto';
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
-import type { INestApplicationContext } from '@nestjs/common';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import type { Locator, Page } from 'playwright-core';
 import { projectRoot } from '#core/platform/config/project-root.ts';
-import { freshNodes } from '#testing/fresh-nodes.pg.ts';
-import { listeningLogger } from '#testing/logger.ts';
 import { eventually } from '#testing/wait.ts';
-import { startReplicator } from '../../apps/replicator/src/app.module.ts';
 import { PgquorumClient } from '../../libs/client/index.ts';
-import { settingsFor, startGateway, type TestGateway } from '../support/gateway-fixture.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { describeInBrowser } from './browser.ts';
 
 const keys = {
@@ -60,29 +56,20 @@ const drop = (page: Page, name: string, bytes: Buffer) =>
   }`);
 
 describeInBrowser('the collections', (open) => {
-  let gateway: TestGateway;
-  let replicator: INestApplicationContext;
+  let cluster: Cluster;
   let client: PgquorumClient;
-  const url = (): string => `http://127.0.0.1:${gateway.gateway.httpPort}`;
-  const visit = (path: string, apiKey = keys.admin) => open(`${url()}/#/collections${path}`, { apiKey });
+  const visit = (path: string, apiKey = keys.admin) =>
+    open(`${cluster.gateways[0]!.url}/#/collections${path}`, { apiKey });
   const textsOf = async (select: string, node = 0): Promise<unknown[]> =>
-    (await gateway.sql(node, select)).map((row) => Object.values(row).join(' '));
+    (await cluster.query(node, select)).map((row) => Object.values(row).join(' '));
 
   beforeAll(async () => {
-    const fresh = await freshNodes({ count: 2 });
-    gateway = await startGateway({ ...fresh, below: fresh, env });
-    replicator = await startReplicator(
-      settingsFor(fresh.nodes, fresh.cluster, env),
-      listeningLogger().logger,
-    );
-    client = new PgquorumClient({ url: url(), apiKey: keys.admin, deadlineMs: 120_000 });
+    cluster = await startCluster({ count: 2, env });
+    client = cluster.client(0, { apiKey: keys.admin, deadlineMs: 120_000 });
     await client.collections.put('papers', { dimension: 32, textSearch: { field: 'title' } });
     await client.vectors.upsert('papers', [...papers, { id: 'p60', embedding: null }]);
   });
-  afterAll(async () => {
-    await replicator?.close();
-    await gateway?.[Symbol.asyncDispose]();
-  });
+  afterAll(() => cluster?.[Symbol.asyncDispose]());
 
   test('a collection is created, changed and dropped, and the list needs one request', async () => {
     const { page, requests, allowErrors, checkAppearance } = await visit('');
@@ -339,7 +326,7 @@ describeInBrowser('the collections', (open) => {
 
   test('a table with a composite key and different rows is attached after a preview, and detached', async () => {
     for (const node of [0, 1])
-      await gateway.sql(
+      await cluster.query(
         node,
         `create table parts (shop text, n int, sku text unique, v vector(2), doc jsonb, primary key (shop, n));
          insert into parts values ('acme', 1, 'a', '[1,1]', '{"from": ${node}}'),
@@ -410,7 +397,7 @@ describeInBrowser('the collections', (open) => {
   });
 
   test('an attached table gets a counter, and columns that merge', async () => {
-    await gateway.sql(
+    await cluster.query(
       0,
       'create table wallet (id int primary key, balance int not null, city text, zip text)',
     );
@@ -438,7 +425,7 @@ describeInBrowser('the collections', (open) => {
   });
 
   test('the rows of an attached table without metadata are listed and searched', async () => {
-    await gateway.sql(
+    await cluster.query(
       0,
       `create table bare (n int primary key, v vector(2)); insert into bare values (7, '[1,2]')`,
     );

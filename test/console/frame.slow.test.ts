@@ -8,13 +8,11 @@ import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import { SignJWT } from 'jose';
 import type { Locator, Page } from 'playwright-core';
 import { digestOf } from '#core/platform/access/api-key.ts';
-import { createLogger } from '#core/platform/observability/logger.ts';
 import { testRunFolder } from '#testing/test-run.ts';
 import { eventually } from '#testing/wait.ts';
-import { startReplicator, type Loops } from '../../apps/replicator/src/embedded.ts';
 import { addRecord } from '../conflicts/conflict-records.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
-import { settingsFor, type TestGateway } from '../support/gateway-fixture.ts';
+import type { TestGateway } from '../support/gateway-fixture.ts';
 import { describeInBrowser, reboundHost } from './browser.ts';
 
 const grants = {
@@ -34,12 +32,10 @@ const tokenOf = (pgquorum: string): Promise<string> =>
 const html = '<img src=x onerror="document.title=1"><b>bold</b>';
 
 let cluster: Cluster;
-let replicator: Loops;
 let gateway: TestGateway;
 let keyed: TestGateway;
 
 const urlOf = (one: TestGateway): string => `http://127.0.0.1:${one.gateway.httpPort}`;
-const start = (env?: Record<string, string>) => cluster.startGateway(env);
 const button = (within: Page | Locator, name: string) => within.getByRole('button', { name, exact: true });
 const heading = (page: Page, name: string) => page.getByRole('heading', { level: 1, name, exact: true });
 const views = (page: Page) => page.getByRole('navigation').getByRole('link');
@@ -81,25 +77,18 @@ describeInBrowser('the console', (open) => {
   beforeAll(async () => {
     cluster = await startCluster({ count: 2, collections: ['docs', 'notes'], started: 'nodes' });
     await writeConflicts();
-    [replicator, gateway, keyed] = await Promise.all([
-      startReplicator(
-        settingsFor(cluster.nodes, cluster.name),
-        createLogger({ app: 'test', level: 'silent' }),
-      ),
-      start({ PGQUORUM_BACKUP_TARGET: testRunFolder('no-backups') }),
-      start({ PGQUORUM_API_KEYS: keysOf(['admin', 'reader', 'decider']), PGQUORUM_JWT_SECRET: jwtSecret }),
+    await cluster.replicator.start();
+    [gateway, keyed] = await Promise.all([
+      cluster.startGateway({ PGQUORUM_BACKUP_TARGET: testRunFolder('no-backups') }),
+      cluster.startGateway({
+        PGQUORUM_API_KEYS: keysOf(['admin', 'reader', 'decider']),
+        PGQUORUM_JWT_SECRET: jwtSecret,
+      }),
     ]);
     await everywhere(`select count(*)::int from pgquorum.conflict where state = 'open'`, [{ count: 33 }]);
   });
 
-  afterAll(async () => {
-    await Promise.all([
-      replicator?.close(),
-      gateway?.[Symbol.asyncDispose](),
-      keyed?.[Symbol.asyncDispose](),
-    ]);
-    await cluster?.[Symbol.asyncDispose]();
-  });
+  afterAll(() => cluster?.[Symbol.asyncDispose]());
 
   describe('its frame', () => {
     test('the keyboard reaches every view, which then has the focus and names the tab', async () => {
@@ -167,10 +156,7 @@ describeInBrowser('the console', (open) => {
     });
 
     test('sign-in, a gateway that stops and returns, a revoked key, and sign-out', async () => {
-      await using stack = new AsyncDisposableStack();
-      const first = await start({ PGQUORUM_API_KEYS: keysOf(['admin', 'reader']) });
-      let running: TestGateway | undefined = first;
-      stack.defer(() => running?.[Symbol.asyncDispose]());
+      await using first = await cluster.startGateway({ PGQUORUM_API_KEYS: keysOf(['admin', 'reader']) });
       const { page, checkAppearance, allowErrors } = await open(`${urlOf(first)}/#/conflicts`);
       const signIn = async (key: string) => {
         await page.getByLabel('API key or token').fill(key);
@@ -187,13 +173,15 @@ describeInBrowser('the console', (open) => {
 
       allowErrors(/net::ERR_|status of (401|503)/);
       const port = String(first.gateway.httpPort);
-      running = undefined;
       await first[Symbol.asyncDispose]();
       await page.getByRole('alert').getByText('The gateway does not answer.').waitFor();
       await page.getByText('Not up to date').waitFor();
       expect(await page.getByRole('row').count()).toBe(26);
       await checkAppearance('no-answer');
-      running = await start({ PGQUORUM_API_KEYS: keysOf(['reader']), PGQUORUM_HTTP_PORT: port });
+      await using _second = await cluster.startGateway({
+        PGQUORUM_API_KEYS: keysOf(['reader']),
+        PGQUORUM_HTTP_PORT: port,
+      });
       await page.getByText('no longer accepts your key').waitFor();
       await signIn(keyOf('reader'));
       await button(page, 'Sign out').click();

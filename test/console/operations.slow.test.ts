@@ -12,7 +12,7 @@ import { withClient } from '#embedded/database.pg.ts';
 import { startGuarded, type GuardedServer } from '#testing/guarded-server.ts';
 import { query } from '#testing/query.pg.ts';
 import { startServers } from '#testing/servers.pg.ts';
-import { eventually } from '#testing/wait.ts';
+import { eventually, longWait } from '#testing/wait.ts';
 import { readClusterFile, type ClusterFile } from '../../apps/cli/src/supervisor/cluster-file.ts';
 import { PgquorumClient } from '../../libs/client/index.ts';
 import { jsonOfCli, program } from '../cli/run.ts';
@@ -42,13 +42,17 @@ async function startUp(run: string): Promise<void> {
       PGQUORUM_DATA_DIR: join(folder, 'data'),
       PGQUORUM_HTTP_PORT: '0',
       PGQUORUM_GRPC_PORT: '0',
-      PGQUORUM_ARCHIVE_INTERVAL_MS: '200',
+      PGQUORUM_ARCHIVE_INTERVAL_MS: '500',
       // Turns off anti-entropy, which would repair the differences that the tests repair by hand.
       PGQUORUM_VERIFY_ROWS_PER_S: '0',
       PGQUORUM_API_KEYS: `admin=sha256:${digest(keys.admin)},reader=sha256:${digest(keys.reader)}:${grants}`,
     },
   });
-  await eventually('it is ready, or has ended', () => up.log().includes('pgquorum ready') || !up.running());
+  await eventually(
+    'it is ready, or has ended',
+    () => up.log().includes('pgquorum ready') || !up.running(),
+    longWait,
+  );
   expect(up.log()).toContain('pgquorum ready');
   started = readClusterFile(join(folder, 'data/cluster.json'))!;
   client = new PgquorumClient({ url: started.http, apiKey: keys.admin });
@@ -67,12 +71,16 @@ const cli = (...args: string[]) =>
 
 /** After a start, the nodes need a moment until all of them take part in decisions and replicate again. */
 const settled = (): Promise<unknown> =>
-  eventually('the cluster is at rest', async () => {
-    await client.cluster.waitForStable();
-    const [{ edges }, { nodes }] = await Promise.all([client.replication.lag(), client.cluster.topology()]);
-    const isAlive = (await client.cluster.nodes()).every(({ status }) => status === 'alive');
-    return isAlive && nodes.every(({ served }) => served) && edges.every(({ changes }) => changes === 0);
-  });
+  eventually(
+    'the cluster is at rest',
+    async () => {
+      await client.cluster.waitForStable();
+      const [{ edges }, { nodes }] = await Promise.all([client.replication.lag(), client.cluster.topology()]);
+      const isAlive = (await client.cluster.nodes()).every(({ status }) => status === 'alive');
+      return isAlive && nodes.every(({ served }) => served) && edges.every(({ changes }) => changes === 0);
+    },
+    { ...longWait, everyMs: 500 },
+  );
 
 const press = (within: Page | Locator, name: string | RegExp) =>
   within.getByRole('button', { name, exact: true }).click();
@@ -93,7 +101,7 @@ async function confirm(page: Page, title: string | RegExp, action: string, typed
 /** Waits until the job in the dialog has ended, and returns the text of its report. */
 async function finish(page: Page, title: string): Promise<string> {
   const shown = page.getByRole('dialog', { name: title, exact: true });
-  await shown.getByText(/^(Done|Failed)$/).waitFor();
+  await shown.getByText(/^(Done|Failed)$/).waitFor({ timeout: longWait.withinMs });
   const text = await shown.innerText();
   expect(text).toContain('Done');
   await press(shown, 'Close');
@@ -433,6 +441,7 @@ describeInBrowser('the console of pgquorum up', (open) => {
       eventually(
         'it is archived',
         async () => Date.parse((await client.cluster.health()).archive!.reachedAt) > ms,
+        { ...longWait, everyMs: 500 },
       );
     await archivedPast(0);
     await client.vectors.upsert('parts', [{ id: 'after the snapshot', embedding: [1, 2] }], {

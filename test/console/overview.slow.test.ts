@@ -1,30 +1,24 @@
 /** The overview with real traffic, outages and problems. The long form has 7 nodes and 100 collections. */
 import { hash } from 'node:crypto';
-import type { INestApplicationContext } from '@nestjs/common';
 import { afterAll, beforeAll, expect, jest, test } from '@jest/globals';
 import pg from 'pg';
 import type { Page } from 'playwright-core';
-import { listeningLogger } from '#testing/logger.ts';
-import { startServers, type Servers } from '#testing/servers.pg.ts';
 import { isLong } from '#testing/variables.ts';
-import { eventually } from '#testing/wait.ts';
-import { startReplicator } from '../../apps/replicator/src/app.module.ts';
+import { eventually, longWait } from '#testing/wait.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { untilHealthy } from '../health/health-fixture.ts';
-import { settingsFor, startGateway, type TestGateway } from '../support/gateway-fixture.ts';
+import type { TestGateway } from '../support/gateway-fixture.ts';
 import { describeInBrowser } from './browser.ts';
 import type { Overview } from '../../libs/client/index.ts';
 
 const size = isLong ? { nodes: 7, collections: 100 } : { nodes: 3, collections: 6 };
-const cluster = 'overview';
-const env = { PGQUORUM_HEARTBEAT_INTERVAL_MS: isLong ? '1000' : '300', PGQUORUM_METRICS_PORT: '0' };
 const keys = Object.entries({ watcher: 'cluster:read', seer: 'cluster:read+topology:read' })
   .map(([who, grants]) => `${who}=sha256:${hash('sha256', `the-key-of-the-${who}`)}:${grants}`)
   .join(',');
 const last = `n${size.nodes}`;
 
-let servers: Servers;
+let cluster: Cluster;
 let gateway: TestGateway;
-let replicator: INestApplicationContext;
 
 const urlOf = ({ gateway: { httpPort } }: TestGateway): string =>
   `http://127.0.0.1:${httpPort}/#/overview?range=5m`;
@@ -33,10 +27,6 @@ const drawing = (page: Page, says: RegExp) =>
 const problem = (page: Page, kind: string) =>
   page.getByRole('region', { name: 'Problems' }).getByRole('listitem').filter({ hasText: kind });
 const isWell = (page: Page) => page.getByText('nodes take writes, and changes reach every node').waitFor();
-
-async function replicate(): Promise<void> {
-  replicator = await startReplicator(settingsFor(gateway.nodes, cluster, env), listeningLogger().logger);
-}
 
 const write = () => gateway.sql(0, 'insert into docs (id) values (gen_random_uuid())');
 
@@ -90,16 +80,10 @@ const fillHistory = (node: number) =>
 
 describeInBrowser('the overview', (open) => {
   beforeAll(async () => {
-    servers = await startServers({ count: size.nodes });
-    const nodes = servers.nodes.map(({ name, url }, at) => ({ name, url, zone: `z${(at % 3) + 1}` }));
-    gateway = await startGateway({ nodes, cluster, env });
-    await replicate();
+    cluster = await startCluster({ count: size.nodes, servers: true });
+    gateway = cluster.gateway;
   });
-  afterAll(async () => {
-    await replicator?.close();
-    await gateway?.[Symbol.asyncDispose]();
-    await servers?.[Symbol.asyncDispose]();
-  });
+  afterAll(() => cluster?.[Symbol.asyncDispose]());
 
   test('an empty cluster offers sample data, and then shows what is written and where it flows', async () => {
     const { page } = await open(urlOf(gateway));
@@ -109,10 +93,14 @@ describeInBrowser('the overview', (open) => {
     await isWell(page);
     await drawing(page, /leader, is alive/).waitFor();
     const chart = page.getByRole('img', { name: /^Writes per second\. At most: n1 [1-9].*, n2 0,/ });
-    await eventually('the writes flow from n1 to each peer, and are charted', async () => {
-      await write();
-      return (await page.locator('.lane .dots').count()) === size.nodes - 1 && (await chart.isVisible());
-    });
+    await eventually(
+      'the writes flow from n1 to each peer, and are charted',
+      async () => {
+        await write();
+        return (await page.locator('.lane .dots').count()) === size.nodes - 1 && (await chart.isVisible());
+      },
+      { ...longWait, everyMs: 250 },
+    );
     const motions = { reduce: 'none', 'no-preference': 'flow' } as const;
     for (const reducedMotion of ['reduce', 'no-preference'] as const) {
       await page.emulateMedia({ reducedMotion });
@@ -163,7 +151,7 @@ describeInBrowser('the overview', (open) => {
   test('an outage is shown as it happens, and so is its end', async () => {
     const { page, checkAppearance } = await open(urlOf(gateway));
     await isWell(page);
-    await servers.nodes.at(-1)!.stop();
+    await cluster.servers.at(-1)!.stop();
     try {
       await page.getByText(`${last} is down`).waitFor();
       await drawing(page, new RegExp(`${last} in z\\d, voter, is down.*n1 to ${last}: down`)).waitFor();
@@ -173,7 +161,7 @@ describeInBrowser('the overview', (open) => {
         .waitFor();
       await checkAppearance('overview-outage');
     } finally {
-      await servers.nodes.at(-1)!.start();
+      await cluster.servers.at(-1)!.start();
     }
     await isWell(page);
     await drawing(page, /(\d+) of \1 edges are active/).waitFor();
@@ -185,11 +173,7 @@ describeInBrowser('the overview', (open) => {
       `alter table docs disable trigger user; insert into docs (id) values ('loaded');
        alter table docs enable trigger user`,
     );
-    await using guarded = await startGateway({
-      nodes: gateway.nodes,
-      cluster,
-      env: { ...env, PGQUORUM_API_KEYS: keys },
-    });
+    await using guarded = await cluster.startGateway({ PGQUORUM_API_KEYS: keys });
     for (const who of ['seer', 'watcher']) {
       const { page } = await open(urlOf(guarded), { apiKey: `the-key-of-the-${who}` });
       await problem(page, 'Rows unversioned')
@@ -228,9 +212,9 @@ describeInBrowser('the overview', (open) => {
 
   test(`requests and statements stay few with ${size.nodes} nodes and ${size.collections} collections`, async () => {
     // Stop the replicator, or every edge would have to react to each new collection.
-    await replicator.close();
+    await cluster.replicator.stop();
     for (let number = 2; number <= size.collections; number++) await create(`c${number}`);
-    await replicate();
+    await cluster.replicator.start();
     await untilHealthy(gateway);
     for (let node = 0; node < size.nodes; node++) await fillHistory(node);
     await expectStatements('/v1/overview', 6 * size.nodes);
@@ -264,13 +248,13 @@ describeInBrowser('the overview', (open) => {
 
   test('a button declares a node lost', async () => {
     const { page } = await open(urlOf(gateway));
-    await servers.nodes.at(-1)!.stop();
+    await cluster.servers.at(-1)!.stop();
     await confirm(page, `Declare ${last} lost`, last);
     await page
       .getByRole('status')
       .filter({ hasText: `Declare ${last} lost` })
       .getByText('Done')
-      .waitFor();
+      .waitFor({ timeout: longWait.withinMs });
     await drawing(page, new RegExp(`^(?!.*${last})`)).waitFor();
   });
 });
