@@ -3,33 +3,17 @@
  * and must print what the documentation says.
  */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
-import { freshNodes, type FreshNodes } from '#testing/fresh-nodes.pg.ts';
-import { Replicator } from '../../apps/library/src/replicator.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { example, print } from './examples.ts';
-import { startGateway, type TestGateway } from '../support/gateway-fixture.ts';
 
 const key = 'the-key-of-the-examples';
-let fresh: FreshNodes;
-let replicator: Replicator;
-let gateway: TestGateway;
+let cluster: Cluster;
 
 beforeAll(async () => {
-  fresh = await freshNodes({ count: 3 });
-  const nodes = fresh.nodes.map(({ name, url, zone }) => ({ name, url, zone }));
-  replicator = new Replicator({ cluster: fresh.cluster, nodes });
-  await replicator.start();
-  gateway = await startGateway({
-    nodes: fresh.nodes,
-    cluster: fresh.cluster,
-    env: { PGQUORUM_API_KEYS: key },
-  });
+  cluster = await startCluster({ env: { PGQUORUM_API_KEYS: key } });
+  await cluster.ready();
 });
-
-afterAll(async () => {
-  await gateway[Symbol.asyncDispose]();
-  await replicator.stop();
-  await fresh[Symbol.asyncDispose]();
-});
+afterAll(() => cluster?.[Symbol.asyncDispose]());
 
 test.each([
   ['vectors', 0, 5],
@@ -40,7 +24,7 @@ test.each([
 ])('the example of %s prints what its comments say', async (_name, place, atLeast) => {
   const { code, expected } = await example('docs/guides/typescript.md', place);
   expect(expected.length).toBeGreaterThanOrEqual(atLeast);
-  const env = { GATEWAY_URL: `http://127.0.0.1:${gateway.gateway.httpPort}`, API_KEY: key };
+  const env = { GATEWAY_URL: cluster.gateways[0]!.url, API_KEY: key };
   expect(await print(code, env)).toEqual(expected);
 });
 
@@ -50,6 +34,6 @@ test.each([
 ])('the example of %s in a transaction prints what its comments say', async (_name, place) => {
   const { code, expected } = await example('docs/guides/transactions.md', place);
   expect(expected).toHaveLength(3);
-  const env = { GATEWAY_URL: `http://127.0.0.1:${gateway.gateway.httpPort}`, API_KEY: key };
+  const env = { GATEWAY_URL: cluster.gateways[0]!.url, API_KEY: key };
   expect(await print(code, env)).toEqual(expected);
 });

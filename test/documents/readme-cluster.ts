@@ -3,18 +3,16 @@
  * them.
  */
 import { execFile } from 'node:child_process';
-import { mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
-import { tmpdir } from 'node:os';
+import { mkdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { promisify } from 'node:util';
 import { shellWord } from '#core/platform/errors/actions.ts';
 import { projectRoot } from '#core/platform/config/project-root.ts';
 import { machineCacheDir } from '#embedded/find-postgres.ts';
 import { wheelBinDir } from '#embedded/wheel.ts';
-import { freshNodes } from '#testing/fresh-nodes.pg.ts';
-import { Replicator } from '../../apps/library/src/replicator.ts';
 import { program } from '../cli/run.ts';
-import { startGateway, type TestGateway } from '../support/gateway-fixture.ts';
+import { startCluster, type ClusterOptions } from '../harness/cluster.ts';
+import type { TestGateway } from '../support/gateway-fixture.ts';
 
 const page = (path: string): string => readFileSync(join(projectRoot, path), 'utf8');
 export const readme = page('README.md');
@@ -46,17 +44,12 @@ export interface ReadmeCluster extends AsyncDisposable {
   block(language: string, text: string, part?: string): string;
 }
 
-export async function readmeCluster({ count = 2, level = 'quorum' } = {}): Promise<ReadmeCluster> {
-  const folder = mkdtempSync(join(tmpdir(), 'pgquorum-readme-'));
-  const fresh = await freshNodes({ count });
-  const nodes = fresh.nodes.map(({ name, url, zone }) => ({ name, url, zone }));
+export async function readmeCluster(options: ClusterOptions = { count: 2 }): Promise<ReadmeCluster> {
+  const cluster = await startCluster(options);
+  const { folder, gateway } = cluster;
+  const nodes = cluster.addresses();
   mkdirSync(join(folder, '.pgquorum'));
   writeFileSync(join(folder, '.pgquorum/cluster.json'), JSON.stringify({ nodes }));
-  const replicator = new Replicator({ cluster: fresh.cluster, nodes });
-  await replicator.start();
-  const addGateway = (): Promise<TestGateway> =>
-    startGateway({ nodes: fresh.nodes, cluster: fresh.cluster, env: { PGQUORUM_CONSISTENCY_LEVEL: level } });
-  const gateway = await addGateway();
   const grpcAddress = `127.0.0.1:${gateway.gateway.grpcPort}`;
   const here = (text: string): string =>
     text
@@ -66,17 +59,12 @@ export async function readmeCluster({ count = 2, level = 'quorum' } = {}): Promi
   return {
     url: `http://127.0.0.1:${gateway.gateway.httpPort}`,
     grpcAddress,
-    addGateway,
+    addGateway: () => cluster.startGateway(),
     command: (part, text = firstSteps) => here(commandIn(text, part)),
     shell: async (...commands) =>
       (await run('bash', ['-c', commands.join('\n')], { cwd: folder, env })).stdout,
     block: (language, text, part = '') => here(blocksIn(text, language).find((one) => one.includes(part))!),
-    [Symbol.asyncDispose]: async () => {
-      await gateway[Symbol.asyncDispose]();
-      await replicator.stop();
-      await fresh[Symbol.asyncDispose]();
-      rmSync(folder, { recursive: true });
-    },
+    [Symbol.asyncDispose]: () => cluster[Symbol.asyncDispose](),
   };
 }
 

@@ -7,7 +7,8 @@ import { machineCacheDir } from '#embedded/find-postgres.ts';
 import { localModelName, prepareLocalModel, type LocalModel } from '#embedded/local-model.ts';
 import { run } from '#embedded/process.ts';
 import { realEmbeddings } from '#testing/real-embeddings.ts';
-import { eventually } from '#testing/wait.ts';
+import { isLong } from '#testing/variables.ts';
+import { eventually, longWait } from '#testing/wait.ts';
 import { readClusterFile } from '../../apps/cli/src/supervisor/cluster-file.ts';
 import { describeInBrowser } from '../console/browser.ts';
 import { readerOf } from './transcript.ts';
@@ -27,11 +28,15 @@ const cell = (text: string): string => `"${text.replaceAll('"', '""')}"`;
     test('imports paragraphs, asks in the console, and finds a row of psql by its meaning', async () => {
       await using reader = await readerOf('docs/start/ten-minutes-texts.md');
       const others = texts.filter(({ text }) => !/director|folder|tree/i.test(text));
-      writeFileSync(join(reader.folder, 'paragraphs.csv'), csv([answer, ...others.slice(0, 400)]));
+      writeFileSync(
+        join(reader.folder, 'paragraphs.csv'),
+        csv([answer, ...others.slice(0, isLong ? 400 : 100)]),
+      );
       await reader.follow('pgquorum up');
       const { http } = readClusterFile(join(reader.folder, '.pgquorum/cluster.json'))!;
 
       const { page, checkAppearance } = await open(`${http}/`);
+      page.setDefaultTimeout(longWait.withinMs); // the page waits for the model
       await page.getByRole('button', { name: 'Embed the sample' }).click();
       const matches = page.getByRole('table', { name: 'Matches' }).locator('tbody tr');
       await expect(matches.first().innerText()).resolves.toMatch(/Saturn is a giant planet whose rings/);

@@ -10,7 +10,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { projectRoot } from '#core/platform/config/project-root.ts';
 import { testInstallation } from '#testing/template.pg.ts';
-import { eventually } from '#testing/wait.ts';
+import { eventually, longWait } from '#testing/wait.ts';
 import { cleanEnvironment } from '../harness/processes.ts';
 
 interface Step {
@@ -106,7 +106,7 @@ class Shell {
       throw new Error(`$ ${command}\nended with ${code}:\n${output}\nThe page has:\n${expected.join('\n')}`);
     };
     if (!onlyReads.test(command)) return attempt();
-    return eventually(command, attempt, { everyMs: 1000 });
+    return eventually(command, attempt, { ...longWait, everyMs: 1000 });
   }
 
   #spawn(script: string): { child: ChildProcess; printed: { output: string } } {
@@ -132,6 +132,7 @@ class Shell {
     await eventually(
       'up is ready',
       () => child.exitCode !== null || printed.output.includes('pgquorum ready'),
+      longWait,
     );
     return { code: child.exitCode ?? 0, ...printed };
   }

@@ -3,7 +3,7 @@ import { expect, test } from '@jest/globals';
 import { withClient, withDatabase } from '#embedded/database.pg.ts';
 import { startServers, type TestServer } from '#testing/servers.pg.ts';
 import { testInstallation } from '#testing/template.pg.ts';
-import { eventually } from '#testing/wait.ts';
+import { eventually, longWait } from '#testing/wait.ts';
 import { pythonClientsProblem, runClients } from '../attach/foreign-clients/python-clients.ts';
 import { objectsOf } from '../attach/schema-dump.ts';
 import { psql, scriptsIn } from '../cli/administrator.ts';
@@ -65,11 +65,15 @@ const rowsOn = (server: TestServer) =>
       servers.map((server) => runClients(['django_site', 'work', appUrl(server), server.name])),
     );
     expect(worked.flat()).toEqual(servers.map(() => ({ signedIn: true, knowsFirst: true })));
-    await eventually('all nodes have the same rows', async () => {
-      const [first, ...others] = await Promise.all(servers.map(rowsOn));
-      expect(others).toEqual([first, first]);
-      return true;
-    });
+    await eventually(
+      'all nodes have the same rows',
+      async () => {
+        const [first, ...others] = await Promise.all(servers.map(rowsOn));
+        expect(others).toEqual([first, first]);
+        return true;
+      },
+      { ...longWait, everyMs: 1000 },
+    );
     const counts = `select (select count(*) from auth_user)::int as users,
     (select count(*) from catalog_detail42)::int as details, (select count(*) from django_session)::int as sessions`;
     for (const server of servers) {

@@ -53,7 +53,7 @@ describeWithPython('the Python package', () => {
   beforeAll(async () => {
     folder = mkdtempSync(join(tmpdir(), 'pgquorum-python-'));
     // Leases need three nodes. At `all`, a test can read its writes on any of them.
-    cluster = await readmeCluster({ count: 3, level: 'all' });
+    cluster = await readmeCluster({ count: 3, env: { PGQUORUM_CONSISTENCY_LEVEL: 'all' } });
     second = await cluster.addGateway();
     const { version } = JSON.parse(readFileSync(join(projectRoot, 'package.json'), 'utf8')) as {
       version: string;
@@ -73,7 +73,6 @@ describeWithPython('the Python package', () => {
     await python(['-m', 'pip', '--python', 'bare', ...install, ...wheel]);
   });
   afterAll(async () => {
-    await second?.[Symbol.asyncDispose]();
     await cluster?.[Symbol.asyncDispose]();
     rmSync(folder, { recursive: true, force: true });
   });
