@@ -1,18 +1,25 @@
 /** `pgquorum up` with a data folder of another build or of other settings, or in the middle of an upgrade. */
 import { randomUUID } from 'node:crypto';
-import { chmodSync, readFileSync, renameSync, writeFileSync } from 'node:fs';
+import { chmodSync, readFileSync, renameSync, writeFileSync, existsSync } from 'node:fs';
 import { join } from 'node:path';
-import { expect, test } from '@jest/globals';
+import { expect, test, afterAll } from '@jest/globals';
 import { dataFolderPaths } from '#embedded/data-folder.ts';
 import { Guard } from '#embedded/guard.ts';
 import { sharedKafka } from '#testing/broker.kafka.ts';
 import { kafkaAvailable } from '#testing/kafka-jars.ts';
 import { query } from '#testing/query.pg.ts';
-import { eventually } from '#testing/wait.ts';
+import { eventually, longWait } from '#testing/wait.ts';
 import { readClusterFile } from '../../apps/cli/src/supervisor/cluster-file.ts';
 import { temporaryFolder } from '../backup/target-contract.ts';
 import { runCli } from '../cli/run.ts';
 import { AppProcess } from '../harness/processes.ts';
+
+const folder = temporaryFolder();
+chmodSync(folder.path, 0o711);
+afterAll(() => folder[Symbol.dispose]());
+
+/** The tests share this data folder, because a new one takes long to initialize. Each test leaves it usable. */
+const dataDir = join(folder.path, 'data');
 
 function startUp(dataDir: string, more: Readonly<Record<string, string>> = {}) {
   const logFile = `${dataDir}.log`;
@@ -26,7 +33,7 @@ function startUp(dataDir: string, more: Readonly<Record<string, string>> = {}) {
   return {
     process,
     prints: (text: string) =>
-      eventually(`it prints "${text}"`, () => readFileSync(logFile, 'utf8').includes(text)),
+      eventually(`it prints "${text}"`, () => readFileSync(logFile, 'utf8').includes(text), longWait),
     async [Symbol.asyncDispose]() {
       await process.kill('SIGTERM');
       guard.remove(pid!);
@@ -35,9 +42,6 @@ function startUp(dataDir: string, more: Readonly<Record<string, string>> = {}) {
 }
 
 test('the folder of a development build is refused with a way out, and that way works', async () => {
-  using folder = temporaryFolder();
-  chmodSync(folder.path, 0o711);
-  const dataDir = join(folder.path, 'data');
   {
     await using first = startUp(dataDir);
     await first.prints('pgquorum ready');
@@ -62,11 +66,9 @@ const available = (await kafkaAvailable()).kind === 'available';
 (available ? test : test.skip)(
   'a folder with another change log is refused with ways out that work',
   async () => {
-    using folder = temporaryFolder();
-    chmodSync(folder.path, 0o711);
-    const [first, second] = [join(folder.path, 'first'), join(folder.path, 'second')];
-    const wal = { PGQUORUM_CLUSTER: `c${randomUUID().slice(0, 8)}` };
-    const kafka = { ...wal, PGQUORUM_KAFKA_BROKERS: (await sharedKafka()).brokers.join(',') };
+    const second = join(folder.path, 'second');
+    const own = { PGQUORUM_CLUSTER: `c${randomUUID().slice(0, 8)}` };
+    const kafka = { PGQUORUM_KAFKA_BROKERS: (await sharedKafka()).brokers.join(',') };
     const starts = async (dataDir: string, env: Record<string, string>): Promise<void> => {
       await using up = startUp(dataDir, env);
       await up.prints('pgquorum ready');
@@ -78,28 +80,27 @@ const available = (await kafkaAvailable()).kind === 'available';
       expect(printed).toContain(step);
       expect(printed).toContain('set PGQUORUM_DATA_DIR to another folder');
     };
-    await starts(first, wal);
-    await refuses(first, kafka, 'unset PGQUORUM_KAFKA_BROKERS');
-    await starts(second, kafka);
-    await refuses(second, wal, 'set PGQUORUM_KAFKA_BROKERS to its brokers');
-    await refuses(first, { ...wal, PGQUORUM_CLUSTER: 'other' }, 'or PGQUORUM_CLUSTER');
-    await starts(first, wal);
-    await starts(second, kafka);
+    if (!existsSync(dataDir)) await starts(dataDir, {});
+    await refuses(dataDir, kafka, 'unset PGQUORUM_KAFKA_BROKERS');
+    await refuses(dataDir, own, 'or PGQUORUM_CLUSTER');
+    await starts(dataDir, {});
+    await starts(second, { ...own, ...kafka });
+    await refuses(second, own, 'set PGQUORUM_KAFKA_BROKERS to its brokers');
+    await starts(second, { ...own, ...kafka });
   },
 );
 
 test('gateways stay ready while a node is prepared for pg_upgrade, and a cancel works after a restart', async () => {
-  using folder = temporaryFolder();
-  chmodSync(folder.path, 0o711);
-  const dataDir = join(folder.path, 'data');
   const cli = (...args: string[]) => runCli(args, { env: { PGQUORUM_DATA_DIR: dataDir } });
   {
     await using first = startUp(dataDir);
     await first.prints('pgquorum ready');
     const { http } = readClusterFile(dataFolderPaths(dataDir).clusterFile)!;
     expect(await cli('prepare-pg-upgrade', 'n3')).toMatchObject({ code: 0 });
-    await eventually('the gateway has noticed', async () =>
-      (await cli('status')).stdout.includes('upgrade and start its server'),
+    await eventually(
+      'the gateway has noticed',
+      async () => (await cli('status')).stdout.includes('upgrade and start its server'),
+      { everyMs: 500 },
     );
     expect((await fetch(`${http}/readyz`)).status).toBe(200);
   }

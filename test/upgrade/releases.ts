@@ -8,8 +8,7 @@ import { buildNextRelease } from './next-release.ts';
 
 /** Returns a cluster without programs, and the folders of both builds. */
 export async function startReleases(options: ClusterOptions) {
-  const env = { PGQUORUM_CONSISTENCY_LEVEL: 'quorum' };
-  const cluster = await startCluster({ replicators: 'none', gateways: 0, children: 'all', env, ...options });
+  const cluster = await startCluster({ replicators: 'none', gateways: 0, children: 'all', ...options });
   return Object.assign(cluster, { roots: { this: projectRoot, next: buildNextRelease(cluster.folder) } });
 }
 

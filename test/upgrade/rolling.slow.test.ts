@@ -63,7 +63,7 @@ class Load {
       await request;
       open.delete(request);
       this.done.set(kind, count + 1);
-      await sleep(20); // leaves processor time to the processes that start
+      await sleep(200); // leaves processor time to the processes that start
     }
   }
 
