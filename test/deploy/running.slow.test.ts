@@ -10,7 +10,7 @@ import { freePorts } from '#embedded/ports.ts';
 import { query } from '#testing/query.pg.ts';
 import { startServers, type Servers, type TestServer } from '#testing/servers.pg.ts';
 import { templateFor } from '#testing/template.pg.ts';
-import { eventually } from '#testing/wait.ts';
+import { eventually, longWait } from '#testing/wait.ts';
 import { PgquorumClient } from '../../libs/client/client.ts';
 import { GrpcClient } from '../support/grpc-client.ts';
 import { Pods } from './pods.ts';
@@ -33,6 +33,7 @@ const { bootstrap, postgresql } = (
 const example = parse(deployText('cloudnative-pg/values.yaml')) as { nodes: object[] };
 const dashboard = JSON.parse(deployText('helm/monitoring/dashboard.json')) as Dashboard;
 const [adminKey, metricsKey] = ['a'.repeat(48), 'm'.repeat(48)];
+const forScrapes = { ...longWait, everyMs: 1000 };
 const metricsDigest = createHash('sha256').update(metricsKey).digest('hex');
 
 /** Does what the operator does for `bootstrap.initdb`, and returns the URL that it would put into a Secret. */
@@ -149,7 +150,7 @@ async function podsFor(servers: Servers, [httpPort, grpcPort, ...metricsPorts]: 
       await grpc.call('Vectors', 'Get', { collection: 'docs', ids: ['k0'] });
       expect(await emptyQueries()).toEqual([expect.stringMatching(/^Problems: /)]);
     };
-    await eventually('the panels are filled', () => work().then(() => true), { everyMs: 500 });
+    await eventually('the panels are filled', () => work().then(() => true), forScrapes);
     const variable = dashboard.templating.list.find(({ name }) => name === 'cluster')!;
     const [, metric, label] = /^label_values\((\w+), (\w+)\)$/.exec(variable.query)!;
     expect(await prometheus.get(`label/${label}/values?match[]=${metric}`)).toEqual(['example']);
@@ -163,7 +164,7 @@ async function podsFor(servers: Servers, [httpPort, grpcPort, ...metricsPorts]: 
       expect([await shown('Cluster'), await shown('Nodes down')]).toEqual(['0', '0']);
       return true;
     };
-    await eventually('all are scraped, and no alert is even pending', isQuiet, { everyMs: 500 });
+    await eventually('all are scraped, and no alert is even pending', isQuiet, forScrapes);
   });
 
   test('has every metric that a rule names', async () => {
@@ -205,7 +206,7 @@ async function podsFor(servers: Servers, [httpPort, grpcPort, ...metricsPorts]: 
         expect(await ask(`pgquorum_wal_kept_bytes{node="n1", slot="${slot}"} > 0`)).toHaveLength(1);
       return true;
     };
-    await eventually('the alert is pending', isShown, { everyMs: 500 });
+    await eventually('the alert is pending', isShown, forScrapes);
     const { groups } = await prometheus.get<{ groups: { rules: { health: string }[] }[] }>('rules');
     expect(groups.flatMap((group) => group.rules).filter(({ health }) => health !== 'ok')).toEqual([]);
   });

@@ -95,7 +95,7 @@ describe('an embedded node', () => {
     expect(passwords.rows).toEqual([{ rounds: '4096' }]);
   });
 
-  test('keeps data and port over a stop', async () => {
+  test('keeps data and port over a stop, and takes another port when its own is taken', async () => {
     const server = await makeServer();
     await server.start();
     await write(server);
@@ -104,12 +104,7 @@ describe('an embedded node', () => {
     await server.start();
     expect(server.server.port).toBe(port);
     expect(await isKept(server)).toBe(true);
-  });
 
-  test('takes another port when its own is taken', async () => {
-    const server = await makeServer();
-    await server.start();
-    const { port } = server.server;
     await server.stop('fast');
     const squatter = spawn('python3', ['-m', 'http.server', String(port), '--bind', '127.0.0.1'], {
       stdio: 'ignore',

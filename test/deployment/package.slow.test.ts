@@ -22,7 +22,7 @@ import { readHolder } from '#embedded/lock.ts';
 import { identify, run } from '#embedded/process.ts';
 import { startGuarded } from '#testing/guarded-server.ts';
 import { isLong } from '#testing/variables.ts';
-import { eventually } from '#testing/wait.ts';
+import { eventually, longWait } from '#testing/wait.ts';
 import { readClusterFile } from '../../apps/cli/src/supervisor/cluster-file.ts';
 import { PgquorumClient } from '../../libs/client/client.ts';
 import { cleanEnvironment } from '../harness/processes.ts';
@@ -151,6 +151,7 @@ async function up() {
   await eventually(
     'the cluster is ready',
     () => !running.running() || running.log().includes('pgquorum ready'),
+    longWait,
   );
   expect(running.log()).toContain('pgquorum ready');
   return running;
@@ -169,7 +170,9 @@ test('npx pgquorum up runs a cluster in the folder, writes nothing into the pack
     const client = new PgquorumClient({ url: http, apiKey: key });
     await client.collections.put('docs', { dimension: 3 });
     await client.vectors.upsert('docs', [{ id: 'a', embedding: [1, 2, 3] }]);
-    await eventually('it is healthy', async () => (await client.cluster.health()).status === 'healthy');
+    await eventually('it is healthy', async () => (await client.cluster.health()).status === 'healthy', {
+      everyMs: 500,
+    });
     await pgquorum('backup', '--api-key', key);
     expect(await pgquorum('backup', 'verify', '--restore', '--api-key', key)).toMatch(
       /docs: 1 rows? w\w+ restored/,
