@@ -1,48 +1,30 @@
-/** The commands that work through a gateway, against two nodes and a spare database. The tests build on each other. */
+/** The commands that work through a gateway, on two nodes and two spare databases. The tests build on each other. */
 import { execFile, spawnSync } from 'node:child_process';
-import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
-import { tmpdir } from 'node:os';
+import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { promisify } from 'node:util';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { shellWord } from '#core/platform/errors/actions.ts';
-import { freshNodes, type FreshNodes } from '#testing/fresh-nodes.pg.ts';
-import { query } from '#testing/query.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { PgquorumClient, type Job, type StartedJob } from '../../libs/client/index.ts';
-import { Replicator } from '../../apps/library/src/replicator.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { cleanEnvironment } from '../harness/processes.ts';
-import { startGateway, type TestGateway } from '../support/gateway-fixture.ts';
 import { jsonOfCli, program, runCli, startCli, type RunOptions, type Running } from './run.ts';
 
-const folder = mkdtempSync(join(tmpdir(), 'pgquorum-cli-'));
-let fresh: FreshNodes;
-let spare: FreshNodes;
-let replicator: Replicator;
-let gateway: TestGateway;
+let cluster: Cluster;
 let client: PgquorumClient;
 let env: Record<string, string>;
 
 beforeAll(async () => {
-  [fresh, spare] = await Promise.all([freshNodes({ count: 2 }), freshNodes({ count: 2, bare: true })]);
-  const nodes = fresh.nodes.map(({ name, url, zone }) => ({ name, url, zone }));
-  replicator = new Replicator({ cluster: fresh.cluster, nodes, onLog: () => undefined });
-  await replicator.start();
-  gateway = await startGateway({ nodes, cluster: fresh.cluster, env: { PGQUORUM_CONSISTENCY_LEVEL: 'all' } });
-  env = { PGQUORUM_URL: `http://127.0.0.1:${gateway.gateway.httpPort}` };
-  client = new PgquorumClient({ url: env['PGQUORUM_URL']! });
-  await healthy();
+  cluster = await startCluster({ count: 2, spare: 2 });
+  env = { PGQUORUM_URL: cluster.gateways[0]!.url };
+  client = cluster.client();
+  await cluster.healthy();
 });
+afterAll(() => cluster?.[Symbol.asyncDispose]());
 
-afterAll(async () => {
-  await gateway[Symbol.asyncDispose]();
-  await replicator.stop();
-  await Promise.all([fresh, spare].map((nodes) => nodes[Symbol.asyncDispose]()));
-  rmSync(folder, { recursive: true });
-});
-
-const healthy = () =>
-  eventually('all is well', async () => (await client.cluster.health()).status === 'healthy');
+/** Each check starts a process, so the checks are rare. */
+const rarely = { everyMs: 500 };
 
 /** Runs the command whose arguments are the words of `line`, followed by `more`, which may contain spaces. */
 const run = (line: string, ...more: string[]) => runCli([...line.split(' '), ...more], { env });
@@ -67,11 +49,11 @@ async function refusesWithoutYes(line: string): Promise<void> {
 }
 
 async function withoutReplicator(work: () => Promise<void>): Promise<void> {
-  await replicator.stop();
+  await cluster.replicator.stop();
   try {
     await work();
   } finally {
-    await replicator.start();
+    await cluster.replicator.start();
   }
 }
 
@@ -79,7 +61,7 @@ test('collections are created, changed, altered and shown, and a wrong name gets
   await text('collections create docs --dimension 3 --shards 4 --conflicts vector-clock --index none');
   await text('collections change docs --metadata-index --range-fields year,price');
   await text('collections alter docs', 'alter table docs add column year int');
-  expect(await gateway.sql(1, 'select year from docs')).toEqual([]);
+  expect(await cluster.query(1, 'select year from docs')).toEqual([]);
   expect(await run('collections alter docs', 'alter table docs drop column year')).toMatchObject({ code: 2 });
   expect(await text('collections')).toMatch(
     /^NAME .*\ndocs +0 .*B +vector\(3\) +cosine +none +4 +all +vector-clock +any\n$/,
@@ -100,8 +82,10 @@ test('aliases are set, changed and removed, and status names them and what is re
   await text('aliases change trial=docs current=docs:');
   await text('collections change docs --read-only on');
   expect(await text('aliases')).toMatch(/^ALIAS .*\ntrial +docs .*\n$/);
-  await eventually('status has both', async () =>
-    /aliases: trial -> docs\nread-only: docs/.test(await text('status')),
+  await eventually(
+    'status has both',
+    async () => /aliases: trial -> docs\nread-only: docs/.test(await text('status')),
+    rarely,
   );
   await text('collections change docs --read-only off');
   await text('aliases remove trial');
@@ -112,7 +96,7 @@ test('rows are written, changed, read, found and deleted, and tail prints each c
   using tail = start('tail docs --json --limit 4');
   await shows(tail, /waiting for changes/);
   await text('put docs a --embedding [1,0,0] --metadata {"big":12345678901234567891}');
-  expect(await gateway.sql(1, `select metadata ->> 'big' as big from docs`)).toEqual([
+  expect(await cluster.query(1, `select metadata ->> 'big' as big from docs`)).toEqual([
     { big: '12345678901234567891' },
   ]);
   await runCli('put docs b --embedding @-'.split(' '), { env, input: '[1, 1, 0]\n' });
@@ -188,6 +172,7 @@ test('a job goes on after --no-wait and --timeout, shows a bar on a terminal, an
   await eventually(
     'both are cancelled',
     async () => (await text('jobs --state cancelled')).match(/ verify /g)?.length === 2,
+    rarely,
   );
 });
 
@@ -196,14 +181,16 @@ test('conflicts are listed, compared, restored and resolved, and events tell of 
   await shows(events, /waiting for events/);
   await withoutReplicator(async () => {
     for (const at of [0, 1])
-      await gateway.sql(at, `insert into docs select 'c' || n, '[1,2,3]', $1 from generate_series(1, 4) n`, [
-        { at },
-      ]);
+      await cluster.query(
+        at,
+        `insert into docs select 'c' || n, '[1,2,3]', $1 from generate_series(1, 4) n`,
+        [{ at }],
+      );
   });
   const open = async () => (await client.conflicts.list({ state: 'open' })).items;
   const idOf = async (key: string) => (await open()).find((one) => one.key === key)!.id;
   await eventually('all conflicts are found', async () => (await open()).length === 4);
-  await healthy();
+  await cluster.healthy();
   expect((await events.ended).stdout).toMatch(/^\S+ +n\d +conflict .*docs/);
   expect(await text('conflicts --key c1 --since 1h')).toMatch(
     /^ID .*\n\S+ +docs +c1 +insert-insert +open +n1 /,
@@ -218,14 +205,14 @@ test('conflicts are listed, compared, restored and resolved, and events tell of 
   expect(await text('conflicts resolve --collection docs --key c4 --yes')).toBe('resolved 1 conflict\n');
   await eventually('both nodes have the decided rows', async () => {
     const sql = `select string_agg(metadata ->> 'at', '' order by id) as all from docs where id like 'c_'`;
-    const rows = await Promise.all([0, 1].map((at) => gateway.sql<{ all: string }>(at, sql)));
+    const rows = await Promise.all([0, 1].map((at) => cluster.query<{ all: string }>(at, sql)));
     return rows.every(([row]) => row!.all === '0201');
   });
 });
 
 test('status names dead letters, with or without a gateway, and they are replayed or discarded', async () => {
-  await gateway.sql(1, `alter table docs add constraint small check (year < 3000)`);
-  await gateway.sql(0, `insert into docs (id, year) values ('d1', 3001), ('d2', 3002)`);
+  await cluster.query(1, `alter table docs add constraint small check (year < 3000)`);
+  await cluster.query(0, `insert into docs (id, year) values ('d1', 3001), ('d2', 3002)`);
   const letters = await eventually('both rows are refused', async () => {
     const { items } = await client.deadLetters.list();
     return items.length === 2 && items.toSorted((a, b) => a.key.localeCompare(b.key));
@@ -234,23 +221,27 @@ test('status names dead letters, with or without a gateway, and they are replaye
     'health has them',
     async () => (await client.cluster.health()).problems[0]?.code === 'dead_letters',
   );
-  const databases = { PGQUORUM_NODES: JSON.stringify(gateway.nodes), PGQUORUM_CLUSTER: fresh.cluster };
+  const databases = cluster.env();
   for (const settings of [env, databases, { ...databases, PGQUORUM_URL: 'http://127.0.0.1:2' }])
     // Retry, because on a busy machine the status may also report lag for a moment.
-    await eventually('status has the command', async () => {
-      const { code, stdout } = await runCli(['status'], { env: settings });
-      return code === 1 && /^degraded: [^]*\n {2}run: +pgquorum dead-letters /.test(stdout);
-    });
+    await eventually(
+      'status has the command',
+      async () => {
+        const { code, stdout } = await runCli(['status'], { env: settings });
+        return code === 1 && /^degraded: [^]*\n {2}run: +pgquorum dead-letters /.test(stdout);
+      },
+      rarely,
+    );
   expect(await text('dead-letters --key d1')).toMatch(/n1 to n2 +docs +d1 .*small/);
   expect(await text(`dead-letters show ${letters[0]!.id}`)).toContain('23514');
-  await gateway.sql(1, 'alter table docs drop constraint small');
+  await cluster.query(1, 'alter table docs drop constraint small');
   expect(await text(`dead-letters replay ${letters[0]!.id}`)).toBe('d1 of docs is written on n2\n');
   await refusesWithoutYes(`dead-letters discard ${letters[1]!.id}`);
   await text(`dead-letters discard ${letters[1]!.id} --yes`);
 });
 
 test('verify fails while nodes differ, and names the repair', async () => {
-  const [{ enable }] = (await gateway.sql<{ enable: string }>(
+  const [{ enable }] = (await cluster.query<{ enable: string }>(
     1,
     `select string_agg(format('alter table docs enable %s trigger %I',
        case tgenabled when 'A' then 'always' else '' end, tgname), ';') as enable
@@ -258,8 +249,8 @@ test('verify fails while nodes differ, and names the repair', async () => {
   )) as [{ enable: string }];
   // Anti-entropy may already have repaired the discarded row. So change a row but not its version. Only a deep
   // verification finds that difference.
-  await query(
-    { url: fresh.nodes[1]!.superUrl },
+  await cluster.asSuper(
+    1,
     `alter table docs disable trigger user; update docs set year = 1 where id = 'a'; ${enable}`,
   );
   expect(await run('verify docs --deep')).toMatchObject({
@@ -270,14 +261,16 @@ test('verify fails while nodes differ, and names the repair', async () => {
   await refusesWithoutYes('verify docs --repair prefer:n1');
   await text('verify docs --repair prefer:n1 --yes');
   expect(await text('verify --deep')).toMatch(/^no differences/);
-  await eventually('status succeeds', async () =>
-    /^healthy: 2 of 2 nodes are alive\nlag .*; n1, n2 alive\n$/.test(await text('status')),
+  await eventually(
+    'status succeeds',
+    async () => /^healthy: 2 of 2 nodes are alive\nlag .*; n1, n2 alive\n$/.test(await text('status')),
+    rarely,
   );
 });
 
 test('a table with rows on two nodes is attached after a preview, and detached', async () => {
   for (const at of [0, 1])
-    await gateway.sql(
+    await cluster.query(
       at,
       `create table papers (id text primary key, v vector(3), n int);
        insert into papers values ('p', '[1,0,0]', ${at})`,
@@ -301,12 +294,12 @@ test('a table with rows on two nodes is attached after a preview, and detached',
   });
   await text('collections change old --index none');
   await text('detach old --losers public.lost');
-  expect(await gateway.sql(0, 'select count(*)::int from lost')).toEqual([{ count: 1 }]);
+  expect(await cluster.query(0, 'select count(*)::int from lost')).toEqual([{ count: 1 }]);
 });
 
 test('a refused attach prints every reason, with options and statements that work', async () => {
   for (const at of [0, 1])
-    await gateway.sql(at, 'create table users (id bigserial primary key, email text unique)');
+    await cluster.query(at, 'create table users (id bigserial primary key, email text unique)');
   const [preview, { code, stderr }] = await Promise.all([run('attach users --dry-run'), run('attach users')]);
   expect([code, preview.stderr]).toEqual([1, stderr]);
   expect(stderr).toMatch(/^ {2}on n1, n2: drop the constraint, or add --allow-unique-constraints;/m);
@@ -314,13 +307,13 @@ test('a refused attach prints every reason, with options and statements that wor
     ...stderr.matchAll(/^ {2}on n(\d): (alter sequence .*?) \(.* add --allow-sequences /gm),
   ];
   expect(statements.map(([, node]) => node)).toEqual(['1', '2']);
-  for (const [, node, statement] of statements) await gateway.sql(Number(node) - 1, statement!);
+  for (const [, node, statement] of statements) await cluster.query(Number(node) - 1, statement!);
   await text('attach users --allow-unique-constraints');
   await withoutReplicator(async () => {
-    await gateway.sql(0, `insert into users (email) values ('a')`);
+    await cluster.query(0, `insert into users (email) values ('a')`);
     expect((await run('detach users --wait 100ms')).stderr).toContain('; or add --force, which');
   });
-  await healthy();
+  await cluster.healthy();
   await text('detach users');
 });
 
@@ -346,6 +339,7 @@ for (const [shell, flags, setup] of [
 ] as const) {
   const available = shells.includes(shell) && process.platform === 'linux';
   (available ? test : test.skip)(`${shell} completes commands, options, names and files`, async () => {
+    const { folder } = cluster;
     const stub = `[ "$1" = --json ] && { echo "got:$*"; exit; }; exec ${program.map(shellWord).join(' ')} "$@"`;
     writeFileSync(join(folder, 'pgquorum'), `#!/bin/sh\n${stub}\n`, { mode: 0o755 });
     writeFileSync(join(folder, 'vectors.csv'), '');
@@ -391,7 +385,7 @@ test('the throttle, the mode of rebalancing and the leader are shown and changed
 
 test('a node is added with its URL from standard input, and gets a vote and shards', async () => {
   await text('collections create parts --dimension 3 --shards 4 --replication-factor 1 --index none');
-  const { url } = spare.nodes[0]!;
+  const { url } = cluster.nodes[2]!;
   const added = await runCli('nodes add n3 @- --learner --zone z3'.split(' '), { env, input: url });
   expect(added).toMatchObject({ code: 0, stdout: 'n3 has joined the cluster\n' });
   expect(await text('nodes promote n3')).toBe('n3 is a voter\n');
@@ -427,7 +421,7 @@ test('the writers of a leased collection are transferred', async () => {
 });
 
 test('a witness is added, and it and a learner are removed', async () => {
-  await text('nodes add w --witness', spare.nodes[1]!.url);
+  await text('nodes add w --witness', cluster.nodes[3]!.url);
   expect(await text('nodes demote n3')).toBe('n3 is a learner\n');
   await eventually('the list has both', async () =>
     /^n3 +z3 +\w+ +learner [^]*^w .* (witness|leader) /m.test(await text('nodes')),
