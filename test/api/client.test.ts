@@ -7,7 +7,7 @@ import { decodeToken } from '#core/replica/token.ts';
 import { PgquorumClient, type Change, type WrittenItem } from '../../libs/client/index.ts';
 import { freshGateway } from '../harness/cluster.ts';
 import { FaultyProxy } from './client/faulty-proxy.ts';
-import { type TestGateway } from '../support/gateway-fixture.ts';
+import type { TestGateway } from '../support/gateway-fixture.ts';
 import { allOf } from '../imports/line-client.ts';
 import { operationOf } from '#testing/openapi-exchange.ts';
 import { allOperations } from '#api/catalog.ts';
@@ -96,7 +96,10 @@ test('a bigint is sent with all its digits, by upsert, import and filter', async
 test('an integer is taken for its text', async () => {
   await client.vectors.upsert('docs', [{ id: 41, embedding: [1, 2] }], { consistency: 'all' });
   expect(await client.vectors.get('docs', 41, { consistency: 'all' })).toMatchObject({ id: '41' });
-  expect(await client.transaction((tx) => tx.getForUpdate('docs', 41))).toMatchObject({ id: '41' });
+  // Beyond `one`, a locking read needs replicators.
+  expect(await client.transaction((tx) => tx.getForUpdate('docs', 41), { consistency: 'one' })).toMatchObject(
+    { id: '41' },
+  );
   expect(await client.vectors.deleteAll('docs', [41n], { consistency: 'all' })).toMatchObject({
     results: [{ id: '41' }],
   });
@@ -199,7 +202,7 @@ test('an import without answers writes each row once, and an interrupted export 
     for (let at = 0; at < 9000; at += 1) yield { id: `k${at}`, embedding: new Float32Array([at, 0.1]) };
   };
   proxy.faults = [{ kind: 'lost' }, busy(503), { kind: 'cut', afterBytes: 10 }];
-  const reports = await allOf(client.vectors.import('many', items()));
+  const reports = await allOf(client.vectors.import('many', items(), { consistency: 'one' }));
   expect(reports.map(({ line }) => line)).toEqual([4000, 8000, 9000, 9000]);
   const { token, ...last } = reports.at(-1)!;
   expect(last).toMatchObject({ written: 9000, failed: 0, done: true });

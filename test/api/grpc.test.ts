@@ -9,7 +9,7 @@ import { projectRoot } from '#core/platform/config/project-root.ts';
 import { run } from '#embedded/process.ts';
 import { skipped } from '#testing/variables.ts';
 import { freshGateway } from '../harness/cluster.ts';
-import { type TestGateway } from '../support/gateway-fixture.ts';
+import type { TestGateway } from '../support/gateway-fixture.ts';
 import { failure } from '../support/grpc-client.ts';
 
 const definition = loadSync(
@@ -89,12 +89,12 @@ test('a collection and its vectors are made, read, found and deleted', async () 
     ],
   });
   expect(written).toMatchObject({
-    consistency: 'one',
+    consistency: 'quorum',
     results: [
       {
         id: 'a',
         version: { hlc: expect.stringMatching(/^\d{15,}$/), clock: { counters: expect.any(Object) } },
-        acks: [expect.any(String)],
+        acks: { 0: expect.any(String), 1: expect.any(String) },
       },
       { id: 'b' },
       { id: 'c' },
@@ -205,7 +205,8 @@ test('an idempotency key counts here too', async () => {
     call('pgquorum.v1.Vectors/Upsert', {
       collection: 'docs',
       vectors: [{ id: 'keyed', embedding: { values: [value, 1, 1] } }],
-      options: { idempotencyKey: 'k' },
+      // At `quorum`, another node may confirm the repeat, and the answers would differ in that.
+      options: { idempotencyKey: 'k', consistency: 'one' },
     });
   expect(await write(1)).toEqual(await write(1));
   expect(await failure(write(2))).toMatchObject({
@@ -371,7 +372,12 @@ const available = !skipped.has('grpcurl') && spawnSync('grpcurl', ['-version']).
     const calls: [string, object, object][] = [
       ['grpc.health.v1.Health/Check', {}, { status: 'SERVING' }],
       ['pgquorum.v1.Collections/Get', { name: collection }, { name: collection }],
-      ['pgquorum.v1.Transactions/Run', { operations }, { tokens: { [collection]: expect.any(String) } }],
+      // Beyond `one`, a commit waits for replicators.
+      [
+        'pgquorum.v1.Transactions/Run',
+        { operations, consistency: 'one' },
+        { tokens: { [collection]: expect.any(String) } },
+      ],
       ['pgquorum.v1.Vectors/Get', { collection, ids: ['a'] }, { results: [{ id: 'a' }] }],
       ['pgquorum.v1.Replication/ListReplicas', {}, { items: expect.any(Array) }],
       ['pgquorum.v1.Cluster/ListNodes', {}, { items: expect.any(Array) }],

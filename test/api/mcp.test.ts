@@ -6,8 +6,8 @@ import { Client, StreamableHTTPClientTransport } from '@modelcontextprotocol/cli
 import { makeTools } from '#api/tools.ts';
 import { digestOf } from '#core/platform/access/api-key.ts';
 import { projectRoot } from '#core/platform/config/project-root.ts';
-import { freshNodes } from '#testing/fresh-nodes.pg.ts';
-import { startGateway, type TestGateway } from '../support/gateway-fixture.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
+import type { TestGateway } from '../support/gateway-fixture.ts';
 
 const grants = {
   admin: '*',
@@ -22,10 +22,10 @@ const headers = { 'x-api-key': 'admin' };
 
 const gateways = {} as Record<'off' | 'read' | 'write', TestGateway>;
 const clients: Client[] = [];
-let below: Awaited<ReturnType<typeof freshNodes>>;
+let cluster: Cluster;
 
 beforeAll(async () => {
-  below = await freshNodes({ count: 1 });
+  cluster = await startCluster({ count: 1, started: 'nodes' });
   for (const mode of ['off', 'read', 'write'] as const) {
     // The gateway admits only one request at a time. A tool that needed a second admission would block itself.
     const env = {
@@ -33,7 +33,7 @@ beforeAll(async () => {
       PGQUORUM_REQUESTS_MAX: '1',
       ...(mode !== 'off' && { PGQUORUM_MCP: mode }),
     };
-    gateways[mode] = await startGateway({ nodes: below.nodes, cluster: below.cluster, env });
+    gateways[mode] = await cluster.startGateway(env);
   }
   for (const name of ['docs', 'secret']) {
     const body = { dimension: 2, textSearch: { field: 'text' } };
@@ -47,8 +47,7 @@ beforeAll(async () => {
 
 afterAll(async () => {
   for (const client of clients) await client.close();
-  for (const gateway of Object.values(gateways)) await gateway[Symbol.asyncDispose]();
-  await below[Symbol.asyncDispose]();
+  await cluster[Symbol.asyncDispose]();
 });
 
 const urlOf = (mode: keyof typeof gateways) =>
