@@ -5,9 +5,10 @@ import { gzipSync } from 'node:zlib';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { dotOf } from '#core/model/versioning/version-view.ts';
 import { encodeToken } from '#core/replica/token.ts';
+import { isLong } from '#testing/variables.ts';
 import { eventually } from '#testing/wait.ts';
 import { freshGateway } from '../harness/cluster.ts';
-import { type TestGateway } from '../support/gateway-fixture.ts';
+import type { TestGateway } from '../support/gateway-fixture.ts';
 import { exportText, importLines, linesOf, openExport, openImport, type Report } from './line-client.ts';
 
 let gateway: TestGateway;
@@ -45,9 +46,10 @@ async function rowsOf(collection: string, query = ''): Promise<Row[]> {
 const versionsOf = async (collection: string): Promise<Map<string, string>> =>
   new Map((await rowsOf(collection, '?include=version')).map(({ id, version }) => [id, version!.text]));
 
-test('20,000 rows are the same after an import, an export and another import, packed and not', async () => {
+test('many rows are the same after an import, an export and another import, packed and not', async () => {
   const [first, second] = [await fresh({ dimension: 4 }), await fresh({ dimension: 4 })];
-  const rows = Array.from({ length: 20_000 }, (_, at) => ({
+  const count = isLong ? 20_000 : 5000;
+  const rows = Array.from({ length: count }, (_, at) => ({
     id: `id ${at} é"`,
     embedding: at % 100 === 0 ? null : [at / 7, -at, 1e-7 * at, 0.1].map(Math.fround),
     metadata: { at, nested: { text: 'line\nbreak \u2028', list: [1, 2.5, null, true] } },
@@ -57,7 +59,7 @@ test('20,000 rows are the same after an import, an export and another import, pa
   // No replicator runs in this test, and on a busy machine a node may count as down for a moment. Below ALL, a row
   // could then reach only one node, and be missing in an export from the other.
   const reports = await importLines(gateway, first, gzipSync(body), { ...packed, query: '?consistency=all' });
-  expect(reports.at(-1)).toMatchObject({ line: 20_000, written: 20_000, failed: 0, done: true });
+  expect(reports.at(-1)).toMatchObject({ line: count, written: count, failed: 0, done: true });
   expect(reports.slice(0, -1).every(({ done }) => !done)).toBe(true);
 
   const answer = await openExport(gateway, first, { headers: { 'accept-encoding': 'gzip' } });
@@ -67,7 +69,7 @@ test('20,000 rows are the same after an import, an export and another import, pa
   const text = await answer.text();
   expect(await plain.text()).toBe(text);
   const again = await importLines(gateway, second, text, { query: '?consistency=all' });
-  expect(again.at(-1)).toMatchObject({ line: 20_001, written: 20_000, failed: 0, done: true });
+  expect(again.at(-1)).toMatchObject({ line: count + 1, written: count, failed: 0, done: true });
 
   const found = (await rowsOf(second)) as unknown as typeof rows;
   const byId = new Map(found.map((row) => [row.id, row]));

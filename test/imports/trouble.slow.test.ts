@@ -4,46 +4,38 @@ import { setFlagsFromString } from 'node:v8';
 import { runInNewContext } from 'node:vm';
 import { gzipSync } from 'node:zlib';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
-import { freshNodes, type FreshNodes } from '#testing/fresh-nodes.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { FaultProxy } from '#embedded/fault-proxy.ts';
-import { startGateway, type TestGateway } from '../support/gateway-fixture.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
+import type { TestGateway } from '../support/gateway-fixture.ts';
 import { allOf, importLines, linesOf, openExport, openImport, type Report } from './line-client.ts';
 
 const key = (name: string, grants = ''): string =>
   `${name}=sha256:${createHash('sha256').update(name).digest('hex')}${grants}`;
 const as = (name: string) => ({ authorization: `Bearer ${name}` });
 
-let fresh: FreshNodes;
+let cluster: Cluster;
 let proxy: FaultProxy;
 let gateway: TestGateway;
 
 const start = () =>
-  startGateway({
-    nodes: [{ ...fresh.nodes[0]!, url: proxy.through(fresh.nodes[0]!.url) }, fresh.nodes[1]!],
-    cluster: fresh.cluster,
-    env: {
-      PGQUORUM_API_KEYS: [key('root'), key('reader', ':vectors:read'), key('writer', ':vectors:write')].join(
-        ',',
-      ),
-    },
+  cluster.startGateway({
+    PGQUORUM_NODES: JSON.stringify([
+      { ...cluster.address(0), url: proxy.through(cluster.nodes[0]!.url) },
+      cluster.address(1),
+    ]),
+    PGQUORUM_API_KEYS: [key('root'), key('reader', ':vectors:read'), key('writer', ':vectors:write')].join(
+      ',',
+    ),
   });
 
 beforeAll(async () => {
-  fresh = await freshNodes({ count: 2 });
-  proxy = await FaultProxy.beforeUrl(fresh.nodes[0]!.url);
+  const collections = { docs: { dimension: 2 }, large: { dimension: 2 } };
+  cluster = await startCluster({ count: 2, collections, started: 'nodes' });
+  proxy = cluster.outlasting(await FaultProxy.beforeUrl(cluster.nodes[0]!.url));
   gateway = await start();
-  const body = { dimension: 2 };
-  for (const name of ['docs', 'large'])
-    expect((await gateway.send('PUT', `/v1/collections/${name}`, { body, headers: as('root') })).status).toBe(
-      201,
-    );
 });
-afterAll(async () => {
-  await gateway[Symbol.asyncDispose]();
-  await proxy[Symbol.asyncDispose]();
-  await fresh[Symbol.asyncDispose]();
-});
+afterAll(() => cluster?.[Symbol.asyncDispose]());
 
 const lines = (count: number, filler = ''): string =>
   Array.from({ length: count }, (_, at) => `{"id":"k${at}","embedding":[1,2]${filler}}\n`).join('');

@@ -21,12 +21,12 @@ import { query } from '#testing/query.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { PgquorumClient, type Lease, type StartedJob } from '../../libs/client/index.ts';
 import { jsonOfCli, runCli } from '../cli/run.ts';
-import { stoppedCluster } from '../guarantees/failpoints/killing.ts';
 import { failpointsOf } from '../guarantees/failpoints/places.ts';
+import { startCluster } from '../harness/cluster.ts';
 import { allOf } from '../imports/line-client.ts';
 import { moveOnce } from '../shards/moving.ts';
 import { shardedCluster, createSharded, type ShardedCluster } from '../shards/sharded.ts';
-import { settingsFor, startGateway, type TestGateway } from '../support/gateway-fixture.ts';
+import { settingsFor, type TestGateway } from '../support/gateway-fixture.ts';
 import { GrpcClient } from '../support/grpc-client.ts';
 
 let cluster: ShardedCluster;
@@ -220,13 +220,12 @@ test('without one node the answers are whole, and without both replicas of a sha
   const [first, second, third] = cluster.gateway.nodes;
   await using one = await FaultProxy.beforeUrl(first!.url);
   await using other = await FaultProxy.beforeUrl(second!.url);
-  await using gateway = await startGateway({
-    nodes: [
+  await using gateway = await cluster.startGateway({
+    PGQUORUM_NODES: JSON.stringify([
       { ...first!, url: one.through(first!.url) },
       { ...second!, url: other.through(second!.url) },
       third!,
-    ],
-    cluster: cluster.name,
+    ]),
   });
   const codeOf = async (path: string, body: object = {}) =>
     (
@@ -247,7 +246,12 @@ test('without one node the answers are whole, and without both replicas of a sha
 });
 
 test('a large table: a list ends in time, a count stops at its deadline, and an index saves the job', async () => {
-  await createSharded(cluster, 'large', { shards: 1, replicationFactor: 1 });
+  await createSharded(cluster, 'large', {
+    shards: 1,
+    replicationFactor: 1,
+    index: { type: 'none' },
+    metadataIndex: undefined,
+  });
   const sql = (text: string) => query({ url: cluster.nodes[0]!.superUrl }, text);
   // Skips the triggers to save time.
   await sql(`set local session_replication_role = replica;
@@ -293,6 +297,8 @@ test('a large table: a list ends in time, a count stops at its deadline, and an 
     `set local session_replication_role = replica; update large set metadata = metadata || '{"all": true}'`,
   );
   expect([await isIndexed({ n: 7 }), await isIndexed({ all: true })]).toEqual([true, false]);
+  // Otherwise anti-entropy reads these rows during the later tests.
+  await client.collections.drop('large');
 });
 
 test('the commands list, count, export, patch and delete, with a key for one collection', async () => {
@@ -304,7 +310,7 @@ test('the commands list, count, export, patch and delete, with a key for one col
       .map(([name, rights]) => `${name}=sha256:${digestOf(name).toString('hex')}:${rights}`)
       .join(),
   };
-  await using gateway = await startGateway({ nodes: cluster.gateway.nodes, cluster: cluster.name, env });
+  await using gateway = await cluster.startGateway(env);
   const options = { env: { PGQUORUM_URL: urlOf(gateway), PGQUORUM_API_KEY: 'writer' } };
   const few = ['shell', '--filter', '{"n": {"$lt": 2}}'];
   const metadata = '{"node": "n1", "big": 9007199254740993}';
@@ -343,9 +349,8 @@ test('the commands list, count, export, patch and delete, with a key for one col
 });
 
 test('a job that is killed after a batch goes on, and neither repeats that batch nor miscounts it', async () => {
-  await using cluster = await stoppedCluster(1);
-  await using gateway = await startGateway({ nodes: cluster.nodes, cluster: cluster.name });
-  const own = clientOf(gateway);
+  await using cluster = await startCluster({ count: 1, children: 'replicators', started: 'gateways' });
+  const own = clientOf(cluster.gateway);
   await own.collections.put('docs', { dimension: 3 });
   await fill('docs', batchRows + 10, own);
   const started = (await own.vectors.deleteWhere('docs', { all: true }, all)) as StartedJob;
