@@ -7,12 +7,11 @@ import { join } from 'node:path';
 import { connect, type TLSSocket } from 'node:tls';
 import grpc from '@grpc/grpc-js';
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
-import pg from 'pg';
 import { createLogger } from '#core/platform/observability/logger.ts';
-import { freshNodes } from '#testing/fresh-nodes.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { createGateway } from '../../apps/gateway/src/gateway.ts';
-import { settingsFor, startGateway, type TestGateway } from '../support/gateway-fixture.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
+import { settingsFor, type TestGateway } from '../support/gateway-fixture.ts';
 import { GrpcClient } from '../support/grpc-client.ts';
 
 const folder = mkdtempSync(join(tmpdir(), 'pgquorum-tls-'));
@@ -102,7 +101,7 @@ async function call(port: number, credentials: grpc.ChannelCredentials): Promise
   );
 }
 
-let nodes: Awaited<ReturnType<typeof freshNodes>>;
+let cluster: Cluster;
 const tls = (): Record<string, string> => ({
   PGQUORUM_API_KEYS: 'the-key',
   PGQUORUM_TLS_CERT_FILE: file('server.crt'),
@@ -114,17 +113,17 @@ beforeAll(async () => {
   makeCertificate('server', 'ca');
   makeCertificate('client', 'clients');
   makeCertificate('stranger', 'foreign');
-  nodes = await freshNodes({ count: 1 });
+  cluster = await startCluster({ count: 1, started: 'nodes' });
 });
 afterAll(async () => {
-  await nodes[Symbol.asyncDispose]();
+  await cluster[Symbol.asyncDispose]();
   rmSync(folder, { recursive: true });
 });
 
 describe('with a certificate', () => {
   let gateway: TestGateway;
   beforeAll(async () => {
-    gateway = await startGateway({ nodes: nodes.nodes, cluster: nodes.cluster, env: tls() });
+    gateway = await cluster.startGateway(tls());
   });
   afterAll(async () => gateway[Symbol.asyncDispose]());
 
@@ -141,10 +140,10 @@ describe('with a certificate', () => {
 describe('with an authority of clients', () => {
   let gateway: TestGateway;
   beforeAll(async () => {
-    gateway = await startGateway({
-      nodes: nodes.nodes,
-      cluster: nodes.cluster,
-      env: { ...tls(), PGQUORUM_TLS_CLIENT_CA_FILE: file('clients.crt'), PGQUORUM_MCP: 'read' },
+    gateway = await cluster.startGateway({
+      ...tls(),
+      PGQUORUM_TLS_CLIENT_CA_FILE: file('clients.crt'),
+      PGQUORUM_MCP: 'read',
     });
   });
   afterAll(async () => gateway[Symbol.asyncDispose]());
@@ -226,27 +225,21 @@ describe('with an authority of clients', () => {
 });
 
 test('a request that runs over TLS is answered when the gateway closes', async () => {
-  const gateway = await startGateway({ nodes: nodes.nodes, cluster: nodes.cluster, env: tls() });
+  const gateway = await cluster.startGateway(tls());
   const { httpPort } = gateway.gateway;
-  const blocker = new pg.Client(nodes.nodes[0]!.url);
-  await blocker.connect();
-  try {
-    await send(httpPort, 'PUT', '/v1/collections/slow', { body: { dimension: 1 } });
-    await blocker.query('begin; lock table slow in access exclusive mode');
-    const body = { vectors: [{ id: 'a', embedding: [1] }] };
-    const written = send(httpPort, 'POST', '/v1/collections/slow/vectors?consistency=one', { body });
-    await eventually('the write waits', async () => {
-      const waiting = await blocker.query('select 1 from pg_locks where not granted');
-      return waiting.rowCount! > 0;
-    });
-    const closed = gateway.gateway.close();
-    await blocker.query('commit');
-    expect(await written).toEqual({ status: 200, code: 'ok' });
-    await closed;
-  } finally {
-    await blocker.end();
-    await gateway.gateway.close();
-  }
+  await using blocker = await cluster.session(0);
+  await send(httpPort, 'PUT', '/v1/collections/slow', { body: { dimension: 1 } });
+  await blocker.query('begin; lock table slow in access exclusive mode');
+  const body = { vectors: [{ id: 'a', embedding: [1] }] };
+  const written = send(httpPort, 'POST', '/v1/collections/slow/vectors?consistency=one', { body });
+  await eventually('the write waits', async () => {
+    const waiting = await blocker.query('select 1 from pg_locks where not granted');
+    return waiting.rowCount! > 0;
+  });
+  const closed = gateway.gateway.close();
+  await blocker.query('commit');
+  expect(await written).toEqual({ status: 200, code: 'ok' });
+  await closed;
 });
 
 test('files that do not fit are mistakes of the settings, and are not shown', async () => {

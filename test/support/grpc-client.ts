@@ -76,7 +76,9 @@ export class GrpcClient implements Disposable {
   readonly #metadata = new grpc.Metadata();
 
   constructor(port: number, key: string | null = null, credentials = grpc.credentials.createInsecure()) {
-    this.#client = new grpc.Client(`127.0.0.1:${port}`, credentials);
+    // TLS does not permit an IP address as the server name.
+    const options = credentials._isSecure() ? { 'grpc.ssl_target_name_override': 'localhost' } : {};
+    this.#client = new grpc.Client(`127.0.0.1:${port}`, credentials, options);
     if (key !== null) this.#metadata.set('authorization', `Bearer ${key}`);
   }
 

@@ -453,7 +453,7 @@ test('tokens, cursors and leases tell nothing about other tenants', async () => 
 });
 
 test('a list ends with the rows of its tenant, and a job changes and shows only those', async () => {
-  await create('many', { shards: 1, replicationFactor: 1 });
+  await create('many', { shards: 1, replicationFactor: 1, index: { type: 'none' } });
   const [{ replicas }] = (await cluster.map('many')) as unknown as [{ replicas: string[] }];
   const node = cluster.nodes.findIndex(({ name }) => name === replicas[0]);
   const insert = (org: string, count: number) =>
