@@ -65,8 +65,9 @@ describeWithConnect('topics in the formats of others', () => {
     });
     brokers = [...cluster.brokers];
     folder = cluster.folder;
-    await cluster.everywhere(`alter table docs add column n int8, add column price numeric(10,2), add column on_day date,
-         add column at timestamptz, add column ok boolean, add column f float4, add column raw bytea`);
+    await cluster.everywhere(`alter table docs add column n int8, add column price numeric(10,2),
+      add column on_day date, add column at timestamptz, add column ok boolean, add column f float4,
+      add column raw bytea`);
     for (const format of formats) await replicate(format);
     await sql(0, `insert into docs (id, embedding, metadata) values ('first', '[1,0.1,-2]', '{"a": 1}')`);
     await sql(
