@@ -57,7 +57,7 @@ const commands = {
     await buildIfStale();
     return runHere(
       projectNode,
-      ['node_modules/jest/bin/jest.js', 'test/soak/applications.slow.test.ts', ...args],
+      ['node_modules/jest/bin/jest.js', 'test/soak/applications.test.ts', ...args],
       { env: { PGQUORUM_TEST_WAIT_MS: String(5 * 60_000), ...process.env } },
     );
   },
@@ -118,7 +118,7 @@ async function soak(args) {
     PGQUORUM_TEST_SECONDS: String(60 * values.minutes),
     PGQUORUM_TEST_SEED: values.seed,
   };
-  return runHere(projectNode, ['node_modules/jest/bin/jest.js', 'test/soak/soak.slow.test.ts'], { env });
+  return runHere(projectNode, ['node_modules/jest/bin/jest.js', 'test/soak/soak.test.ts'], { env });
 }
 
 async function announced(name) {

@@ -264,7 +264,7 @@ export const mistakes = [
     file: `${core}/replica/postgres/token-reached.pg.ts`,
     text: '::bigint >= w.counter, false)',
     replacement: '::bigint > 0, false)',
-    testFile: 'test/writes/read-your-writes.slow.test.ts',
+    testFile: 'test/writes/read-your-writes.test.ts',
     test: 'where nobody has it the read says so when its time is over, and nothing else',
   },
   {

@@ -1,4 +1,4 @@
-/** How the speed limit of edges is set and stored. throttled-edges.slow.test.ts tests that edges keep it. */
+/** How the speed limit of edges is set and stored. throttled-edges.test.ts tests that edges keep it. */
 import { expect, test } from '@jest/globals';
 import { freshGateway } from '../harness/cluster.ts';
 import { type TestGateway } from '../support/gateway-fixture.ts';

@@ -90,7 +90,7 @@ test('rows with a foreign key wait for their parents and are never dropped', asy
   await attachAll(cluster, 'children', { table: 'public.children' });
   expect(await rowsOf(cluster, 1, 'children')).toHaveLength(50);
   expect(await cluster.query(1, 'select from pgquorum.dead_letter')).toEqual([]);
-  // Deletes of parents wait for the rows that refer to them (test/apply/user-triggers.slow.test.ts).
+  // Deletes of parents wait for the rows that refer to them (test/apply/user-triggers.test.ts).
   await cluster.everywhere(
     'create table cascading (id bigint primary key, parent bigint references parents on delete cascade)',
   );

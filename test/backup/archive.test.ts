@@ -1,4 +1,4 @@
-/** The archive of one node, and its replay. archive-ends.slow.test.ts has the ways in which an archive ends. */
+/** The archive of one node, and its replay. archive-ends.test.ts has the ways in which an archive ends. */
 import { randomUUID } from 'node:crypto';
 import { readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';

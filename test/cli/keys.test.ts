@@ -1,5 +1,5 @@
 /**
- * Tests `pgquorum keys`, which edits the settings file. test/deployment/package.slow.test.ts uses such a key with a
+ * Tests `pgquorum keys`, which edits the settings file. test/deployment/package.test.ts uses such a key with a
  * gateway.
  */
 import { mkdtempSync, readFileSync, rmSync, statSync, writeFileSync } from 'node:fs';

@@ -1,4 +1,4 @@
-/** The alert rules. running.slow.test.ts evaluates them on the metrics of a real cluster. */
+/** The alert rules. running.test.ts evaluates them on the metrics of a real cluster. */
 import { existsSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { describe, expect, test } from '@jest/globals';

@@ -1,6 +1,6 @@
 /**
  * Runs the examples of the first steps exactly as a reader copies them, one after the other in one cluster:
- * commands, curl, psql and TypeScript. For Python, see test/documents/readme-python.slow.test.ts.
+ * commands, curl, psql and TypeScript. For Python, see test/documents/readme-python.test.ts.
  */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { eventually } from '#testing/wait.ts';

@@ -1,4 +1,4 @@
-/** Adds a node through the API. For a busy cluster and processes that die, see add-under-load.slow.test.ts. */
+/** Adds a node through the API. For a busy cluster and processes that die, see add-under-load.test.ts. */
 import { expect, test } from '@jest/globals';
 import { eventually } from '#testing/wait.ts';
 import { startCluster } from '../harness/cluster.ts';

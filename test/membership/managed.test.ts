@@ -1,5 +1,5 @@
 /**
- * Tests the differences of managed servers one at a time. providers.slow.test.ts tests whole clusters that imitate
+ * Tests the differences of managed servers one at a time. providers.test.ts tests whole clusters that imitate
  * the rights of each provider.
  */
 import { expect, test } from '@jest/globals';

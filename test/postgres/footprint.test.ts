@@ -1,5 +1,5 @@
 /**
- * Compares docs/operating/footprint.md with the formulas and names in the code. running-footprint.slow.test.ts
+ * Compares docs/operating/footprint.md with the formulas and names in the code. running-footprint.test.ts
  * compares it with a running cluster.
  */
 import { globSync, readFileSync } from 'node:fs';
@@ -23,7 +23,7 @@ test('the figures of each row follow from its formula', () => {
 test.each(sizes)('the page asks for what preflight asks for with %i peers', (peers) => {
   const settings = settingsFor([{ name: 'n1', url: 'postgres://a@b/c', zone: 'z' }], 'c');
   const needs = nodeNeeds(peers, { ...settings, log: 'wal' });
-  const rows = needsOnPage.filter(({ what }) => !what.includes('idle')); // see regions/idle.slow.test.ts
+  const rows = needsOnPage.filter(({ what }) => !what.includes('idle')); // see regions/idle.test.ts
   expect(rows.map((row) => row.with(peers))).toEqual([
     needs.slots,
     nodeNeeds(peers, { ...settings, log: 'kafka' }).slots,

@@ -1,4 +1,4 @@
-/** Pools and shared sessions when the server is slow. test/gateway/starvation.slow.test.ts starves whole processes. */
+/** Pools and shared sessions when the server is slow. test/gateway/starvation.test.ts starves whole processes. */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { isConnectionError } from '#core/postgres/classify.ts';
 import { closeClient, connect, withConnection } from '#core/postgres/connect.pg.ts';

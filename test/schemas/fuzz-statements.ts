@@ -1,5 +1,5 @@
 /**
- * Random schema changes for fuzz.slow.test.ts. They are chosen for the tables that the schema node has now, because a
+ * Random schema changes for fuzz.test.ts. They are chosen for the tables that the schema node has now, because a
  * kill leaves it open whether the last one was committed.
  *
  * The name of each table begins with t and its number. It keeps its key and the columns `n`, `price` and `doubled`. In

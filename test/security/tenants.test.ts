@@ -1,4 +1,4 @@
-/** The boundary between tenants, for the common calls. tenant-operations.slow.test.ts checks every operation. */
+/** The boundary between tenants, for the common calls. tenant-operations.test.ts checks every operation. */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { digestOf } from '#core/platform/access/api-key.ts';
 import { PgquorumClient } from '../../libs/client/index.ts';

@@ -1,4 +1,4 @@
-/** When decisions are finished and forgotten, and how lost parts are redone. crashes.slow.test.ts kills processes. */
+/** When decisions are finished and forgotten, and how lost parts are redone. crashes.test.ts kills processes. */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { shardOf } from '#core/model/placement/partitioning.ts';
 import { testDefinition } from '#testing/definition.ts';

@@ -1,4 +1,4 @@
-/** The guarantee "ordered" in its simplest case. test/regions/quorum-writes.slow.test.ts has the others. */
+/** The guarantee "ordered" in its simplest case. test/regions/quorum-writes.test.ts has the others. */
 import { expect, test } from '@jest/globals';
 import { startCluster } from '../harness/cluster.ts';
 

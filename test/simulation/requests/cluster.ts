@@ -319,7 +319,7 @@ export class Gateway implements RoutedNodes<SeenNode> {
       forget: () => undefined,
     };
     const router = new Router({ replicas: this.replicas, placement, directory });
-    // The fencing is a stub, because no request here uses a lease. leases.slow.test.ts simulates leases.
+    // The fencing is a stub, because no request here uses a lease. leases.test.ts simulates leases.
     const replicator = new QuorumReplicator({ router, logger, fencing: new Fencing({} as LeaseReader) });
     this.writer = new Writer({ router, replicator });
     this.reader = new Reader({ router, levels: new LevelReader({ router, replicator }) });

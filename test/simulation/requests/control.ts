@@ -1,6 +1,6 @@
 /**
  * A model of the control plane, for transactions. It stands for Raft, for the leader's failure detector, and for the
- * loop that opens and hands over transaction leases (shards/writers). consensus.slow.test.ts and leases.slow.test.ts
+ * loop that opens and hands over transaction leases (shards/writers). consensus.test.ts and leases.test.ts
  * simulate the real code of the first two.
  *
  * There is one Raft log. A node can use it only while it reaches a majority, so a node that is cut off keeps outdated

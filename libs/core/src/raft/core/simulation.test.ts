@@ -1,5 +1,5 @@
 /**
- * Plays random histories of a Raft group (simulation/world.testing.ts). test/simulation/consensus.slow.test.ts plays
+ * Plays random histories of a Raft group (simulation/world.testing.ts). test/simulation/consensus.test.ts plays
  * many more.
  */
 import { expect, test } from '@jest/globals';

@@ -1,4 +1,4 @@
-/** `consumeChanges` of `pgquorum/kafka`, on a real broker. For a broker's power failure, see outage.slow.test.ts. */
+/** `consumeChanges` of `pgquorum/kafka`, on a real broker. For a broker's power failure, see outage.test.ts. */
 import { randomBytes } from 'node:crypto';
 import { afterAll, afterEach, beforeAll, beforeEach, describe, expect, test } from '@jest/globals';
 import { Kafka, logLevel, type Admin } from 'kafkajs';

@@ -1,4 +1,4 @@
-/** A cluster grows and shrinks under load. edges.slow.test.ts tests the replication between its replica sets. */
+/** A cluster grows and shrinks under load. edges.test.ts tests the replication between its replica sets. */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { expect, test } from '@jest/globals';
 import { isLong } from '#testing/variables.ts';

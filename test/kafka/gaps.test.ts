@@ -4,8 +4,8 @@
  * All nodes are written to all the time. At the end they must have the same data, no acknowledged write may be lost,
  * and no deleted row may return.
  *
- * All tests use the same cluster, one after the other. For a broker that dies, see data-loss.slow.test.ts. For nodes
- * that go back to an earlier state, see identity.slow.test.ts.
+ * All tests use the same cluster, one after the other. For a broker that dies, see data-loss.test.ts. For nodes
+ * that go back to an earlier state, see identity.test.ts.
  */
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import { Kafka, logLevel, type Admin } from 'kafkajs';

@@ -1,4 +1,4 @@
-/** Checks the objects that the Helm chart renders. running.slow.test.ts starts its containers. */
+/** Checks the objects that the Helm chart renders. running.test.ts starts its containers. */
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { dirname, join } from 'node:path';

@@ -1,7 +1,7 @@
 /**
  * Real applications on nodes that are 150 ms apart, with the commands of docs/guides/applications.md. This takes an
  * hour, so it runs with `npm run soak:applications`. The statements that once failed here are small cases in
- * test/schemas/foreign-statements.slow.test.ts.
+ * test/schemas/foreign-statements.test.ts.
  */
 import { mkdirSync } from 'node:fs';
 import { join } from 'node:path';

@@ -1,6 +1,6 @@
 /**
- * Rebalances through the API. For kills and load see test/shards/rebalance-kills.slow.test.ts, and for the automatic
- * modes test/shards/rebalance-automatic.slow.test.ts.
+ * Rebalances through the API. For kills and load see test/shards/rebalance-kills.test.ts, and for the automatic
+ * modes test/shards/rebalance-automatic.test.ts.
  */
 import { afterAll, afterEach, beforeAll, expect, test } from '@jest/globals';
 import { createCollection } from '#core/schema/create/change.pg.ts';

@@ -166,7 +166,7 @@ test('nothing that was acknowledged is lost while shards move, and each row ends
   }
 });
 
-// For moves that are killed with SIGKILL at each step, see failpoints.slow.test.ts.
+// For moves that are killed with SIGKILL at each step, see failpoints.test.ts.
 const cutAt: readonly MovePhase[] = isLong
   ? ['planned', 'copying', 'verifying', 'switching', 'cleaning']
   : ['switching'];

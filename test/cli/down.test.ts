@@ -1,4 +1,4 @@
-/** `pgquorum down` after a crash. test/deployment/package.slow.test.ts stops a running cluster with it. */
+/** `pgquorum down` after a crash. test/deployment/package.test.ts stops a running cluster with it. */
 import { spawn } from 'node:child_process';
 import { chmodSync, existsSync, mkdtempSync, realpathSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
