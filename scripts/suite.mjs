@@ -46,7 +46,7 @@ export const listed = [...mainPaths, ...houseRules, ...timed, ...onlyDelayed, ..
 export const groups = {
   /** `npm test`. Random tests play a fifth of their histories. */
   guard: { atOnce: 4 },
-  others: { atOnce: 4 },
+  others: { atOnce: 3 },
   /** With random pauses before each statement. These jobs mostly wait, so they run beside `others`. */
   delayed: { atOnce: 2 },
   timed: { atOnce: 1 },

@@ -41,12 +41,6 @@ const clusterId = 'cGdxdW9ydW0tdGVzdC1pZA';
 const portTaken = /Address already in use|BindException/;
 
 export interface KafkaOptions {
-  /** Small segments let old ones expire within a test. Kafka's minimum is 1 MiB. */
-  segmentBytes?: number;
-  /** Starts a new segment after this time, however small the old one is. */
-  segmentMs?: number;
-  /** How often Kafka looks for expired segments. Its default is five minutes. */
-  retentionCheckMs?: number;
   /**
    * One more listener, for clients that connect through a proxy. The broker tells them to use the port of the proxy.
    */
@@ -372,11 +366,6 @@ function serverProperties({ folder, port, controllerPort, options }: PropertiesI
     'log.cleaner.dedupe.buffer.size': 4 * 1024 * 1024,
     // The log cleaner polls for work every 200 ms, instead of every 15 s.
     'log.cleaner.backoff.ms': 200,
-    ...(options.segmentBytes === undefined ? {} : { 'log.segment.bytes': options.segmentBytes }),
-    ...(options.segmentMs === undefined ? {} : { 'log.roll.ms': options.segmentMs }),
-    ...(options.retentionCheckMs === undefined
-      ? {}
-      : { 'log.retention.check.interval.ms': options.retentionCheckMs }),
     ...options.properties,
   };
   return Object.entries(properties)

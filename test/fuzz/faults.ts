@@ -15,6 +15,8 @@ export class Faults {
   readonly #without: ReadonlySet<string>;
   readonly counts: Partial<Record<FaultKind, number>> = {};
   isDown = false;
+  /** True until the first fault is over, if the scenario has faults. A round does not end before. */
+  isPending = false;
   /** The last time that a process was down, as a value of `performance.now()`. */
   lastMs = 0;
 
@@ -31,7 +33,8 @@ export class Faults {
     const pause = (ms: number): Promise<void> => sleep(ms, undefined, { signal }).catch(() => undefined); // aborted
     for (let at = 0; !signal.aborted; at += 1) {
       const choice = this.#choice.fork(at);
-      await pause(choice.between(restMs / 2, restMs * 2));
+      this.isPending = at === 0;
+      await pause(choice.between(restMs / 2, restMs * 2) / (at === 0 ? 4 : 1));
       const kind = choice.weighted<FaultKind>({
         'kill replicator': 4,
         'kill node': 3,

@@ -75,7 +75,7 @@ async function round(scenario: Scenario): Promise<void> {
   const sightings = new Sightings(cluster.servers, attached);
   const parts = [clients, migrator, faults, control, delays, sightings];
   try {
-    await during(() => journal.entries.length >= transactions, parts);
+    await during(() => journal.entries.length >= transactions && !faults.isPending, parts);
   } catch (cause) {
     throw new Error([(cause as Error).message, ...(await troublesNow(cluster.servers))].join('\n'), {
       cause,

@@ -74,7 +74,6 @@ export async function placedExactly(
   collection: string,
   definition: { readonly shards: number },
 ): Promise<ReadonlyMap<string, string>> {
-  let last: string[] = [];
   return eventually(
     `each key of ${collection} is on the replicas of its shard alone`,
     async () => {
@@ -82,11 +81,9 @@ export async function placedExactly(
       for (const server of servers)
         held.set(server.name, await withClient(server, (client) => readHeld(client, collection)));
       const { wrong, states } = misplaced(held, definition);
-      last = wrong;
-      return wrong.length === 0 ? states : null;
+      if (wrong.length > 0) throw new Error(wrong.slice(0, 8).join('; '));
+      return states;
     },
-    { everyMs: 200 },
-  ).catch((cause: unknown) => {
-    throw new Error(`${(cause as Error).message}: ${last.slice(0, 8).join('; ')}`, { cause });
-  });
+    { everyMs: 500 },
+  );
 }
