@@ -160,6 +160,7 @@ export const furtherSubjects = {
   model: ['apply', 'conflicts'],
   nodes: ['gateway', 'regions'],
   'package-lock.json': ['deployment'],
+  'package.json': ['deployment'],
   'pg-upgrade': ['servers'],
   platform: ['gateway'],
   proto: ['api', 'upgrade'],
@@ -169,7 +170,9 @@ export const furtherSubjects = {
   replicator: ['guarantees'],
   routing: ['gateway', 'writes'],
   schema: ['schemas', 'collections'],
+  scripts: ['deployment'],
   tenants: ['security'],
+  testing: ['harness', 'postgres'],
   wal: ['capture'],
   writers: ['leases'],
   writes: ['regions'],
@@ -179,7 +182,7 @@ export const furtherSubjects = {
 export function subjectsOf(path) {
   if (path.endsWith('.test.ts')) return [];
   const names = path.split('/');
-  if (names[0] === 'test') return [names[1]];
+  if (names[0] === 'test') return names[1] === 'harness' ? ['harness', 'guarantees'] : [names[1]];
   return names.flatMap((name) => [name, ...(furtherSubjects[name] ?? [])]);
 }
 
@@ -189,7 +192,8 @@ export function subjectsOf(path) {
  */
 export function furtherJobs(jobs, { run, changed, seconds }) {
   const subjects = new Set(changed.flatMap(subjectsOf));
-  const urgencyOf = ({ path }) => (changed.includes(path) ? 2 : Number(subjects.has(path.split('/')[1])));
+  const urgencyOf = ({ path }) =>
+    changed.includes(path) ? 2 : Number(path.startsWith('test/') && subjects.has(path.split('/')[1]));
   // Of equally urgent files, those come first that are halfway between two of their turns.
   const distanceOf = ({ path }) => Math.abs(runsUntilDue(path, run) - turns / 2);
   const due = dueJobs(jobs, run);

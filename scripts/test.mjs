@@ -32,7 +32,7 @@ options, after --: --watch, --coverage, --workers=<number>
 `;
 
 const adyaSource = 'cargo install adya --version 0.1.0 --locked --no-default-features';
-/** In CI, the chaos run begins its last acts after this time. */
+/** In CI, the chaos run skips to its last acts after this time of faults. */
 const chaosSeconds = 120;
 
 const { options, words } = parseCommandLine();
@@ -72,6 +72,11 @@ function parseCommandLine() {
     const { values, positionals } = parseArgs({ options: known, allowPositionals: true });
     for (const name of ['minutes', 'workers'])
       if (!/^[1-9]\d*$/.test(values[name] ?? '1')) refuse(`--${name} must be a whole number from 1`);
+    const kinds = ['all', 'times', 'long', 'delayed', 'ci'].filter((name) => values[name]);
+    if (kinds.length > 1) refuse(`--${kinds[0]} and --${kinds[1]} exclude each other`);
+    if (values.part !== undefined && !values.all) refuse('only test:all has parts');
+    if (values.minutes !== undefined && !values.ci) refuse('only test:ci has a time to fill');
+    if ((values.ci || values.part) && positionals.length > 0) refuse('this run chooses its files itself');
     if (values.delayed && positionals.length === 0) refuse('name the files that are to run with pauses');
     return { options: values, words: positionals.map((word) => word.replace(/^\.\//, '')) };
   } catch (cause) {
@@ -90,7 +95,7 @@ function chosenJobs() {
   if (options.part !== undefined) {
     const [index, count] = /^([1-9]\d*)\/(\d+)$/.exec(options.part)?.slice(1).map(Number) ?? [];
     if (!(index <= count)) refuse(`there is no part ${options.part}`);
-    return partsOf(all.filter(isNamed), count)[index - 1];
+    return partsOf(all, count)[index - 1];
   }
   if (isGuard) return all.filter(({ group }) => group === 'guard');
   // The guard shows how fast this machine is.
@@ -112,12 +117,15 @@ function chosenJobs() {
 async function runAndRecord() {
   const check = jobs.find(({ path }) => path === 'test/tidy/suite.test.ts');
   const results = await runJobs(jobs.filter((job) => job !== check));
-  const passed = results.filter((result) => result.passed > 0 && result.failed.length === 0);
+  // If a program is missing, a file with skipped tests has taken too little time. It keeps the time that it has.
+  const isComplete = ({ skipped, seconds }) =>
+    missing.size === 0 || skipped.length === 0 || seconds === undefined;
+  const passed = results.filter((result) => result.failed.length === 0 && isComplete(result));
   recordTimes(passed.filter(isNamed), slownessOf(passed));
   return [...results, ...(await runJobs([check]))];
 }
 
-/** Runs the files that are due. Their times show how many further files this machine can run in the rest of the time. */
+/** Runs the files that are due. Their times show how many further files fit into the rest of the time. */
 async function runAsCi() {
   const current = currentRun();
   const { run, base, changed } = current;

@@ -25,7 +25,7 @@ jobs:
           scripts=$({
             printf '%s\n' soak soak:applications test:mistakes
             basename -s .bench.ts bench/*.bench.ts | sed 's/^/bench -- /'
-            git grep -lE 'isLong|seedOr\([^)]|changeLogs\(\[' 'test/*.test.ts' ':!test/soak' |
+            git grep -lE 'isLong|workloads/pgbench|seedOr\([^)]|changeLogs\(\[' 'test/*.test.ts' ':!test/soak' |
               sed 's/^/test:long -- /'
           } | jq -cnR '[inputs]')
           echo "scripts=$scripts" >>"$GITHUB_OUTPUT"

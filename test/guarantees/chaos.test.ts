@@ -22,7 +22,9 @@ test('all workloads under all faults lose nothing, and leave all nodes equal', a
   const brokers = askedLog === 'kafka' ? 'own' : [];
   await using cluster = await startChaosCluster({ major: [18, 18, 16, 18], brokers, env });
   const run = await Run.start(cluster, workloads);
-  const acts = actsOf(run).filter(({ faults }) => !faults.some((name) => skipped.has(name)));
+  const wanted = actsOf(run).filter(({ faults }) => !faults.some((name) => skipped.has(name)));
+  const hasJoin = wanted.some(({ faults }) => faults.includes('node joins'));
+  const acts = wanted.filter(({ faults }) => hasJoin || !faults.includes('node leaves'));
   expect(acts).not.toEqual([]);
   await play(run, acts, { available, seconds: askedSeconds });
   await finish(run);

@@ -123,7 +123,9 @@ export function actsOf({ cluster, choice, initialNodes }: Run, round = 0): Act[]
     { faults: ['regions 150 ms apart', 'migration that adds', 'migration that takes away'] },
     { faults: ['slot dropped', 'shard moves'] },
     { faults: ['publication remade', 'connections reset'] },
-    ...(cluster.ownBrokers.length > 0 ? [{ faults: ['broker killed'] }, { faults: ['broker frozen'] }] : []),
+    ...(cluster.ownBrokers.length > 0
+      ? [{ faults: ['broker killed'], isNeeded: () => true }, { faults: ['broker frozen'] }]
+      : []),
   ];
   const restart = { faults: ['server stopped'], place: 0 };
   const visit: Act[] = [
@@ -151,7 +153,7 @@ export interface Tempo {
   readonly timesMs?: (choice: Choice) => readonly [number, number];
   /** The index of a replicator that is never killed, because a restart would hide a memory leak. */
   readonly spared?: number;
-  /** After this time of the run, only the needed acts begin. */
+  /** After this time, only the needed acts begin. */
   readonly seconds?: number;
 }
 
@@ -164,13 +166,16 @@ export const available = [
 
 /**
  * Injects the faults of each act. The faults last until the clients have completed some work despite them. The next act
- * begins when all kinds of work succeed again. So a slow machine takes longer, but tests the same things.
+ * begins when all kinds of work succeed again. So an act takes longer on a slow machine, but tests the same things.
  */
 export async function play(run: Run, acts: readonly Act[], tempo: Tempo): Promise<void> {
   let place = run.choice.of(run.initialNodes);
+  const endSeconds = run.seconds + (tempo.seconds ?? Infinity);
   for (const act of acts) {
-    if (run.seconds > (tempo.seconds ?? Infinity) && act.isNeeded?.() !== true) {
-      run.say(`no time is left for: ${act.faults.join(', ')}`);
+    if (run.seconds > endSeconds && act.isNeeded?.() !== true) {
+      process.stderr.write(
+        `left out: the act "${act.faults.join(', ')}" of the chaos run, for lack of time\n`,
+      );
       continue;
     }
     // Rotate through the nodes, because a node that fails repeatedly is taken back into use later each time.

@@ -6,11 +6,11 @@
  */
 import { test } from '@jest/globals';
 import { World } from '#core/raft/core/simulation/world.testing.ts';
-import { histories, isLong, seedOr } from '#testing/variables.ts';
+import { askedRuns, histories, isLong, seedOr } from '#testing/variables.ts';
 import { Prng } from './prng.ts';
 
 const first = seedOr(100_000);
-const count = isLong ? 100_000 : histories(5_000);
+const count = askedRuns ?? (isLong ? 100_000 : histories(5_000));
 
 test(`one leader in a term, and nothing committed is lost: ${count} histories`, () => {
   for (let seed = first; seed < first + count; seed += 1) {

@@ -9,7 +9,7 @@ import { Links } from '#core/cluster/leases/links.ts';
 import { LeaseReader } from '#core/cluster/leases/reader.ts';
 import { LeaseStore, type Granted } from '#core/cluster/leases/store.ts';
 import { leaseVoters } from '#core/cluster/topology/topology.ts';
-import { histories, isLong, seedOr } from '#testing/variables.ts';
+import { askedRuns, histories, isLong, seedOr } from '#testing/variables.ts';
 import type { Database } from './leases/database.ts';
 import { faults } from './leases/faults.ts';
 import { mistakes } from './leases/mistakes.ts';
@@ -17,7 +17,7 @@ import type { Process } from './leases/time.ts';
 import { World, type Setting } from './leases/world.ts';
 
 const first = seedOr(1);
-const count = isLong ? 10_000 : histories(100);
+const count = askedRuns ?? (isLong ? 10_000 : histories(100));
 /** The most histories to play for one planted mistake. It is usually caught in one of the first. */
 const triesMax = 300;
 const shownLines = 60;
