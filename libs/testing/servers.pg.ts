@@ -5,9 +5,6 @@
  *
  *     await using cluster = await startServers({ count: 3 });
  *     const [n1, n2, n3] = cluster.nodes;
- *
- * `withServers` does the same for the duration of a function. If the function throws, the folder with the logs of the
- * servers is kept.
  */
 import { mkdtempSync, realpathSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -89,8 +86,6 @@ export interface TestServer extends TestNode {
 export interface Servers extends AsyncDisposable {
   readonly nodes: readonly TestServer[];
   readonly folder: string;
-  /** Keeps the folder with data and logs after the servers are disposed. */
-  keep(): void;
 }
 
 const guard = new Guard();
@@ -101,10 +96,9 @@ export async function startServers(options: ServersOptions = {}): Promise<Server
   if (serverAccount() !== undefined) chownTo(folder, serverAccount());
   const majors = majorsOf(options);
   const servers: Server[] = [];
-  let kept = keepsFiles;
   const dispose = async () => {
     await Promise.all(servers.map((server) => server.dispose()));
-    if (!kept) rmSync(folder, { recursive: true, force: true });
+    if (!keepsFiles) rmSync(folder, { recursive: true, force: true });
   };
   try {
     const templates = [];
@@ -116,22 +110,7 @@ export async function startServers(options: ServersOptions = {}): Promise<Server
     await dispose();
     throw cause;
   }
-  return { nodes: servers, folder, keep: () => void (kept = true), [Symbol.asyncDispose]: dispose };
-}
-
-/** Runs a function with its own nodes. If it throws, their data and logs are kept. */
-export async function withServers<T>(
-  options: ServersOptions,
-  work: (servers: Servers) => Promise<T>,
-): Promise<T> {
-  await using servers = await startServers(options);
-  try {
-    return await work(servers);
-  } catch (cause) {
-    servers.keep();
-    process.stderr.write(`the nodes' data and logs are kept in ${servers.folder}\n`);
-    throw cause;
-  }
+  return { nodes: servers, folder, [Symbol.asyncDispose]: dispose };
 }
 
 export function majorsOf(options: { count?: number; major?: TestMajor | readonly TestMajor[] }): TestMajor[] {

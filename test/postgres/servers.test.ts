@@ -1,13 +1,13 @@
 /** Tests the fixtures on which all other integration tests depend. */
 import { spawn } from 'node:child_process';
-import { existsSync, readFileSync, rmSync } from 'node:fs';
+import { existsSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { setTimeout as delay } from 'node:timers/promises';
 import { expect, test } from '@jest/globals';
 import { withClient } from '#embedded/database.pg.ts';
 import { identify, isRunning } from '#embedded/process.ts';
 import { freshNodes } from '#testing/fresh-nodes.pg.ts';
-import { startServers, withServers } from '#testing/servers.pg.ts';
+import { startServers } from '#testing/servers.pg.ts';
 
 interface Facts {
   major: number;
@@ -62,17 +62,11 @@ test('a node that was killed starts again with what was committed', async () => 
   expect(node!.isRunning).toBe(true);
 });
 
-test('what a failed test leaves is kept, what a passed one leaves is not', async () => {
-  let folder = '';
-  const failing = withServers({ count: 1 }, (servers) => {
-    folder = servers.folder;
-    throw new Error('as a failing test does');
-  });
-  await expect(failing).rejects.toThrow('as a failing test does');
-  expect(existsSync(join(folder, 'n1', 'log'))).toBe(true);
-  rmSync(folder, { recursive: true });
-  const passed = await withServers({ count: 1 }, (servers) => Promise.resolve(servers.folder));
-  expect(existsSync(passed)).toBe(false);
+test('servers leave no folder behind', async () => {
+  const servers = await startServers({ count: 1 });
+  expect(existsSync(join(servers.folder, 'n1', 'log'))).toBe(true);
+  await servers[Symbol.asyncDispose]();
+  expect(existsSync(servers.folder)).toBe(false);
 });
 
 test('fresh nodes are separate databases that go, slots and prepared transactions included', async () => {

@@ -57,11 +57,9 @@ export interface GatewayOptions {
   readonly nodes: readonly NodeUrl[];
   readonly cluster: string;
   readonly env?: Record<string, string>;
-  /** A resource that the gateway needs. It is disposed after the gateway. */
-  readonly below?: AsyncDisposable;
 }
 
-export async function startGateway({ nodes, cluster, env, below }: GatewayOptions): Promise<TestGateway> {
+export async function startGateway({ nodes, cluster, env }: GatewayOptions): Promise<TestGateway> {
   const log: string[] = [];
   const gateway = await createGateway(
     settingsFor(nodes, cluster, env),
@@ -92,9 +90,6 @@ export async function startGateway({ nodes, cluster, env, below }: GatewayOption
       return { status: response.status, headers: response.headers, body: parsed };
     },
     sql: (node, text, values) => query(nodes[node]!, text, values),
-    [Symbol.asyncDispose]: async () => {
-      await gateway.close();
-      await below?.[Symbol.asyncDispose]();
-    },
+    [Symbol.asyncDispose]: () => gateway.close(),
   };
 }
