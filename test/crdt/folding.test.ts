@@ -295,7 +295,8 @@ test('keys of several columns, of types other than text, are found', async () =>
   await using compactors = new Compactors(cluster);
   expect(await compactors.pass()).toBe(3);
   await settled(cluster);
-  const cells = `select v."Part"::int as part, l.value -> 'f' -> 'stock' -> 'p' -> '${cluster.numbered[0]!.number}' as cell
+  const cells = `select v."Part"::int as part,
+      l.value -> 'f' -> 'stock' -> 'p' -> '${cluster.numbered[0]!.number}' as cell
     from pgquorum.version_pairs v, jsonb_each(v.crdt) l order by 1`;
   for (const place of [0, 1])
     expect(await cluster.query(place, cells)).toEqual([-1, 0, 1].map((part) => ({ part, cell: [2, 0] })));

@@ -49,6 +49,7 @@ test('a replicator that looks at the table can be stopped', async () => {
       ? true
       : null,
   );
+  // `stop` rejects unless the process exits with code 0.
   await expect(replicator.stop()).resolves.toBeUndefined();
 });
 

@@ -55,7 +55,7 @@ test('each text ends with the embedding of its last version, and is paid for onc
   try {
     for (let kills = 0; kills < 3; kills++) {
       const seen = endpoint.texts.length;
-      await eventually('a holder embeds', () => endpoint.texts.length > seen + 200, longWait);
+      await eventually('a holder embeds', () => endpoint.texts.length > seen + 300, longWait);
       const holder = cluster.replicators[await eventually('it has written', () => lastEmbedder(cluster))]!;
       await holder.kill();
       await holder.start();

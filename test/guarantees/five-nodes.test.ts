@@ -16,13 +16,7 @@ const acts = [
 
 test('no acknowledged write is missed by a later read, although faults overlap', async () => {
   const regions = ['eu', 'asia', 'us', 'eu', 'us'];
-  await using cluster = await startChaosCluster({
-    count: 5,
-    spare: 0,
-    regions,
-    gateways: 3,
-    children: 'gateways',
-  });
+  await using cluster = await startChaosCluster({ count: 5, spare: 0, regions, gateways: 3 });
   const run = await Run.start(cluster, [orderedWrites, versionedWrites], { slowdown: 0.3 });
   for (const { names, place } of run.choice.some(acts, Infinity)) {
     run.say(`${cluster.nodes[place]!.name}: ${names.join(', ')}`);

@@ -46,10 +46,7 @@ test('no guarantee breaks while nodes join, leave, fail and are restored during 
       longWait,
     );
     cluster.places = [...cluster.places, place];
-    await (cluster.replicators[place] = cluster.program('replicator', {
-      beside: place,
-      isChild: false,
-    })).start();
+    await (cluster.replicators[place] = cluster.program('replicator', { beside: place })).start();
   }
   await moving();
   run.say('n3 is killed while shards move');

@@ -1,6 +1,6 @@
 /**
  * If each key has only one writer, there must never be a conflict, whatever dies or is repeated. Replicators are killed
- * and restarted all the time, and every request to the gateway is sent twice.
+ * and restarted several times, and every request to the gateway is sent twice.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { expect, test } from '@jest/globals';

@@ -22,7 +22,7 @@ import { createCollection, isWhole, startLeaseCluster } from './holders/cluster.
 import type { Grant, HolderOptions, Write } from './holders/holder.ts';
 import { nowMs, Times } from './holders/times.ts';
 
-/** Nine rounds have each fault once, and twice those whose fastest takeover must be immediate. */
+/** Nine rounds run each fault once, and `killed` and `reset` twice: one of their takeovers must be immediate. */
 const rounds = askedRuns ?? (isLong ? 200 : 9);
 /** On a busy machine, the TTL must be long to distinguish an immediate takeover from a takeover after the TTL. */
 const ttlMs = isLong ? 2000 : 6000;

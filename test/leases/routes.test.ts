@@ -121,9 +121,10 @@ describe('a lease over HTTP', () => {
 
   test('is kept by renewals at another gateway, beyond the timer and the end of the first one', async () => {
     const first = await cluster.startGateway();
-    const lease = await acquire('adopted', { ttlMs: 4000 }, first);
+    // The first gateway must stop between two renewals, also on a slow machine.
+    const lease = await acquire('adopted', { ttlMs: 8000 }, first);
     const grantedMs = performance.now();
-    while (performance.now() < grantedMs + 5000) {
+    while (performance.now() < grantedMs + 9000) {
       expect(await renew(lease)).toMatchObject({ status: 200, body: { epoch: lease.epoch } });
       expect(await stateOf('adopted', `?wait=${lease.epoch}&timeoutMs=500`)).toMatchObject({
         epoch: lease.epoch,

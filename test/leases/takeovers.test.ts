@@ -27,7 +27,8 @@ import { Writers } from './holders/writers.ts';
 import { check, hasGo } from './linearizability/check.ts';
 
 const handOvers = askedRuns ?? (isLong ? 100 : 3);
-const shards = isLong ? 64 : 16;
+/** More than 32, because a lease session treats commands with more steps differently (`fewSteps`). */
+const shards = isLong ? 64 : 40;
 /** The default of PGQUORUM_FAILURE_TIMEOUT_MS. */
 const writerTtlMs = 5000;
 const times = new Times();

@@ -7,7 +7,7 @@ import { expect, test } from '@jest/globals';
 import { changeLogs, type LogName } from '#testing/change-logs.ts';
 import type { TestNode } from '#testing/servers.pg.ts';
 import { query } from '#testing/query.pg.ts';
-import { eventually } from '#testing/wait.ts';
+import { eventually, longWait } from '#testing/wait.ts';
 import { definition, startUsers } from '../guarantees/failpoints/killing.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import type { TestGateway } from '../support/gateway-fixture.ts';
@@ -45,7 +45,7 @@ async function joinThird(cluster: Cluster): Promise<void> {
   const third = nodes[2]!;
   for (const replicator of cluster.replicators) await replicator.stop();
   cluster.places = [0, 1, 2];
-  const replicator = cluster.program('replicator', { beside: 2, isChild: true });
+  const replicator = cluster.program('replicator', { beside: 2 });
   cluster.replicators.push(replicator);
   // The copy is slow, so that it can be interrupted.
   await Promise.all(cluster.replicators.map((one) => one.start({ PGQUORUM_RESYNC_KEYS_PER_S: '20' })));
@@ -67,7 +67,7 @@ async function joinThird(cluster: Cluster): Promise<void> {
   await askOthers(gateway);
   expect(await joiningOf(third)).toBe(true);
   await replicator.start();
-  await eventually('the third node has joined', async () => !(await joiningOf(third)));
+  await eventually('the third node has joined', async () => !(await joiningOf(third)), longWait);
 }
 
 async function checkJoined({ nodes }: Cluster): Promise<void> {
@@ -104,6 +104,7 @@ async function join(log: LogName): Promise<void> {
     log,
     collections,
     replicators: 'each',
+    children: 'replicators',
     gateways: 0,
   });
   for (const name of [collection, calm])

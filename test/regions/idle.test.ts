@@ -218,6 +218,7 @@ test('a far node that falls silent is noticed without a request', async () => {
 });
 
 test('a fourth region adds few connections', async () => {
+  // This is the last test, so the shared cluster can leave the processor to the larger one.
   await cluster[Symbol.asyncDispose]();
   await using larger = await startIdle(4);
   await expectFewConnections(larger);

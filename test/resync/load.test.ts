@@ -106,7 +106,8 @@ test('rows, tombstones, requests and conflict records arrive as by a merge, also
 });
 
 test('a far source is merged, because each page of a bulk load waits for many round trips', async () => {
-  await create('far', 400);
+  // A bulk load could begin only after the 20 batches that are read ahead. These rows make 30.
+  await create('far', 600);
   await using regions = await Regions.of(cluster.numbered.map(({ address }) => address));
   regions.shape({ roundTripMs: 100 });
   const { url } = regions.seenFrom('n2')[0]!;

@@ -1,7 +1,6 @@
 /** The asynchronous vector index with real embeddings, with all types, on attached tables, and when it is changed. */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { realEmbeddings } from '#testing/real-embeddings.ts';
-import { isLong } from '#testing/variables.ts';
 import { eventually } from '#testing/wait.ts';
 import type { CollectionChange, CollectionRequest, SearchRequest } from '../../libs/client/index.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
@@ -35,7 +34,8 @@ const shareOf = (found: readonly string[], best: readonly string[]): number =>
 (real.kind === 'available' ? test : test.skip)(
   'recall stays at 0.97 on each node after all rows were rewritten three times, and after half were deleted',
   async () => {
-    const [rows, questionsTotal] = [isLong ? 3000 : 2000, 60];
+    // A build copies 2,000 rows at a time, and must need a second batch.
+    const [rows, questionsTotal] = [3000, 60];
     const halves = real.kind === 'available' ? await real.rows(rows + questionsTotal + 1) : [];
     const questions = halves
       .slice(rows + 1)

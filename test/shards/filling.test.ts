@@ -224,7 +224,7 @@ test('if the role must keep foreign keys, a referenced row stays, but delays no 
 test('a requested move interrupts the copy of a missing replica, which then continues', async () => {
   const { numbered: nodes, gateway } = cluster;
   await createSharded(cluster, 'interrupted', { shards: 1 });
-  await fill('interrupted', 1000);
+  await fill('interrupted', 1500);
   await createSharded(cluster, 'urgent', { shards: 1 });
   const from = await newestEntry(nodes, first('interrupted'));
   await changeEntry(shardsOn(nodes), { from, to: { replicas: ['n1'], next: null } });

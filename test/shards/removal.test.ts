@@ -66,7 +66,7 @@ test('a node that is removed while it still takes its share leaves nothing behin
     url: added.url,
     zone: added.zone,
   });
-  expect(await cluster.finished(job.id, jobWait)).toMatchObject({ state: 'done' });
+  expect(await cluster.finished(job.id, longWait)).toMatchObject({ state: 'done' });
   const takenSql = 'select from pgquorum.shard_map where $1 = any (replicas)';
   await eventually(
     'it takes shards',

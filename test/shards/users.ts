@@ -5,7 +5,8 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import pg from 'pg';
 
-const keysEach = 40;
+/** Few enough that a short test also updates rows. */
+const keysEach = 12;
 
 export class ShardUsers {
   /** Maps each key to the last number that was acknowledged. */

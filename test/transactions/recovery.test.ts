@@ -35,6 +35,7 @@ const commit = (rows: readonly (readonly [collection: string, id: string])[]): P
       collection,
       vectors: [{ id, embedding: [1, 2, 3], metadata: { name: id } }],
     }));
+    // At QUORUM, the commit would wait for the replica that a test holds back.
     const { status, body } = await cluster.gateway.send('POST', '/v1/transactions/run?consistency=one', {
       body: { operations },
     });

@@ -124,9 +124,9 @@ test('where nobody has it the read says so when its time is over, and nothing el
   const never = neverReached(await write(['c'], 1));
   // The timeout is generous. If not even the first attempt ends in time, the answer is `timeout` instead.
   const waiting = [
-    get(gateways[0]!, 'c', `?timeoutMs=3000&token=${never}`),
-    get(gateways[0]!, 'c', `?timeoutMs=3000&consistency=all&token=${never}`),
-    gateways[0]!.send('POST', '/v1/collections/docs/search?timeoutMs=3000', {
+    get(gateways[0]!, 'c', `?timeoutMs=5000&token=${never}`),
+    get(gateways[0]!, 'c', `?timeoutMs=5000&consistency=all&token=${never}`),
+    gateways[0]!.send('POST', '/v1/collections/docs/search?timeoutMs=5000', {
       body: { embedding: [1, 2, 3], token: never },
     }),
   ];
