@@ -33,7 +33,7 @@ options, after --: --watch, --coverage, --workers=<number>
 
 const adyaSource = 'cargo install adya --version 0.1.0 --locked --no-default-features';
 /** In CI, the chaos run skips to its last acts after this time of faults. */
-const chaosSeconds = 120;
+const chaosSeconds = 240;
 
 const { options, words } = parseCommandLine();
 const isGuard = words.length === 0 && !(options.all || options.long || options.times || options.ci);

@@ -6,7 +6,7 @@ import { promisify } from 'node:util';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { shellWord } from '#core/platform/errors/actions.ts';
 import { eventually } from '#testing/wait.ts';
-import { PgquorumClient, type Job, type StartedJob } from '../../libs/client/index.ts';
+import type { Job, PgquorumClient, StartedJob } from '../../libs/client/index.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { cleanEnvironment } from '../harness/processes.ts';
 import { jsonOfCli, program, runCli, startCli, type RunOptions, type Running } from './run.ts';

@@ -8,7 +8,7 @@ import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import type { Locator, Page } from 'playwright-core';
 import { projectRoot } from '#core/platform/config/project-root.ts';
 import { eventually } from '#testing/wait.ts';
-import { PgquorumClient } from '../../libs/client/index.ts';
+import type { PgquorumClient } from '../../libs/client/index.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { describeInBrowser } from './browser.ts';
 

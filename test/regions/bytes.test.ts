@@ -7,7 +7,7 @@ import { NodeCopy } from '#core/replication/copy/copy.pg.ts';
 import { Regions } from '#embedded/regions.ts';
 import { listeningLogger } from '#testing/logger.ts';
 import { eventually } from '#testing/wait.ts';
-import { Cluster, startCluster } from '../harness/cluster.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
 
 /** The most bytes that a row of 3,072 bytes may cost on one link. Native logical replication needs 3,460. */
 const bytesMax = 3700;
