@@ -123,10 +123,12 @@ export function partsOf(jobs, count) {
 }
 
 const turns = 4;
+/** The byte of a path's hash that gives its turn. If one turn outgrows the budget, another byte may divide better. */
+const turnByte = 18;
 
 /** In how many runs a file is due. That depends only on its path, so a new file or time takes no file's turn away. */
 function runsUntilDue(path, run) {
-  const turn = createHash('sha256').update(path).digest().readUInt8() % turns;
+  const turn = createHash('sha256').update(path).digest().readUInt8(turnByte) % turns;
   return (turn + turns - (run % turns)) % turns;
 }
 
