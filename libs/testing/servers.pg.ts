@@ -3,8 +3,7 @@
  * about a second for three servers. `freshNodes` only creates databases on a server that tests share. Use it for tests
  * that do not touch the server itself, because it is cheaper.
  *
- *     await using cluster = await startServers({ count: 3 });
- *     const [n1, n2, n3] = cluster.nodes;
+ * Use them directly only for what happens without a cluster. Other tests call `startCluster` of test/harness.
  */
 import { mkdtempSync, realpathSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';

@@ -1,5 +1,5 @@
 /**
- * Tests the score threshold of the LangChain store. This needs few packages, so CI runs it. package.test.ts runs
+ * Tests the score threshold of the LangChain store. This needs few packages, so it is quick. package.test.ts runs
  * all tests of the stores.
  */
 import { readFileSync } from 'node:fs';

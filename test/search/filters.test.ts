@@ -1,7 +1,7 @@
 /**
  * Compares filtered searches with an exact calculation in the test. The recall must be high, however many rows pass the
  * filter, and whether or not these rows are close to the vector. Tests new rows, and the same table after all rows were
- * rewritten and vacuumed. `npm run test:all` does this with 100,000 rows.
+ * rewritten and vacuumed. `npm run test:long` does this with 100,000 rows.
  */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { withConnection } from '#core/postgres/connect.pg.ts';
