@@ -77,6 +77,8 @@ export interface RemoveOptions {
 }
 
 const jobPollMs = 100;
+/** The limit matters only if somebody else has meanwhile added a node of the same name. */
+const unlistedWithinMs = 30_000;
 
 /** The caller for all operations of the library. Its name appears in the history of the cluster's decisions. */
 export const ownCall = { principal: 'library', tenant: null, rights: Rights.all };
@@ -236,13 +238,16 @@ export class Replicator {
     name: string,
     { lost = false, despite, deleteTopics = false }: RemoveOptions = {},
   ): Promise<void> {
-    const { operations } = await this.running();
+    const { operations, ended } = await this.running();
     await this.finished(
       operations.replication.remove(
         { node: name, lost, despite, topics: deleteTopics ? 'delete' : 'keep' },
         ownCall,
       ),
     );
+    // This process learns of the removal from its next probe, and keeps a reading of the status for a moment.
+    const isUnlisted = async () => (await operations.status.replicas()).every(({ id }) => id !== name);
+    await until(isUnlisted, { everyMs: jobPollMs, withinMs: unlistedWithinMs, stop: ended.signal });
   }
 
   /** Makes a node copy the states of all keys from all other nodes. */
