@@ -196,7 +196,7 @@ export function furtherJobs(jobs, { run, changed, seconds }) {
   const subjects = new Set(changed.flatMap(subjectsOf));
   const urgencyOf = ({ path }) =>
     changed.includes(path) ? 2 : Number(path.startsWith('test/') && subjects.has(path.split('/')[1]));
-  // Of equally urgent files, those come first that are halfway between two of their turns.
+  // If two files are equally urgent, prefer the file that is halfway between its last turn and its next.
   const distanceOf = ({ path }) => Math.abs(runsUntilDue(path, run) - turns / 2);
   const due = dueJobs(jobs, run);
   const candidates = jobs

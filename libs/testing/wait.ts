@@ -19,7 +19,7 @@ export interface WaitOptions {
 /** For work that can take half a minute when all is well, such as a job or the recovery from several faults. */
 export const longWait = { withinMs: Math.max(waitMs, 180_000) } as const;
 
-/** What one check of a condition has seen. */
+/** Each check records its outcome here, so that a failing wait can print it. */
 interface Check {
   source?: string;
   seen?: unknown;

@@ -140,7 +140,7 @@ export function openWal(
   });
 }
 
-/** What the edges need of their cluster. */
+/** The edges use only these members of `Cluster`. */
 interface Nodes {
   readonly name: string;
   readonly numbered: readonly ClusterNode[];

@@ -1,4 +1,4 @@
-/** What health says about the decisions of the cluster, while replicators and servers come and go. */
+/** Stops and starts replicators and servers, and checks the problems that health reports for the control plane. */
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import pg from 'pg';
 import { TopologyStore } from '#core/cluster/control/store.pg.ts';
