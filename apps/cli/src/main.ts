@@ -1,8 +1,6 @@
 /** The `pgquorum` command. It parses the arguments, runs the command, reports a failure, and sets the exit code. */
-import module from 'node:module';
-import { homedir } from 'node:os';
-import { join } from 'node:path';
 import { debuglog } from 'node:util';
+import { keepCompiledCode } from '#core/platform/compile-cache.ts';
 import { packageVersion } from '#core/platform/config/project-root.ts';
 import { isNodeNewEnough } from '#core/platform/node-version.ts';
 import { clearTimer, setTimer, type Timer } from '#core/platform/runtime.ts';
@@ -89,25 +87,11 @@ async function run({ command, path, given }: Call): Promise<number> {
   }
 }
 
-/**
- * Enables the Node.js compile cache for the code that is loaded after this call. The cache is in the user's own folder:
- * the default place is the temporary folder, where another user could plant code.
- */
-function keepCompiledCode(): void {
-  try {
-    module.enableCompileCache(
-      join(process.env['XDG_CACHE_HOME'] ?? join(homedir(), '.cache'), 'pgquorum/compiled'),
-    );
-  } catch {
-    // The user has no home folder. Run without the cache, which only makes each start slower.
-  }
-}
-
 async function main(args: readonly string[]): Promise<number> {
   // The arguments after `--` belong to another program.
   const isJson = args.slice(0, args.includes('--') ? args.indexOf('--') : undefined).includes('--json');
   try {
-    keepCompiledCode();
+    keepCompiledCode(process.env);
     const { catalog } = await import('./catalog.ts');
     if (args[0] === 'complete' && args[1] === '--') {
       process.stdout.write(await (await import('./completion.ts')).completions(catalog, args.slice(2)));

@@ -2,11 +2,10 @@
  * Entry point of the gateway. Node's compile cache makes the start about 25% faster. The cache must be enabled before
  * other modules are loaded.
  */
-import module from 'node:module';
+import { loadCompiled } from '#core/platform/compile-cache.ts';
 import { isNodeNewEnough } from '#core/platform/node-version.ts';
 
 if (isNodeNewEnough()) {
-  module.enableCompileCache();
-  const { runProcess } = await import('./process.ts');
+  const { runProcess } = await loadCompiled(process.env, () => import('./process.ts'));
   runProcess();
 }
