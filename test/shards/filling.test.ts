@@ -246,7 +246,30 @@ test('a requested move interrupts the copy of a missing replica, which then cont
   await untilPlaced(cluster, 'interrupted');
 });
 
-// This test is the last one: dropping a collection during its repair pauses all repairs for a minute.
+test('dropping a collection during its repair does not delay the next repair', async () => {
+  const loseReplica = async (name: string, rows: number): Promise<void> => {
+    await createSharded(cluster, name, { shards: 1 });
+    await fill(name, rows);
+    const from = await newestEntry(cluster.numbered, first(name));
+    await changeEntry(shardsOn(cluster.numbered), { from, to: { replicas: ['n1'], next: null } });
+  };
+  await loseReplica('dropped', 3000);
+  const next = await eventually('the move is planned', async () => (await knownEntry('dropped')).next);
+  const target = cluster.nodes.findIndex(({ name }) => name === next[1]);
+  await eventually('the copy has begun', () => isJoining(target, first('dropped')));
+  await dropCollections(cluster);
+  await loseReplica('kept', 1);
+  // After an error that will not go away, the next repair begins a minute later.
+  await eventually(
+    'the next repair has begun',
+    async () => {
+      const entry = await knownEntry('kept');
+      return entry.next !== null || entry.replicas.length === 2;
+    },
+    { withinMs: 40_000 },
+  );
+});
+
 test('a replica that missed a change of the map learns of it even while it copies another shard', async () => {
   const { numbered: nodes } = cluster;
   await createSharded(cluster, 'big', { shards: 1 });

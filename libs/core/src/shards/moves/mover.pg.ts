@@ -253,12 +253,12 @@ export class Mover implements AsyncDisposable {
     // Replication slots become free in a moment, when the edges of earlier moves close. If they do not, an operator
     // must allow more slots.
     if (cause.code === 'too_few_slots' && goal.kind !== 'move') return jobWaits(cause.detail, cause);
+    // A copy can fail in several ways when its table is dropped.
+    if (!shardMaps(await newestTopology(nodes)).has(move.collection)) return null;
     if (cause.code === 'collection_not_found')
-      return shardMaps(await newestTopology(nodes)).has(move.collection)
-        ? new PgquorumError('not_ready', `${cause.message}: the collection is being created or dropped`, {
-            cause,
-          })
-        : null;
+      return new PgquorumError('not_ready', `${cause.message}: the collection is being created or dropped`, {
+        cause,
+      });
     await cancelMove({ shards: this.#shards, move });
     return cause;
   }

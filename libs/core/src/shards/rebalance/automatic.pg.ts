@@ -17,7 +17,7 @@ import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { Sessions } from '../../postgres/sessions.pg.ts';
 import { WorkChecks } from '../../postgres/work-checks.pg.ts';
 import { decideOn, readTopology } from '../../cluster/control/door.pg.ts';
-import { isPgquorumError } from '../../platform/errors/error.ts';
+import { hasCode, isPgquorumError } from '../../platform/errors/error.ts';
 import { monotonicMs, wallClockMs } from '../../platform/runtime.ts';
 import type { ShardJobSettings } from '../moves/jobs.pg.ts';
 import type { CopyPlaces } from '../moves/jobs.ts';
@@ -87,7 +87,8 @@ async function repair(options: AutomaticOptions, copies: CopyPlaces, signal: Abo
     await using mover = new Mover({ ...options, task: 'repair', owner: node.name, signal });
     await mover.run({ kind: 'repair' }, { copies, onSwitched });
   } catch (cause) {
-    if (signal.aborted || isJobWaiting(cause)) return repairPauseMs.usual;
+    if (signal.aborted || isJobWaiting(cause) || hasCode(cause, 'collection_not_found'))
+      return repairPauseMs.usual;
     logger.warn({ err: cause }, 'could not add a replica to a shard, and will retry');
     if (isPgquorumError(cause) && !cause.entry.retry) return repairPauseMs.afterRefusal;
   }
