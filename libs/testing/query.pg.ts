@@ -13,6 +13,28 @@ export async function query<R extends object>(
   sql: string,
   values: unknown[] = [],
 ): Promise<R[]> {
+  const { rows } = await poolOf(url).query<R & pg.QueryResultRow>(sql, values);
+  noteSeen(sql, rows);
+  return rows;
+}
+
+/** Lends one of the same connections to a function that only reads. */
+export async function readOn<T>(
+  { url }: { readonly url: string },
+  read: (client: pg.Client) => Promise<T>,
+): Promise<T> {
+  const client = await poolOf(url).connect();
+  try {
+    const result = await read(client);
+    client.release();
+    return result;
+  } catch (cause) {
+    client.release(true);
+    throw cause;
+  }
+}
+
+function poolOf(url: string): pg.Pool {
   let pool = pools.get(url);
   if (pool === undefined) {
     pool = new pg.Pool({
@@ -25,9 +47,8 @@ export async function query<R extends object>(
       allowExitOnIdle: true,
     });
     pool.on('error', () => undefined); // an idle connection was lost; the next statement opens a new one
+    pool.on('connect', (client) => client.on('error', () => undefined)); // the query that fails rejects
     pools.set(url, pool);
   }
-  const { rows } = await pool.query<R & pg.QueryResultRow>(sql, values);
-  noteSeen(sql, rows);
-  return rows;
+  return pool;
 }

@@ -36,7 +36,7 @@ import type { KafkaBroker } from '#testing/broker.kafka.ts';
 import type { LogName } from '#testing/change-logs.ts';
 import { testDefinition } from '#testing/definition.ts';
 import { freshNodes, type FreshNodesOptions } from '#testing/fresh-nodes.pg.ts';
-import { query } from '#testing/query.pg.ts';
+import { query, readOn } from '#testing/query.pg.ts';
 import { startServers, type Servers, type ServersOptions } from '#testing/servers.pg.ts';
 import type { TestNode, TestServer } from '#testing/servers.pg.ts';
 import { eventually, type WaitOptions } from '#testing/wait.ts';
@@ -455,12 +455,12 @@ export class Cluster implements AsyncDisposable {
 
   /** The shard map that the first node has. Empty if all nodes hold all rows. */
   map(collection: string): Promise<ShardMap> {
-    return withClient(this.members[0]!.url, (client) => readMap(client, collection));
+    return readOn(this.members[0]!, (client) => readMap(client, collection));
   }
 
   /** The topology that the first node has. */
   topology(): Promise<Topology> {
-    return withClient(this.members[0]!.url, readTopology);
+    return readOn(this.members[0]!, readTopology);
   }
 
   /** Waits until no gateway reports a problem. */
@@ -485,7 +485,7 @@ export class Cluster implements AsyncDisposable {
     const names = this.members.map(({ name }) => name);
     for (const node of this.members)
       await eventually(`${node.name} is confirmed, and all its edges are ready`, async () => {
-        const peers = peersOf(await withClient(node.url, readTopology), node.name);
+        const peers = peersOf(await readOn(node, readTopology), node.name);
         return (
           (await query(node, sql, [peers.filter((one) => names.includes(one)).length, names])).length > 0
         );
@@ -547,7 +547,7 @@ export class Cluster implements AsyncDisposable {
     await eventually(`${collection} has a key`, async () =>
       (await Promise.all(nodes.map((node) => query(node, anyKey)))).some(({ length }) => length > 0),
     );
-    const { length: shards } = await withClient(nodes[0]!.url, (client) => readMap(client, collection));
+    const { length: shards } = await readOn(nodes[0]!, (client) => readMap(client, collection));
     await (shards > 0 ? placedExactly(nodes, collection, { shards }) : convergedServers(nodes, collection));
   }
 

@@ -1,6 +1,6 @@
 /**
- * What a node does with its earlier writes when it takes another number. Writes that other nodes know keep their dots
- * (node number and counter). Only writes that other nodes cannot know get new dots.
+ * A restored node takes another number. Its earlier writes keep their dots (node number and counter) if other nodes
+ * know them. Only writes that other nodes cannot know get new dots.
  */
 import { randomUUID } from 'node:crypto';
 import { writeFileSync } from 'node:fs';

@@ -6,8 +6,8 @@ import type pg from 'pg';
 import { shardOf } from '#core/model/placement/partitioning.ts';
 import { readMap } from '#core/collections/shard-map.pg.ts';
 import type { ShardMap } from '#core/model/shards/entry.ts';
+import { readOn } from '#testing/query.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { withClient } from './states.ts';
 
 export interface PlacedNode {
   readonly name: string;
@@ -79,11 +79,11 @@ export async function placedExactly(
     async () => {
       const held = new Map<string, Held>();
       for (const server of servers)
-        held.set(server.name, await withClient(server, (client) => readHeld(client, collection)));
+        held.set(server.name, await readOn(server, (client) => readHeld(client, collection)));
       const { wrong, states } = misplaced(held, definition);
       if (wrong.length > 0) throw new Error(wrong.slice(0, 8).join('; '));
       return states;
     },
-    { everyMs: 500 },
+    { everyMs: 250 },
   );
 }

@@ -1,5 +1,6 @@
 /** Reads the full state of nodes, and compares them. */
 import pg from 'pg';
+import { readOn } from '#testing/query.pg.ts';
 import type { TestNode } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import type { FinalRecord, FinalState, FinalVersion } from './ledger.ts';
@@ -40,7 +41,7 @@ const tableOf = async (client: pg.Client, collection: string): Promise<string> =
   )[0]!;
 
 export const readState = (server: TestNode, collection: string): Promise<ServerState> =>
-  withClient(server, async (client) => ({
+  readOn(server, async (client) => ({
     rows: await lines(
       client,
       `select to_jsonb(t)::text as line from ${await tableOf(client, collection)} t order by 1`,
@@ -68,7 +69,7 @@ export const readState = (server: TestNode, collection: string): Promise<ServerS
   }));
 
 export const readFinal = (server: TestNode, collection: string): Promise<FinalState> =>
-  withClient(server, async (client) => {
+  readOn(server, async (client) => {
     const versions = await client.query<FinalVersion>(
       `select id as key, origin, counter::text as counter, clock, deleted from pgquorum.version_${collection}`,
     );
@@ -111,7 +112,7 @@ export async function convergedServers(servers: readonly TestNode[], collection:
     if (differences.length > 0) throw new Error(differences.join('\n'));
     return true;
   };
-  const outcome = await eventually(`the nodes have the same ${collection}`, areEqual, { everyMs: 500 });
+  const outcome = await eventually(`the nodes have the same ${collection}`, areEqual, { everyMs: 250 });
   if (outcome !== true) throw outcome.reason;
 }
 
