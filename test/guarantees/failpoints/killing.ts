@@ -2,7 +2,6 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import { expect } from '@jest/globals';
 import { testDefinition } from '#testing/definition.ts';
-import { eventually } from '#testing/wait.ts';
 import { startCluster, type Cluster, type ClusterOptions } from '../../harness/cluster.ts';
 import { Ledger } from '../../harness/checkers/ledger.ts';
 import { readFinal } from '../../harness/checkers/states.ts';
@@ -18,7 +17,7 @@ interface UserOptions {
   /** Default: false, because a truncate would remove rows that a test needs to reach its failpoints. */
   readonly truncates?: boolean;
   readonly pauseMs?: number;
-  /** The audit waits for more acknowledged writes than this. */
+  /** The audit fails unless more writes than this were acknowledged before it. */
   readonly writesMin?: number;
 }
 
@@ -38,8 +37,10 @@ export function startUsers(cluster: Cluster, collection: string, options: UserOp
     numbers: new Map(),
   });
   let isWriting = true;
+  // The first writes are quicker, because the faults may be over in two seconds.
+  const pause = () => sleep(writer.counts.acknowledged > writesMin ? pauseMs : pauseMs / 3);
   const work = async (): Promise<void> => {
-    for (; isWriting; await sleep(pauseMs)) await writer.one();
+    for (; isWriting; await pause()) await writer.one();
   };
   const run = async (): Promise<void> => {
     try {
@@ -58,11 +59,8 @@ export function startUsers(cluster: Cluster, collection: string, options: UserOp
    * Stops the users. Checks that all nodes are the same, and that every acknowledged write is accounted for on each.
    */
   const audit = async (): Promise<void> => {
-    await Promise.race([
-      workers,
-      eventually('the users have written', () => writer.counts.acknowledged > writesMin),
-    ]);
     await stop();
+    expect(writer.counts.acknowledged).toBeGreaterThan(writesMin);
     await cluster.converged(collection);
     for (const node of cluster.members)
       expect(ledger.audit(await readFinal(node, collection)).slice(0, 10)).toEqual([]);
