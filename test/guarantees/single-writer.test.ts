@@ -1,6 +1,6 @@
 /**
  * If each key has only one writer, there must never be a conflict, whatever dies or is repeated. Replicators are killed
- * and restarted several times, and every request to the gateway is sent twice.
+ * and restarted several times, also during their start, and every request to the gateway is sent twice.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { expect, test } from '@jest/globals';
@@ -10,7 +10,7 @@ import { startCluster, type Cluster } from '../harness/cluster.ts';
 
 /** The minimum for each writer, however long that takes on a busy machine. */
 const writesMin = 20;
-const kills = isLong ? 12 : 3;
+const rounds = isLong ? 12 : 3;
 const keys = 12;
 
 /** Upserts or deletes one of a few keys on the first node. */
@@ -52,10 +52,12 @@ test('one writer per key never causes a conflict, even if replicators are killed
       await write(cluster, choice, turn);
   };
   const killAndStart = async (): Promise<void> => {
-    for (let left = kills; left > 0; left--) {
+    for (let left = rounds; left > 0; left--) {
       await sleep(choice.between(300, 1000));
       const replicator = choice.of(cluster.replicators);
       await replicator.kill();
+      // The second kill does not wait until the replicator is ready.
+      await Promise.all([replicator.start(), sleep(choice.between(300, 1000)).then(() => replicator.kill())]);
       await replicator.start();
     }
   };
