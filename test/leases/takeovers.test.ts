@@ -29,6 +29,8 @@ import { check, hasGo } from './linearizability/check.ts';
 const handOvers = askedRuns ?? (isLong ? 100 : 3);
 /** More than 32, because a lease session treats commands with more steps differently (`fewSteps`). */
 const shards = isLong ? 64 : 40;
+/** The number of shards in the tests of single rows or of one shard. */
+const few = 8;
 /** The default of PGQUORUM_FAILURE_TIMEOUT_MS. */
 const writerTtlMs = 5000;
 const times = new Times();
@@ -82,10 +84,14 @@ const countsOn = async (node: TestNode, name: string): Promise<Record<string, nu
   );
 
 /** Polls the nodes until together they write all shards. `look` returns the shards that a node may write. */
-async function takenOver(nodes: readonly TestNode[], look: (node: TestNode) => Promise<number[]>) {
+async function takenOver(
+  nodes: readonly TestNode[],
+  look: (node: TestNode) => Promise<number[]>,
+  count = shards,
+) {
   // This does not use `eventually`, because the first error of `look` must fail the test.
   for (const untilMs = nowMs() + 300_000; nowMs() < untilMs; await sleep(isLong ? 30 : 60))
-    if (new Set((await Promise.all(nodes.map(look))).flat()).size === shards) return;
+    if (new Set((await Promise.all(nodes.map(look))).flat()).size === count) return;
   throw new Error('the other nodes have not opened all shards');
 }
 
@@ -227,11 +233,11 @@ describe('on three nodes', () => {
 
   test('late writes of an old writer lose to the new writer, although their clock is later', async () => {
     const [old, ...others] = cluster.servers as [TestServer, TestServer, TestServer];
-    await create('late', old);
+    await create('late', old, { shards: few });
     // Without its replicator, the old writer does not learn that its leases have ended.
     await replicatorOf(old).kill();
     try {
-      await takenOver(others, (node) => openOn(node, 'late'));
+      await takenOver(others, (node) => openOn(node, 'late'), few);
       // For a moment the gateway may still write on the old writer. At QUORUM such a write is not acknowledged.
       await eventually(
         'the gateway knows the new writers',
@@ -257,7 +263,10 @@ describe('on three nodes', () => {
 
   test('a repeated request is not told that its write was done if that has lost against the new writer', async () => {
     const [old, ...others] = cluster.servers as [TestServer, TestServer, TestServer];
-    await create('repeated', old, { conflicts: { strategy: 'crdt', crdt: { views: 'g-counter' } } });
+    await create('repeated', old, {
+      shards: few,
+      conflicts: { strategy: 'crdt', crdt: { views: 'g-counter' } },
+    });
     await using second = await secondGateway();
     const vectors = '/v1/collections/repeated/vectors';
     const contested = ['compared', 'buried', 'patched', 'upserted', 'deleted', 'counted', 'both'];
@@ -291,7 +300,7 @@ describe('on three nodes', () => {
     await replicatorOf(old).kill();
     const heal = partition(around(old));
     try {
-      await takenOver(others, (node) => openOn(node, 'repeated'));
+      await takenOver(others, (node) => openOn(node, 'repeated'), few);
       for (const id of ids) expect(await send(id, 'one')).toMatchObject({ status: 200 });
       for (const id of contested)
         await eventually(
@@ -387,7 +396,7 @@ describe('on three nodes', () => {
 
   test('without a majority nobody takes over, and the gateway says so', async () => {
     const [alone, ...failed] = cluster.servers as [TestServer, TestServer, TestServer];
-    await create('stuck', failed[0]);
+    await create('stuck', failed[0], { shards: few });
     expect(await upsert('stuck', ['before'], 1, 'all&timeoutMs=60000')).toMatchObject({ status: 200 });
     await Promise.all(failed.map((node) => node.kill9()));
     try {
@@ -408,7 +417,6 @@ describe('on three nodes', () => {
 
 describe('with each shard on three of four nodes', () => {
   withCluster({ count: 4, replicators: 'one' });
-  const few = 8;
 
   async function replicas(): Promise<string[][]> {
     const { body } = await cluster.gateway.send('GET', '/v1/cluster/shards/parts');
