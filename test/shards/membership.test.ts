@@ -51,8 +51,8 @@ test('a joining node takes its share by placement and weight, and a leaving node
     children: 'replicators',
   });
   const makeThem = async (): Promise<void> => {
-    await cluster.call('PUT', '/v1/collections/docs', definition);
-    await cluster.call('PUT', '/v1/collections/whole', { ...definition, replicationFactor: 3 });
+    await cluster.insist('PUT', '/v1/collections/docs', definition);
+    await cluster.insist('PUT', '/v1/collections/whole', { ...definition, shards: 2, replicationFactor: 3 });
   };
   await makeThem();
   await cluster.query(
