@@ -5,7 +5,6 @@
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import type { JobView } from '#core/jobs/job.ts';
 import { realEmbeddings, type RealEmbeddings } from '#testing/real-embeddings.ts';
-import { isLong } from '#testing/variables.ts';
 import { eventually, longWait } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import type { TestGateway } from '../support/gateway-fixture.ts';
@@ -216,7 +215,7 @@ const indexOf = async (place: number, name: string): Promise<string> =>
       await create(
         name,
         { metric, vectorType, shards: 16, replicationFactor: 1, index: { type: 'none' } },
-        rows.slice(0, isLong ? undefined : 600),
+        rows,
       );
       for (const [quantization, index] of Object.entries(indexes)) {
         await change(name, { index, quantization });
