@@ -253,9 +253,9 @@ test('a large table: a list ends in time, a count stops at its deadline, and an 
     metadataIndex: undefined,
   });
   const sql = (text: string) => query({ url: cluster.nodes[0]!.superUrl }, text);
-  // Skips the triggers to save time.
+  // Skips the guard trigger. The triggers that write versions always run.
   await sql(`set local session_replication_role = replica;
-    insert into large select 'k' || n, null, jsonb_build_object('n', n)
+    insert into large select 'k' || n, null, jsonb_build_object('n', n, 'all', true)
     from generate_series(1, ${5 * windowKeys + 1}) n; analyze large`);
   const none = { filter: { n: -1 } };
   const late = { ...deadlineIn(300_000), timeoutMs: 1_000_000 };
@@ -293,9 +293,6 @@ test('a large table: a list ends in time, a count stops at its deadline, and an 
   // A filter that many rows match must not use the index, because each page would then read all matching rows.
   const isIndexed = async (filter: Filter) =>
     (await indexesFor(cluster.clients[0]!, collection, filter, 'page')) !== null;
-  await sql(
-    `set local session_replication_role = replica; update large set metadata = metadata || '{"all": true}'`,
-  );
   expect([await isIndexed({ n: 7 }), await isIndexed({ all: true })]).toEqual([true, false]);
   // Otherwise anti-entropy reads these rows during the later tests.
   await client.collections.drop('large');
