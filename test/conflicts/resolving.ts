@@ -1,4 +1,5 @@
 /** A cluster whose replicator runs custom resolvers, and writes that are guaranteed to be concurrent. */
+import type pg from 'pg';
 import type { ConflictView } from '#core/data/conflicts/view.ts';
 import { eventually } from '#testing/wait.ts';
 import type { LogName } from '#testing/change-logs.ts';
@@ -51,6 +52,9 @@ export async function createResolved(cluster: Cluster, name: string, resolver: s
   if (answer.status !== 201) throw new Error(JSON.stringify(answer.body));
 }
 
+/** The sessions of `race` stay open, because the first write of a session must compile and plan the triggers. */
+const racers = new WeakMap<Cluster, pg.Client[]>();
+
 /**
  * Writes one tag on each node; null deletes the row. No write can have seen another, because all are made before the
  * first one commits.
@@ -62,13 +66,13 @@ export async function race(
   tags: readonly (string | null)[],
   models: readonly string[] = [],
 ): Promise<void> {
-  await using stack = new AsyncDisposableStack();
-  const sessions = [];
+  if (!racers.has(cluster))
+    racers.set(cluster, await Promise.all(places.map((place) => cluster.session(place))));
+  const sessions = racers.get(cluster)!.slice(0, tags.length);
   for (const [place, tag] of tags.entries()) {
-    const session = stack.use(await cluster.session(place));
+    const session = sessions[place]!;
     await session.query(`begin; set local pgquorum.model = '${models[place] ?? ''}'`);
     await session.query(...writeSql(place, name, key, tag === null ? null : [tag]));
-    sessions.push(session);
   }
   await Promise.all(sessions.map((session) => session.query('commit')));
 }
