@@ -288,6 +288,8 @@ test('a node that joins gets the rows that have lost a clash as open conflicts',
 (broker.kind === 'available' ? test : test.skip)(
   'through Kafka, a call and a rule end clashes, and all nodes keep the losers',
   async () => {
+    // No later test needs the first cluster, and its replicator would keep taking processor time.
+    await cluster[Symbol.asyncDispose]();
     await using kafka = await startApplication({ log: 'kafka' });
     await asApp(
       kafka,
