@@ -26,7 +26,7 @@ import { baseBackup, copyFolder, identityOf, promote } from '../identity/copies.
 
 const places = [0, 1, 2];
 let cluster: Cluster;
-/** One replicator for all nodes. */
+/** One replicator for all nodes. It is a child process only when it must die at a failpoint. */
 let replicator: Program;
 /** Acts as another gateway, in the process of the test. */
 let other: Operations;
@@ -34,7 +34,7 @@ let other: Operations;
 beforeAll(async () => {
   cluster = await startCluster({
     servers: true,
-    children: 'all',
+    children: 'gateways',
     started: 'nodes',
     collections: { parts: { replicationFactor: 1 } },
     // A commit is repeated while one of the two replicas of `pairs` is down.
@@ -249,7 +249,7 @@ test('a promoted standby gets the parts that it lacks, and its old prepared part
   const third = cluster.servers[2]!;
   const standby = `${third.dataDir}-standby`;
   const { spare } = await identityOf(third);
-  await replicator.kill();
+  await replicator.stop();
   const orphan = rowOn(2);
   await prepareByHand(2, randomUUID(), orphan);
   await baseBackup(third, standby, []);
@@ -296,7 +296,7 @@ test('a promoted standby gets the parts that it lacks, and its old prepared part
 test('a new Raft group keeps the decisions', async () => {
   await nothingInDoubt();
   await finishedIn('1 hour');
-  await replicator.kill();
+  await replicator.stop();
   const kept = `select d.id, d.is_committed, p.node, md5(p.states::text) from pgquorum.transaction_decision d
     left join pgquorum.transaction_part p using (id) where d.finished_at > now() order by 1, 3, 4`;
   const before = await cluster.everywhere(kept);
@@ -317,8 +317,8 @@ test('a new Raft group keeps the decisions', async () => {
 });
 
 test('when the leader is killed too, the other replicators settle all nodes', async () => {
-  await replicator.kill();
-  const own = places.map((beside) => cluster.program('replicator', { beside }));
+  await replicator.stop();
+  const own = places.map((beside) => cluster.program('replicator', { beside, isChild: true }));
   await Promise.all(own.map((one) => one.start()));
   await commitsAgain();
   const [undecided, decided] = [places.map(rowOn), places.map(rowOn)];
