@@ -15,8 +15,7 @@ if (kafka.kind === 'unavailable') process.stderr.write(`skipped: health without 
       PGQUORUM_HEARTBEAT_INTERVAL_MS: '500',
       PGQUORUM_LAG_READY_MAX_MS: '3000',
     };
-    // The replicator is a child, because one in this process would not close before Kafka has its last changes.
-    await using cluster = await startCluster({ count: 2, brokers: 'own', children: 'replicators', env });
+    await using cluster = await startCluster({ count: 2, brokers: 'own', env });
     const { gateway, replicator } = cluster;
     const broker = cluster.ownBrokers[0]!;
     const untilOnlyKafka = () =>
@@ -35,24 +34,33 @@ if (kafka.kind === 'unavailable') process.stderr.write(`skipped: health without 
         { ...longWait, everyMs: 300 },
       );
 
-    await untilHealthy(gateway);
-    // Requests to a frozen broker do not fail for a long time, so only the lag shows the problem.
-    broker.signal('SIGSTOP');
-    expect((await untilProblem(gateway, { code: 'edge_lagging', cause: 'kafka' })).next).not.toContain(
-      'disk',
-    );
-    await broker.kill9();
-    await untilOnlyKafka();
-    await followAdvice(gateway, { code: 'kafka_unavailable' }, ({ says }) => {
-      says(/start the brokers/);
-      return broker.start();
-    });
-    await untilHealthy(gateway);
+    try {
+      await untilHealthy(gateway);
+      // Requests to a frozen broker do not fail for a long time, so only the lag shows the problem.
+      broker.signal('SIGSTOP');
+      expect((await untilProblem(gateway, { code: 'edge_lagging', cause: 'kafka' })).next).not.toContain(
+        'disk',
+      );
+      await broker.kill9();
+      await untilOnlyKafka();
+      await followAdvice(gateway, { code: 'kafka_unavailable' }, ({ says }) => {
+        says(/start the brokers/);
+        return broker.start();
+      });
+      await untilHealthy(gateway);
 
-    // A replicator that starts while Kafka is down fails elsewhere in the code. Health must report the same problem.
+      // A replicator that starts while Kafka is down fails elsewhere in the code. Health must report the same problem.
+      await replicator.stop();
+      await broker.kill9();
+      await replicator.start();
+      await untilOnlyKafka();
+    } catch (cause) {
+      // Restart the broker, because a replicator does not close before Kafka has received its last changes.
+      await broker.kill9();
+      await broker.start();
+      throw cause;
+    }
+    // A replicator that has never reached Kafka must close without it.
     await replicator.stop();
-    await broker.kill9();
-    await replicator.start();
-    await untilOnlyKafka();
   },
 );
