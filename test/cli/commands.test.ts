@@ -5,6 +5,7 @@ import { join } from 'node:path';
 import { promisify } from 'node:util';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { shellWord } from '#core/platform/errors/actions.ts';
+import { freshNodes, type FreshNodes } from '#testing/fresh-nodes.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import type { Job, PgquorumClient, StartedJob } from '../../libs/client/index.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
@@ -12,11 +13,14 @@ import { cleanEnvironment } from '../harness/processes.ts';
 import { jsonOfCli, program, runCli, startCli, type RunOptions, type Running } from './run.ts';
 
 let cluster: Cluster;
+/** These databases do not have the schema of pgquorum, like those that a user adds. */
+let spare: FreshNodes;
 let client: PgquorumClient;
 let env: Record<string, string>;
 
 beforeAll(async () => {
-  cluster = await startCluster({ count: 2, spare: 2 });
+  cluster = await startCluster({ count: 2 });
+  spare = cluster.outlasting(await freshNodes({ count: 2, bare: true }));
   env = { PGQUORUM_URL: cluster.gateways[0]!.url };
   client = cluster.client();
   await cluster.healthy();
@@ -385,7 +389,7 @@ test('the throttle, the mode of rebalancing and the leader are shown and changed
 
 test('a node is added with its URL from standard input, and gets a vote and shards', async () => {
   await text('collections create parts --dimension 3 --shards 4 --replication-factor 1 --index none');
-  const { url } = cluster.nodes[2]!;
+  const { url } = spare.nodes[0]!;
   const added = await runCli('nodes add n3 @- --learner --zone z3'.split(' '), { env, input: url });
   expect(added).toMatchObject({ code: 0, stdout: 'n3 has joined the cluster\n' });
   expect(await text('nodes promote n3')).toBe('n3 is a voter\n');
@@ -421,7 +425,7 @@ test('the writers of a leased collection are transferred', async () => {
 });
 
 test('a witness is added, and it and a learner are removed', async () => {
-  await text('nodes add w --witness', cluster.nodes[3]!.url);
+  await text('nodes add w --witness', spare.nodes[1]!.url);
   expect(await text('nodes demote n3')).toBe('n3 is a learner\n');
   await eventually('the list has both', async () =>
     /^n3 +z3 +\w+ +learner [^]*^w .* (witness|leader) /m.test(await text('nodes')),
