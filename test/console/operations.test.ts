@@ -290,6 +290,8 @@ describeInBrowser('the console of pgquorum up', (open) => {
       await client.replication.setThrottle({ bytesPerSecond: null });
     }
     await settled();
+    // Each later backup and each new node would copy these rows.
+    await client.collections.drop('tour_writes');
   });
 
   test('a clash shows both rows, and is resolved', async () => {
@@ -428,6 +430,7 @@ describeInBrowser('the console of pgquorum up', (open) => {
     await confirm(page, /^Restore to \d/, 'Restore now');
     await finish(page, 'Restore');
     expect((await client.collections.get('copy')).rows).toBe(320);
+    await client.collections.drop('copy');
   });
 
   test('a schedule begins the archive, with which deleted rows are restored to a moment', async () => {
@@ -466,6 +469,7 @@ describeInBrowser('the console of pgquorum up', (open) => {
     await press(page, 'End schedule');
     await confirm(page, 'End the schedule?', 'End the schedule');
     await page.getByText('No schedule is set').waitFor();
+    await client.collections.drop('parts');
   });
 
   test('a lease is listed and released', async () => {
