@@ -102,7 +102,8 @@ describeInBrowser('the overview', (open) => {
       { ...longWait, everyMs: 250 },
     );
     const motions = { reduce: 'none', 'no-preference': 'flow' } as const;
-    for (const reducedMotion of ['reduce', 'no-preference'] as const) {
+    // `reduce` comes last, because drawing the animation without a GPU is costly.
+    for (const reducedMotion of ['no-preference', 'reduce'] as const) {
       await page.emulateMedia({ reducedMotion });
       const motion = await eventually('changes flow', async () => {
         await write();
