@@ -130,6 +130,8 @@ test('collections come, change and go while a node is down, and its late changes
     );
   });
   expect(await write('reborn', 'all', 'all')).toMatchObject({ status: 200 });
+  // Each later restart and the new node would have work with these collections.
+  for (const name of ['reborn', 'fresh', 'changed']) await cluster.client().collections.drop(name);
 });
 
 test('a locked table delays its own drop on its own node, and nothing else', async () => {
