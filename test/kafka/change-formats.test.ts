@@ -28,6 +28,8 @@ for (const { kind, ...rest } of [kafka, connect])
 const describeWithConnect =
   kafka.kind === 'available' && connect.kind === 'available' ? describe : describe.skip;
 const jars = connect.kind === 'available' ? join(connect.jars, '*') : '';
+/** In a short run, the optimizing compiler and a parallel garbage collector cost more than they save. */
+const javaOptions = ['-Xmx256m', '-XX:TieredStopAtLevel=1', '-XX:+UseSerialGC', '-cp', jars];
 
 const guide = readFileSync(join(projectRoot, 'docs/guides/kafka.md'), 'utf8');
 const recipe = (language: string): string =>
@@ -141,7 +143,7 @@ describeWithConnect('topics in the formats of others', () => {
       collection: 'docs',
     });
     const runner = join(import.meta.dirname, 'debezium/ReadValues.java');
-    const java = spawn('java', ['-cp', jars, runner], { stdio: ['pipe', 'pipe', 'inherit'] });
+    const java = spawn('java', [...javaOptions, runner], { stdio: ['pipe', 'pipe', 'inherit'] });
     java.stdin.end(found.map(({ value }) => `${value}\n`).join(''));
     const lines = (await text(java.stdout)).trim().split('\n');
     expect(lines.toSorted()).toEqual([
@@ -231,7 +233,7 @@ describeWithConnect('topics in the formats of others', () => {
       writeFileSync(join(folder, `${name}.properties`), lines);
     const files = Object.keys(properties).map((name) => join(folder, `${name}.properties`));
     const main = 'org.apache.kafka.connect.cli.ConnectStandalone';
-    const args = ['-Xmx256m', '-XX:TieredStopAtLevel=1', '-XX:+UseSerialGC', '-cp', jars, main, ...files];
+    const args = [...javaOptions, main, ...files];
     return startGuarded({ folder: join(folder, 'worker'), command: 'java', args });
   }
 
