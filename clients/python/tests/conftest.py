@@ -11,6 +11,15 @@ from faulty_proxy import FaultyProxy
 import pgquorum
 
 
+@pytest.fixture(scope="session", autouse=True)
+def no_certificates(tmp_path_factory) -> Iterator[None]:
+    """No test uses TLS, but each new client of httpx would parse all trusted certificates."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.delenv("SSL_CERT_FILE", raising=False)
+        patch.setenv("SSL_CERT_DIR", str(tmp_path_factory.mktemp("certificates")))
+        yield
+
+
 @pytest.fixture(scope="session")
 def gateways() -> list[str]:
     return os.environ["GATEWAY_URLS"].split(",")
