@@ -2,8 +2,7 @@
 import { setTimeout as delay } from 'node:timers/promises';
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import { run } from '#embedded/process.ts';
-import { projectImage } from '#testing/docker-images.ts';
-import { eventually } from '#testing/wait.ts';
+import { eventually, longWait } from '#testing/wait.ts';
 import { ComposeCluster, containersSkipped } from './compose-cluster.ts';
 
 const skipped = await containersSkipped();
@@ -111,13 +110,7 @@ const agreeMsMax = 300_000;
    * code.
    */
   async function stopAsFirstProcess(args: readonly string[], sign: string): Promise<string> {
-    const started = await run('docker', [
-      'run',
-      '--detach',
-      '--stop-timeout=120',
-      await projectImage(),
-      ...args,
-    ]);
+    const started = await run('docker', ['run', '--detach', '--stop-timeout=120', cluster.image, ...args]);
     const id = started.stdout.trim();
     try {
       await eventually(
@@ -126,7 +119,7 @@ const agreeMsMax = 300_000;
           const { stdout, stderr } = await run('docker', ['logs', id]);
           return (stdout + stderr).includes(sign);
         },
-        { everyMs: 500 },
+        { ...longWait, everyMs: 500 },
       );
       await run('docker', ['stop', id]);
       return (await run('docker', ['wait', id])).stdout.trim();

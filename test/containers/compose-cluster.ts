@@ -67,6 +67,11 @@ export class ComposeCluster implements AsyncDisposable {
     return [...this.#containers.keys()].filter((name) => name.startsWith(prefix));
   }
 
+  /** The image of pgquorum, which was built for the gateway. */
+  get image(): string {
+    return this.#file!.services['gateway']!.image;
+  }
+
   get url(): string {
     return `http://127.0.0.1:${this.#container('gateway').getMappedPort(8080)}`;
   }

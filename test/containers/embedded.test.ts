@@ -6,7 +6,7 @@ import { expect, test } from '@jest/globals';
 import { run } from '#embedded/process.ts';
 import { containerName } from '#embedded/server.ts';
 import { testImage } from '#testing/docker-images.ts';
-import { eventually } from '#testing/wait.ts';
+import { eventually, longWait } from '#testing/wait.ts';
 import { jsonOfCli, runCli, startCli } from '../cli/run.ts';
 import { containersSkipped } from './compose-cluster.ts';
 
@@ -23,7 +23,11 @@ if (skipped !== undefined) process.stderr.write(`skipped: embedded nodes in Dock
     env: { ...ports, PGQUORUM_PG_SOURCE: 'docker', PGQUORUM_PG_IMAGE: image },
   });
   try {
-    await eventually('it is ready', () => up.child.exitCode !== null || up.printed.stdout.includes('ready'));
+    await eventually(
+      'it is ready',
+      () => up.child.exitCode !== null || up.printed.stdout.includes('ready'),
+      longWait,
+    );
     expect(up.printed).toMatchObject({
       stdout: expect.stringContaining('pgquorum ready'),
       stderr: expect.stringContaining(`from the Docker image ${image}`),

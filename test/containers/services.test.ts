@@ -13,7 +13,7 @@ if (skipped !== undefined) process.stderr.write(`skipped: containers of the node
   let cluster: ComposeCluster;
 
   beforeAll(async () => {
-    cluster = await ComposeCluster.start(['n1', 'n2', 'kafka']);
+    cluster = await ComposeCluster.start(['n1', 'n2']);
   });
   afterAll(() => cluster?.[Symbol.asyncDispose]());
 
