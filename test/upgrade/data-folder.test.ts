@@ -13,15 +13,16 @@ import { readClusterFile } from '../../apps/cli/src/supervisor/cluster-file.ts';
 import { temporaryFolder } from '../backup/target-contract.ts';
 import { runCli } from '../cli/run.ts';
 import { AppProcess } from '../harness/processes.ts';
+import type { Env } from '../harness/program.ts';
 
 const folder = temporaryFolder();
 chmodSync(folder.path, 0o711);
 afterAll(() => folder[Symbol.dispose]());
 
-/** The tests share this data folder, because a new one takes long to initialize. Each test leaves it usable. */
+/** The tests share this data folder, because a new one takes long to initialize. So their order matters. */
 const dataDir = join(folder.path, 'data');
 
-function startUp(dataDir: string, more: Readonly<Record<string, string>> = {}) {
+function startUp(more: Env = {}) {
   const logFile = `${dataDir}.log`;
   writeFileSync(logFile, '');
   const env = { PGQUORUM_DATA_DIR: dataDir, PGQUORUM_HTTP_PORT: '0', PGQUORUM_GRPC_PORT: '0', ...more };
@@ -41,59 +42,10 @@ function startUp(dataDir: string, more: Readonly<Record<string, string>> = {}) {
   };
 }
 
-test('the folder of a development build is refused with a way out, and that way works', async () => {
-  {
-    await using first = startUp(dataDir);
-    await first.prints('pgquorum ready');
-    const { nodes } = readClusterFile(dataFolderPaths(dataDir).clusterFile)!;
-    for (const node of nodes)
-      await query(node, `update pgquorum.migration set checksum = 'other' where number = 13`);
-  }
-  {
-    await using refused = startUp(dataDir);
-    await refused.process.endedBy();
-    expect(await refused.process.kill('SIGKILL')).toBe(1);
-    await refused.prints(`${dataDir} was made by a development build`);
-    await refused.prints('rename or delete that folder');
-  }
-  renameSync(dataDir, join(folder.path, 'old'));
-  await using again = startUp(dataDir);
-  await again.prints('pgquorum ready');
-});
-
-const available = (await kafkaAvailable()).kind === 'available';
-
-(available ? test : test.skip)(
-  'a folder with another change log is refused with ways out that work',
-  async () => {
-    const second = join(folder.path, 'second');
-    const own = { PGQUORUM_CLUSTER: `c${randomUUID().slice(0, 8)}` };
-    const kafka = { PGQUORUM_KAFKA_BROKERS: (await sharedKafka()).brokers.join(',') };
-    const starts = async (dataDir: string, env: Record<string, string>): Promise<void> => {
-      await using up = startUp(dataDir, env);
-      await up.prints('pgquorum ready');
-    };
-    const refuses = async (dataDir: string, env: Record<string, string>, step: string): Promise<void> => {
-      await using up = startUp(dataDir, env);
-      await up.process.endedBy();
-      const printed = readFileSync(`${dataDir}.log`, 'utf8');
-      expect(printed).toContain(step);
-      expect(printed).toContain('set PGQUORUM_DATA_DIR to another folder');
-    };
-    if (!existsSync(dataDir)) await starts(dataDir, {});
-    await refuses(dataDir, kafka, 'unset PGQUORUM_KAFKA_BROKERS');
-    await refuses(dataDir, own, 'or PGQUORUM_CLUSTER');
-    await starts(dataDir, {});
-    await starts(second, { ...own, ...kafka });
-    await refuses(second, own, 'set PGQUORUM_KAFKA_BROKERS to its brokers');
-    await starts(second, { ...own, ...kafka });
-  },
-);
-
 test('gateways stay ready while a node is prepared for pg_upgrade, and a cancel works after a restart', async () => {
   const cli = (...args: string[]) => runCli(args, { env: { PGQUORUM_DATA_DIR: dataDir } });
   {
-    await using first = startUp(dataDir);
+    await using first = startUp();
     await first.prints('pgquorum ready');
     const { http } = readClusterFile(dataFolderPaths(dataDir).clusterFile)!;
     expect(await cli('prepare-pg-upgrade', 'n3')).toMatchObject({ code: 0 });
@@ -104,8 +56,56 @@ test('gateways stay ready while a node is prepared for pg_upgrade, and a cancel 
     );
     expect((await fetch(`${http}/readyz`)).status).toBe(200);
   }
-  await using again = startUp(dataDir);
+  await using again = startUp();
   await again.prints('not ready yet: n3 to n1: n3: it is prepared for pg_upgrade');
   expect(await cli('prepare-pg-upgrade', 'n3', '--cancel')).toMatchObject({ code: 0 });
   await again.prints('pgquorum ready');
+});
+
+async function starts(env: Env): Promise<void> {
+  await using up = startUp(env);
+  await up.prints('pgquorum ready');
+}
+
+async function refuses(env: Env, step: string): Promise<void> {
+  await using up = startUp(env);
+  await up.process.endedBy();
+  await up.prints(step);
+  await up.prints('set PGQUORUM_DATA_DIR to another folder');
+}
+
+const available = (await kafkaAvailable()).kind === 'available';
+const otherName = { PGQUORUM_CLUSTER: `c${randomUUID().slice(0, 8)}` };
+const withKafka = async (): Promise<Env> => ({
+  ...otherName,
+  PGQUORUM_KAFKA_BROKERS: (await sharedKafka()).brokers.join(','),
+});
+
+test('a folder with other settings, or of a development build, is refused with ways out that work', async () => {
+  if (!existsSync(dataDir)) await starts({});
+  await refuses({ PGQUORUM_KAFKA_BROKERS: '127.0.0.1:9092' }, 'unset PGQUORUM_KAFKA_BROKERS');
+  await refuses(otherName, 'or PGQUORUM_CLUSTER');
+  {
+    await using accepted = startUp();
+    await accepted.prints('pgquorum ready');
+    const { nodes } = readClusterFile(dataFolderPaths(dataDir).clusterFile)!;
+    for (const node of nodes)
+      await query(node, `update pgquorum.migration set checksum = 'other' where number = 13`);
+  }
+  {
+    await using refused = startUp();
+    await refused.process.endedBy();
+    expect(await refused.process.kill('SIGKILL')).toBe(1);
+    await refused.prints(`${dataDir} was made by a development build`);
+    await refused.prints('rename or delete that folder');
+  }
+  renameSync(dataDir, join(folder.path, 'old'));
+  // An empty folder also accepts the settings that were refused.
+  await starts(available ? await withKafka() : otherName);
+});
+
+(available ? test : test.skip)('a folder with Kafka is refused until the brokers are set again', async () => {
+  if (!existsSync(dataDir)) await starts(await withKafka());
+  await refuses(otherName, 'set PGQUORUM_KAFKA_BROKERS to its brokers');
+  await starts(await withKafka());
 });
