@@ -95,10 +95,15 @@ test('writes and reads go on while a node is down, and it is used again when it 
   expect((await gateway.send('GET', '/v1/collections/half')).status).toBe(200);
 
   await cluster.servers[2]!.start();
-  // No replicator confirms the restarted node, so its writes cannot reach QUORUM.
+  await eventually('the gateway reaches n3', async () => (await breakerOf(gateway, 'n3')) === 'closed');
+  // Until a replicator confirms the restarted node, a write on it cannot reach QUORUM.
+  const unconfirmed = await upsert(gateway, ids);
+  expect(unconfirmed).toMatchObject({ status: 200 });
+  expect(coordinatorsOf(unconfirmed)).toEqual(['n1']);
+  await cluster.replicator.start();
   await eventually(
     'n3 is used again',
-    async () => coordinatorsOf(await upsert(gateway, ids, { query: '?consistency=one' })).join() === 'n3',
+    async () => coordinatorsOf(await upsert(gateway, ids)).join() === 'n3',
   );
 });
 

@@ -115,6 +115,17 @@ export class CatchingUp {
     );
   }
 
+  /**
+   * Whether the node is not `whole`, while another node is. This matters even if no replicator runs: a write on a node
+   * that is not confirmed cannot reach QUORUM.
+   */
+  isIncomplete(name: string, isUp: (name: string) => boolean): boolean {
+    return (
+      this.#nodes.get(name)?.last.whole === false &&
+      [...this.#nodes].some(([other, { last }]) => last.whole && isUp(other))
+    );
+  }
+
   #hasAll(name: string, sends: (name: string) => boolean): boolean {
     const known = this.#nodes.get(name);
     if (known === undefined) return true;

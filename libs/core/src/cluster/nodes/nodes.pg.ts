@@ -285,9 +285,11 @@ export class Nodes implements RoutedNodes<Node> {
     return [...this.#answers].some(([name, { hasTransactions }]) => hasTransactions && this.#isUp(name));
   }
 
-  /** The node was away, and still lacks writes that the others accepted in the meantime. */
+  /** The node may lack writes that the others have, so requests go to it last. */
   isBehind(node: Node): boolean {
-    return this.#catchingUp.isBehind(node.name, this.#isUp);
+    return (
+      this.#catchingUp.isBehind(node.name, this.#isUp) || this.#catchingUp.isIncomplete(node.name, this.#isUp)
+    );
   }
 
   /**
