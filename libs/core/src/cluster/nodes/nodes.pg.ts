@@ -111,7 +111,8 @@ export class Nodes implements RoutedNodes<Node> {
         if (hasPositions || wasAway) this.#catchingUp.answered(from.name, answer, wasAway);
         // Idle nodes send no LSNs. So end the idle state while a node is behind: the LSNs of all nodes are needed to
         // see that it has caught up.
-        else if (this.#all.some((one) => one.isUp && this.isBehind(one))) this.#noteActivity();
+        else if (this.#all.some((one) => one.isUp && this.#catchingUp.isBehind(one.name, this.#isUp)))
+          this.#noteActivity();
         this.#revisions.answered(from.name, answer.revisions, {
           askedAtMs,
           atMs: monotonicMs(),
