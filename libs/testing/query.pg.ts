@@ -9,13 +9,28 @@ import { noteSeen } from './wait.ts';
 const pools = new Map<string, pg.Pool>();
 
 export async function query<R extends object>(
-  { url }: { readonly url: string },
+  { url, name = 'a database' }: { readonly url: string; readonly name?: string },
   sql: string,
   values: unknown[] = [],
 ): Promise<R[]> {
   const { rows } = await poolOf(url).query<R & pg.QueryResultRow>(sql, values);
-  noteSeen(sql, rows);
+  noteSeen(`${name}: ${sql}`, rows);
   return rows;
+}
+
+/** Makes a session tell a running wait what its statements return. */
+export function noteResults(client: pg.Client): void {
+  const noting = (sql: unknown, ...rest: unknown[]): unknown => {
+    // Looks the method up each time, because a test may spy on it for a while.
+    const send = pg.Client.prototype.query.bind(client) as (...args: unknown[]) => unknown;
+    const sent = send(sql, ...rest);
+    if (typeof sql !== 'string' || !(sent instanceof Promise)) return sent;
+    return sent.then((result: pg.QueryResult) => {
+      noteSeen(sql, result.rows);
+      return result;
+    });
+  };
+  client.query = noting as pg.Client['query'];
 }
 
 /** Lends one of the same connections to a function that only reads. */
@@ -48,6 +63,7 @@ function poolOf(url: string): pg.Pool {
     });
     pool.on('error', () => undefined); // an idle connection was lost; the next statement opens a new one
     pool.on('connect', (client) => client.on('error', () => undefined)); // the query that fails rejects
+    pool.on('connect', noteResults);
     pools.set(url, pool);
   }
   return pool;

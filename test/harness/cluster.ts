@@ -36,10 +36,10 @@ import type { KafkaBroker } from '#testing/broker.kafka.ts';
 import type { LogName } from '#testing/change-logs.ts';
 import { testDefinition } from '#testing/definition.ts';
 import { freshNodes, type FreshNodesOptions } from '#testing/fresh-nodes.pg.ts';
-import { query, readOn } from '#testing/query.pg.ts';
+import { noteResults, query, readOn } from '#testing/query.pg.ts';
 import { startServers, type Servers, type ServersOptions } from '#testing/servers.pg.ts';
 import type { TestNode, TestServer } from '#testing/servers.pg.ts';
-import { eventually, type WaitOptions } from '#testing/wait.ts';
+import { eventually, noteResponse, type WaitOptions } from '#testing/wait.ts';
 import { routes } from '../../libs/client/calls.ts';
 import { PgquorumClient, type ClientOptions } from '../../libs/client/index.ts';
 import { convergedServers } from './checkers/states.ts';
@@ -338,7 +338,7 @@ export class Cluster implements AsyncDisposable {
   client(at = 0, options: Partial<ClientOptions> = {}): PgquorumClient {
     const url = 'http://gateway';
     const following: typeof fetch = (input, init) =>
-      fetch((input as string).replace(url, this.gateways[at]!.url), init);
+      fetch((input as string).replace(url, this.gateways[at]!.url), init).then(noteResponse);
     return new PgquorumClient({ url, fetch: following, ...options });
   }
 
@@ -414,6 +414,7 @@ export class Cluster implements AsyncDisposable {
     const url = typeof where === 'string' ? where : this.nodes[where]!.url;
     const client = new pg.Client({ connectionString: url, application_name: 'a user', ...config });
     client.on('error', () => undefined); // the query that fails rejects
+    noteResults(client);
     await client.connect();
     if (typeof where === 'number') await client.query('set pgquorum.scope = node');
     return this.use(Object.assign(client, { [Symbol.asyncDispose]: () => client.end() }));

@@ -90,9 +90,12 @@ async function takenOver(
   count = shards,
 ) {
   // This does not use `eventually`, because the first error of `look` must fail the test.
-  for (const untilMs = nowMs() + 300_000; nowMs() < untilMs; await sleep(isLong ? 30 : 60))
-    if (new Set((await Promise.all(nodes.map(look))).flat()).size === count) return;
-  throw new Error('the other nodes have not opened all shards');
+  let open: number[][] = [];
+  for (const untilMs = nowMs() + longWait.withinMs; nowMs() < untilMs; await sleep(isLong ? 30 : 60)) {
+    open = await Promise.all(nodes.map(look));
+    if (new Set(open.flat()).size === count) return;
+  }
+  throw new Error(`the other nodes have opened only these of ${count} shards: ${JSON.stringify(open)}`);
 }
 
 const openSql = `select o.shard from pgquorum.shard_writer o join pgquorum.lease l using (resource, epoch)
