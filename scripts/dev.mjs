@@ -80,7 +80,7 @@ async function bench(names) {
     return 2;
   }
   await buildIfStale();
-  let worst = 0;
+  const failed = [];
   for (const name of names.length > 0 ? names : all) {
     // These run twice: with a vector index, and then without one. BENCH_INDEX selects only one of the two runs.
     const runsTwice = ['lone-changes', 'peer-drain', 'trigger-cost'].includes(name);
@@ -88,15 +88,13 @@ async function bench(names) {
     for (const index of asked === undefined && runsTwice ? ['default', 'none'] : [asked]) {
       process.stderr.write(`\n=== ${name}\n`);
       const args = ['--enable-source-maps', `dist/bench/${name}.bench.js`];
-      worst = Math.max(
-        worst,
-        await runHere(projectNode, args, {
-          env: { PGQUORUM_TEST_WAIT_MS: String(5 * 60_000), ...process.env, BENCH_INDEX: index },
-        }),
-      );
+      const env = { PGQUORUM_TEST_WAIT_MS: String(5 * 60_000), ...process.env, BENCH_INDEX: index };
+      if ((await runHere(projectNode, args, { env })) !== 0)
+        failed.push(index === 'none' ? `${name}.no-index` : name);
     }
   }
-  return worst;
+  process.stderr.write(failed.length > 0 ? `\nfailed: ${failed.join(', ')}\n` : '\nall limits are met\n');
+  return failed.length > 0 ? 1 : 0;
 }
 
 /** The long run with all kinds of load and faults: docs/internals/chaos.md. */

@@ -111,13 +111,15 @@ function record(): void {
     figures: shown,
   };
   const name = basename(process.argv[1]!, '.bench.js');
-  const file = process.env['BENCH_INDEX'] === 'none' ? `${name}.no-index.json` : `${name}.json`;
+  // A benchmark that ignores BENCH_INDEX has no label.
+  const file =
+    label !== '' && process.env['BENCH_INDEX'] === 'none' ? `${name}.no-index.json` : `${name}.json`;
   mkdirSync(folder, { recursive: true });
   writeFileSync(join(folder, file), `${JSON.stringify(result, null, 2)}\n`);
 }
 
 /** The number of rounds of each measurement. BENCH_ROUNDS sets it. */
-export const rounds = Number(process.env['BENCH_ROUNDS'] ?? 3);
+export const rounds = size('ROUNDS', 3);
 
 /** A size that the environment variable BENCH_<name> can set. */
 export function size(name: string, otherwise: number): number {
