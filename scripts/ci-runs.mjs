@@ -28,10 +28,12 @@ export function currentRun(env = process.env, folder = projectRoot) {
   const common = checked && git('merge-base', checked, 'HEAD');
   if (env.CI_BASE && !common) throw new Error(`CI_BASE is "${env.CI_BASE}", but must name a commit`);
   const base = common || git('rev-list', '--first-parent', '--max-count=31', 'HEAD').split('\n').at(-1);
-  return { run, commit, base, changed: git('diff', '--name-only', base, '--').split('\n').filter(Boolean) };
+  const changed = git('diff', '--name-only', base, '--').split('\n').filter(Boolean);
+  return { run, commit, base, changed: [...(last?.postponed ?? []), ...changed] };
 }
 
-export function recordPassedRun({ run, commit, base }, env = process.env) {
+/** `postponed` has the test files for which the run had no time. The next run counts them as changed. */
+export function recordPassedRun({ run, commit, base, postponed }, env = process.env) {
   mkdirSync(dirname(recordOf(env)), { recursive: true });
-  writeFileSync(recordOf(env), JSON.stringify({ run, commit, base }));
+  writeFileSync(recordOf(env), JSON.stringify({ run, commit, base, postponed }));
 }

@@ -6,7 +6,7 @@
  */
 import { createHash } from 'node:crypto';
 import { existsSync, readFileSync, writeFileSync } from 'node:fs';
-import { join, relative } from 'node:path';
+import { dirname, join, relative } from 'node:path';
 import { mistakes } from './mistakes.mjs';
 import { filesBelow, projectRoot } from './prepare.mjs';
 
@@ -188,14 +188,22 @@ export function subjectsOf(path) {
   return names.flatMap((name) => [name, ...(furtherSubjects[name] ?? [])]);
 }
 
+/** The files that this file imports by a relative path. */
+const importsOf = (path) =>
+  [...textOf(path).matchAll(/ from '(\.[^']+)'/g)].map(([, target]) => join(dirname(path), target));
+
 /**
  * Chooses jobs that are not due, for the time that is left: first the changed test files, then the files of the changed
- * subjects, and then others. `unfitting` has the jobs of the first two kinds for which there is no time.
+ * subjects or with a changed import, and then others. `unfitting` has the jobs of the first two kinds for which there
+ * is no time.
  */
 export function furtherJobs(jobs, { run, changed, seconds }) {
   const subjects = new Set(changed.flatMap(subjectsOf));
-  const urgencyOf = ({ path }) =>
-    changed.includes(path) ? 2 : Number(path.startsWith('test/') && subjects.has(path.split('/')[1]));
+  const isConcerned = (path) =>
+    (path.startsWith('test/') && subjects.has(path.split('/')[1])) ||
+    importsOf(path).some((imported) => changed.includes(imported));
+  const concerned = new Set(jobs.map(({ path }) => path).filter(isConcerned));
+  const urgencyOf = ({ path }) => (changed.includes(path) ? 2 : Number(concerned.has(path)));
   // If two files are equally urgent, prefer the file that is halfway between its last turn and its next.
   const distanceOf = ({ path }) => Math.abs(runsUntilDue(path, run) - turns / 2);
   const due = dueJobs(jobs, run);

@@ -28,7 +28,7 @@ const usage = `usage:
   npm run test:long [word…]     the long form of random tests, which takes hours
   npm run test:delayed word…    these files, with random pauses before each statement
   npm run test:ci               what CI runs after the guard; -- --minutes=20 is the time that it fills
-options, after --: --watch, --coverage, --workers=<number>
+options, after --: --watch, --coverage, --workers=<number>, -t <pattern of test names>
 `;
 
 const adyaSource = 'cargo install adya --version 0.1.0 --locked --no-default-features';
@@ -51,6 +51,9 @@ await buildIfStale();
 
 const missing = missingTools();
 const notes = [...missing].map(([name, reason]) => `left out: ${name}, because ${reason}`);
+// The parts together must run every test.
+if (options.part !== undefined && process.env.CI && notes.length > 0)
+  refuse(`in CI, a part must leave nothing out\n${notes.join('\n')}`);
 const outputs = mkdtempSync(join(tmpdir(), 'pgquorum-results-'));
 process.on('exit', () => rmSync(outputs, { recursive: true, force: true }));
 if (options.ci) report(await runAsCi());
@@ -67,7 +70,11 @@ function parseCommandLine() {
   const known = Object.fromEntries([
     ...flags.map((name) => [name, { type: 'boolean' }]),
     ...['part', 'minutes', 'workers'].map((name) => [name, { type: 'string' }]),
+    ['name', { type: 'string', short: 't' }],
   ]);
+  // npm keeps the options before `--` for itself, and passes them on only as variables.
+  for (const name of ['watch', 'coverage', 'part', 'minutes', 'workers'])
+    if (process.env[`npm_config_${name}`] !== undefined) refuse(`put -- before --${name}`);
   try {
     const { values, positionals } = parseArgs({ options: known, allowPositionals: true });
     for (const name of ['minutes', 'workers'])
@@ -78,7 +85,10 @@ function parseCommandLine() {
     if (values.minutes !== undefined && !values.ci) refuse('only test:ci has a time to fill');
     if ((values.ci || values.part) && positionals.length > 0) refuse('this run chooses its files itself');
     if (values.delayed && positionals.length === 0) refuse('name the files that are to run with pauses');
-    return { options: values, words: positionals.map((word) => word.replace(/^\.\//, '')) };
+    if (values.name !== undefined && (values.times || positionals.length === 0))
+      refuse('-t needs the name of a file, and records no times');
+    const withoutRoot = (word) => word.replace(join(projectRoot, '/'), '').replace(/^\.\//, '');
+    return { options: values, words: positionals.map(withoutRoot) };
   } catch (cause) {
     return refuse(cause.message.split('. ')[0]);
   }
@@ -91,7 +101,8 @@ function isNamed({ path }) {
 function chosenJobs() {
   const all = allJobs();
   for (const word of words)
-    if (!all.some(({ path }) => path.includes(word))) refuse(`no test file has "${word}" in its path`);
+    if (!all.some(({ path }) => path.includes(word)))
+      refuse(word.includes('soak') ? 'use npm run soak' : `no test file has "${word}" in its path`);
   if (options.part !== undefined) {
     const [index, count] = /^([1-9]\d*)\/(\d+)$/.exec(options.part)?.slice(1).map(Number) ?? [];
     if (!(index <= count)) refuse(`there is no part ${options.part}`);
@@ -140,10 +151,13 @@ async function runAsCi() {
   const { chosen, unfitting } = furtherJobs(jobs, { run, changed, seconds });
   results.push(...(await runJobs(chosen)));
   const left = jobs.filter(({ group }) => group !== 'guard').length - results.length;
-  notes.push(
-    `left out: ${left} files that are not due in run ${run}; the changes concern ${unfitting.length} of them`,
-  );
-  if (results.every(({ failed }) => failed.length === 0)) recordPassedRun(current);
+  notes.push(`left out: ${left} files that are not due in run ${run}`);
+  const postponed = [...new Set(unfitting.map(({ path }) => path))];
+  if (postponed.length > 0)
+    notes.push(
+      `left out: these files, which the changes concern, come first in the next run: ${postponed.join(' ')}`,
+    );
+  if (results.every(({ failed }) => failed.length === 0)) recordPassedRun({ ...current, postponed });
   return results;
 }
 
@@ -177,6 +191,7 @@ async function runGroup(name, ownJobs, ownEnv) {
     '--json',
     `--outputFile=${output}`,
     ...(options.coverage ? ['--coverage', `--coverageDirectory=coverage/${name}`] : []),
+    ...(options.name === undefined ? [] : [`--testNamePattern=${options.name}`]),
     '--runTestsByPath',
     ...ownJobs.map(({ path }) => path),
   ];
@@ -209,6 +224,8 @@ async function runGroup(name, ownJobs, ownEnv) {
  */
 function missingTools() {
   const named = (process.env.PGQUORUM_TEST_SKIP ?? '').split(/\s*;\s*/).filter(Boolean);
+  if (named.some((name) => /,\S/.test(name)))
+    refuse('separate the names in PGQUORUM_TEST_SKIP with semicolons');
   const found = new Map([
     ['kafka', kafkaProblem()],
     ['grpcurl', programProblem(['grpcurl', '-version'], 'grpcurl', 'conda-forge: grpcurl')],
@@ -331,5 +348,6 @@ function report(results) {
     `${passed} passed, ${all('failed').length} failed, ${all('skipped').length} skipped`,
   ];
   process.stdout.write(`${lines.join('\n')}\n`);
-  process.exitCode = all('failed').length > 0 ? 1 : 0;
+  const isMistyped = options.name !== undefined && passed === 0;
+  process.exitCode = all('failed').length > 0 || isMistyped ? 1 : 0;
 }

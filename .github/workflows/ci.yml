@@ -41,7 +41,7 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
-      # As root, the script installs what the tests need. Its end lists any test that was skipped.
-      - run: sudo env "PATH=$PATH" CI_MINUTES=0 bash .ci/run ${COMMAND:+"$COMMAND"}
+      # As root, the script installs what the tests need. A part fails if a program is missing.
+      - run: sudo env "PATH=$PATH" "RUSTUP_HOME=$HOME/.rustup" CI_MINUTES=0 bash .ci/run ${COMMAND:+"$COMMAND"}
         env:
           COMMAND: ${{ matrix.command }}

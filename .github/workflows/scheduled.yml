@@ -56,6 +56,8 @@ jobs:
         run: |
           GOTOOLCHAIN=auto GOBIN="$RUNNER_TEMP" go install github.com/weaviate/weaviate/cmd/weaviate-server@v1.35.2
           echo "BENCH_WEAVIATE_BIN=$RUNNER_TEMP/weaviate-server" >>"$GITHUB_ENV"
-      - run: sudo --preserve-env=BENCH_WEAVIATE_BIN env "PATH=$PATH" bash .ci/run "npm ci && npm run $SCRIPT"
+      - run: >-
+          sudo --preserve-env=BENCH_WEAVIATE_BIN env "PATH=$PATH" "RUSTUP_HOME=$HOME/.rustup"
+          bash .ci/run "npm ci && npm run $SCRIPT"
         env:
           SCRIPT: ${{ matrix.script }}

@@ -91,6 +91,13 @@ test('CI fills its time with changed tests, then with changed subjects, and then
   expect(suite.furtherJobs(jobs, { run: 0, changed, seconds: -1 }).chosen).toEqual([]);
 });
 
+test('a changed fixture concerns the tests of other subjects that import it', () => {
+  const changed = ['test/guarantees/failpoints/killing.ts'];
+  const concerned = [0, 1].flatMap((run) => suite.furtherJobs(jobs, { run, changed, seconds: 0 }).unfitting);
+  expect(pathsOf(concerned)).toContain('test/resync/resync.test.ts');
+  expect(pathsOf(concerned)).not.toContain('test/search/filters.test.ts');
+});
+
 test('each source of the product has a subject in test/', () => {
   const subjects = readdirSync(join(projectRoot, 'test'));
   const sources = pathsOf(files).filter((path) =>
@@ -145,6 +152,8 @@ test('a run of CI gets the next number and the changes since the last run that p
     changed: ['c', 'd'],
   });
   expect(() => runs.currentRun({ ...env, CI_BASE: 'typo' }, folder)).toThrow('must name a commit');
+  runs.recordPassedRun({ ...commit('e'), postponed: ['e.test.ts'] }, env);
+  expect(commit('f')).toMatchObject({ run: 4, changed: ['e.test.ts', 'f'] });
 });
 
 test('tests have at most ten variables, and the page about testing names each', () => {
