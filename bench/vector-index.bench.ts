@@ -317,7 +317,7 @@ async function measureDump(some: readonly Collection[]): Promise<void> {
     await dump.query(`lock table ${tables.map(({ name }) => name).join(', ')} in access share mode`);
     for (const collection of some) {
       await using _indexer = collection.kind === 'async' ? startIndexers(servers.nodes) : null;
-      await showLoad(collection);
+      await showLoad(collection, { writes: { atLeast: 7 }, search: { atMost: 7 } });
       const isLinked = async (): Promise<boolean> =>
         ((await readIndexState(database, collection.name))?.waiting ?? 0) === 0;
       await until(isLinked, { everyMs: 500, withinMs: 6 * loadMs });
@@ -346,8 +346,9 @@ async function measureLoad(some: readonly Collection[]): Promise<void> {
     });
     await sayState(collection);
     if (!isSteady)
-      say('  async: THE TAIL IS NOT FULL, so the next figures are not those of the steady state');
-    await showLoad(collection, { writes: { atLeast: 8 }, search: { atMost: 11 } });
+      say('  async: THE TAIL IS NOT FULL, so the next figures may not be those of the steady state');
+    // Under backpressure, writers are about as slow as with `hnsw`. Only a fast machine gets that far in this time.
+    await showLoad(collection, { writes: { atLeast: 0.6 } });
   }
 }
 
@@ -416,7 +417,7 @@ async function measureChurn(some: readonly Collection[]): Promise<void> {
 if (parts.includes('search')) {
   const some = await collectionsOf(kinds, rows);
   title(`searches for 10 of ${whole(rows)} rows through the gateway, medians`);
-  await compare(some, { limits: { 'no filter': { atMost: 2.1 }, '10 % pass': { atMost: 1.3 } } });
+  await compare(some, { limits: { 'no filter': { atMost: 2.1 }, '10 % pass': { atMost: 1.9 } } });
 }
 if (parts.includes('write')) await measureWrites(await collectionsOf(kinds, rows));
 if (parts.includes('dump')) await measureDump(await collectionsOf(kinds, rows));

@@ -25,7 +25,9 @@ const results = {
     ['for a row of a batch, 6 nodes', 'processor for a row in a batch, ms', 'that with 3', '6 nodes'],
   ],
   'vector-index': [
-    ['loading into 30,000 rows', 'async: rate of writes', 'the rate of `hnsw`', 'never ends'],
+    ['a short load into 30,000 rows', 'async: rate of writes', 'the rate of `hnsw`', 's of writes'],
+    ['a search during that load', 'async: a search meanwhile, p50', 'the time of `hnsw`', 's of writes'],
+    ['a load after up to a minute', 'async: rate of writes', 'the rate of `hnsw`', 'never ends'],
     ['a search during that load', 'async: a search meanwhile, p50', 'the time of `hnsw`', 'never ends'],
     ['a search without a load', 'no filter: async', 'the time of `hnsw`'],
   ],
