@@ -12,7 +12,7 @@
  * - `weaviate`: a running cluster of three at QUORUM, if BENCH_WEAVIATE has its addresses, separated by commas.
  *
  * The processor time of each write is shown by part, since all parts share the processors. That of the last two is
- * not measured.
+ * not measured. The vector index catches up between the turns, so the rates are those of a burst.
  *
  *     npx node dist/bench/gateway-levels.bench.js [plain] [direct] [bare] [one] [keyed] [quorum] [all] …
  *
@@ -244,6 +244,8 @@ for (let round = 0; round <= rounds; round += 1)
     for (const way of ways) {
       if (!(clientsOf[way] ?? clientCounts).includes(clients)) continue;
       const one = await load(clients, (client, id) => write(way, client, id));
+      // These writes cause a new graph. Its build would take two thirds of the rate from whichever way comes next.
+      await awaitGraphs(servers.nodes, 'docs');
       turn = makeVectors();
       // The first round is only a warm-up.
       if (round === 0) continue;
