@@ -61,6 +61,9 @@ async function primaryOf(id: string, collection = 'docs'): Promise<number> {
   return cluster.numbered.findIndex(({ name }) => name === (body as { primary: string }).primary);
 }
 
+/** A node that was unconfirmed or in a resync is not the primary until the gateway has probed it again. */
+const untilUsualPrimary = () => eventually('n3 is the primary', async () => (await primaryOf('any')) === 2);
+
 /** Blocks all access to the tables on these nodes while `work` runs. */
 async function shut<T>(places: readonly number[], tables: string, work: () => Promise<T>): Promise<T> {
   const holders = await Promise.all(
@@ -247,10 +250,13 @@ test('a node that went back is not counted by a read until it has everything aga
   expect([503, 504]).toContain((await read()).status);
   await cluster.query(2, 'delete from pgquorum.resync');
   expect((await read()).status).toBe(404);
+  // Otherwise the later tests would ask this node last.
+  await cluster.query(2, `update pgquorum.source set state = 'ready'`);
 });
 
 test('who waits until a database is found to be itself holds none of its connections', async () => {
   const ids = Array.from({ length: 400 }, (_, at) => `c${at}`);
+  await untilUsualPrimary();
   const place = await primaryOf('c0');
   const mine: string[] = [];
   for (const id of ids) if (mine.length < 30 && (await primaryOf(id)) === place) mine.push(id);
@@ -270,10 +276,9 @@ test('who waits until a database is found to be itself holds none of its connect
 });
 
 test('a read that can not bring one node up to date goes by the others', async () => {
-  const ids = Array.from({ length: 20 }, (_, at) => `moved${at}`);
-  const primaries = await Promise.all(ids.map((id) => primaryOf(id)));
-  const id = ids[primaries.findIndex((place) => place !== 0)]!;
-  await put([id], '?consistency=all');
+  const id = 'moved';
+  await untilUsualPrimary();
+  expect((await put([id], '?consistency=all')).status).toBe(200);
   const [database] = await cluster.query<{ name: string }>(0, 'select current_database() as name');
   // From now on the gateway can read from the node through open connections, but it cannot open new ones, and nothing
   // is replicated to the node.
