@@ -124,7 +124,7 @@ export function partsOf(jobs, count) {
 
 const turns = 4;
 /** The byte of a path's hash that gives its turn. If one turn outgrows the budget, another byte may divide better. */
-const turnByte = 18;
+const turnByte = 29;
 
 /** In how many runs a file is due. That depends only on its path, so a new file or time takes no file's turn away. */
 function runsUntilDue(path, run) {
