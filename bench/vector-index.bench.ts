@@ -347,7 +347,7 @@ async function measureLoad(some: readonly Collection[]): Promise<void> {
     await sayState(collection);
     if (!isSteady)
       say('  async: THE TAIL IS NOT FULL, so the next figures may not be those of the steady state');
-    // Under backpressure, writers are about as slow as with `hnsw`. Only a fast machine gets that far in this time.
+    // Under backpressure, writers are about as slow as with `hnsw`. Not every run gets that far in this time.
     await showLoad(collection, { writes: { atLeast: 0.6 } });
   }
 }
