@@ -61,7 +61,7 @@ async function primaryOf(id: string, collection = 'docs'): Promise<number> {
   return cluster.numbered.findIndex(({ name }) => name === (body as { primary: string }).primary);
 }
 
-/** A node that was unconfirmed or in a resync is not the primary until the gateway has probed it again. */
+/** A node that was unconfirmed is not the primary until the gateway has probed it again. */
 const untilUsualPrimary = () => eventually('n3 is the primary', async () => (await primaryOf('any')) === 2);
 
 /** Blocks all access to the tables on these nodes while `work` runs. */
@@ -229,31 +229,6 @@ test('a database that may not be the one that others remember is not counted by 
   expect((await unconfirmed(2, () => get('absent', '?consistency=quorum'))).status).toBe(404);
 });
 
-test('a node that went back is not counted by a read until it has everything again', async () => {
-  const node = cluster.numbered[2]!;
-  await cluster.query(
-    2,
-    `insert into pgquorum.source (origin, log, state, generation) values ($1, 'wal', 'ready', 'g')
-      on conflict (origin, log) do update set state = 'ready'`,
-    [cluster.numbered[0]!.number],
-  );
-  const client = await cluster.session(2);
-  await startRenumbering(
-    client,
-    { name: node.name, number: node.number, spare: node.spare, zone: node.address.zone },
-    { number: node.spare!, former: [], reason: 'a test' },
-  );
-  await finishRenumbering(client, AbortSignal.timeout(5000), () => Promise.resolve());
-  expect(await cluster.query(2, 'select went_back from pgquorum.resync')).toContainEqual({ went_back: true });
-  const read = () =>
-    shut([1], 'docs, pgquorum.version_docs', () => get('absent', '?consistency=quorum&timeoutMs=500'));
-  expect([503, 504]).toContain((await read()).status);
-  await cluster.query(2, 'delete from pgquorum.resync');
-  expect((await read()).status).toBe(404);
-  // Otherwise the later tests would ask this node last.
-  await cluster.query(2, `update pgquorum.source set state = 'ready'`);
-});
-
 test('who waits until a database is found to be itself holds none of its connections', async () => {
   const ids = Array.from({ length: 400 }, (_, at) => `c${at}`);
   await untilUsualPrimary();
@@ -306,7 +281,7 @@ test('a read that can not bring one node up to date goes by the others', async (
 });
 
 test('a repair that takes too long does not keep the reader', async () => {
-  await put(['slow'], '?consistency=all');
+  expect((await put(['slow'], '?consistency=all')).status).toBe(200);
   await cluster.query(1, `update docs set metadata = '{"n": 3}' where id = 'slow'`);
   await cluster.query(
     0,
@@ -334,6 +309,30 @@ test('a repair that takes too long does not keep the reader', async () => {
   } finally {
     await cluster.query(0, 'drop trigger slow on docs');
   }
+});
+
+// This test comes late, because it leaves resyncs that no replicator runs. They change the order of the nodes.
+test('a node that went back is not counted by a read until it has everything again', async () => {
+  const node = cluster.numbered[2]!;
+  await cluster.query(
+    2,
+    `insert into pgquorum.source (origin, log, state, generation) values ($1, 'wal', 'ready', 'g')
+      on conflict (origin, log) do update set state = 'ready'`,
+    [cluster.numbered[0]!.number],
+  );
+  const client = await cluster.session(2);
+  await startRenumbering(
+    client,
+    { name: node.name, number: node.number, spare: node.spare, zone: node.address.zone },
+    { number: node.spare!, former: [], reason: 'a test' },
+  );
+  await finishRenumbering(client, AbortSignal.timeout(5000), () => Promise.resolve());
+  expect(await cluster.query(2, 'select went_back from pgquorum.resync')).toContainEqual({ went_back: true });
+  const read = () =>
+    shut([1], 'docs, pgquorum.version_docs', () => get('absent', '?consistency=quorum&timeoutMs=500'));
+  expect([503, 504]).toContain((await read()).status);
+  await cluster.query(2, 'delete from pgquorum.resync');
+  expect((await read()).status).toBe(404);
 });
 
 test('a node that this gateway has never reached is one of those that have to have a write', async () => {
