@@ -2,6 +2,8 @@
 /**
  * Adds the checksums of new migrations and new golden files to test/upgrade/SHA256SUMS. It changes nothing and fails if
  * a file that is listed there has changed or is gone. With `--check`, a new file is an error too.
+ *
+ * The list is made for the first release. As long as there is none, nothing is frozen, and `--check` passes.
  */
 import { createHash } from 'node:crypto';
 import { existsSync, readdirSync, readFileSync, writeFileSync } from 'node:fs';
@@ -42,11 +44,12 @@ const problems = [...listed]
     ([path]) =>
       `${path} is frozen, but ${found.has(path) ? 'has changed' : 'is gone'}: restore it, and add a new file`,
   );
-if (check) problems.push(...added.map((path) => `${path} has no checksum: run npm run db:freeze`));
+if (check && existsSync(list))
+  problems.push(...added.map((path) => `${path} has no checksum: run npm run db:freeze`));
 if (problems.length > 0) {
   process.stderr.write(`${problems.join('\n')}\nSee docs/internals/compatibility.md.\n`);
   process.exitCode = 1;
-} else if (added.length > 0) {
+} else if (!check && added.length > 0) {
   writeFileSync(list, [...found].map(([path, sum]) => `${sum}  ${path}\n`).join(''));
   for (const path of added) process.stdout.write(`frozen: ${path}\n`);
 }
