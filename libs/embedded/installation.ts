@@ -4,7 +4,7 @@
  */
 import { existsSync, readFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
-import { isPgvectorTooOld } from '#core/membership/door.ts';
+import { isPgvectorTooOld } from '#core/membership/index.ts';
 import type { PgSource } from '#core/platform/config/settings.ts';
 import { run, type ProcessAccount, type RunOptions } from './process.ts';
 

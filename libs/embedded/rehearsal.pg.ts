@@ -18,9 +18,9 @@ import { quoteName, quoteTable, quoteText, type TableName } from '#core/postgres
 import { findProgram, runProgram, usersDumpOptions } from '#core/postgres/programs.ts';
 import { reachesSuperuserSql } from '#core/postgres/expressions.ts';
 import { dryRun } from '#core/postgres/transaction.pg.ts';
-import { recordsMigrations, type ExistingTable } from '#core/schema/door.ts';
+import { recordsMigrations, type ExistingTable } from '#core/schema/index.ts';
 import { schemaChangeScript } from '#core/schema/changes/script.ts';
-import { inspectTable } from '#core/schema/door.pg.ts';
+import { inspectTable } from '#core/schema/index.pg.ts';
 import { runtimeDatabase, runtimeRole, withClient, withDatabase } from './database.pg.ts';
 import type { PostgresSettings } from './find-postgres.ts';
 import { throwAwayNodes } from './throw-away.pg.ts';

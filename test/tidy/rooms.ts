@@ -29,8 +29,8 @@ export const roomOf = (path: string): number =>
 /** Whether the file is product code. The import rules apply only to that: a test may import whatever it needs. */
 export const isProduct = (path: string): boolean => /^(libs|apps)\/.*(?<!\.test|\.testing)\.tsx?$/.test(path);
 
-/** Whether the file is a `door.ts`, which only re-exports what its folder offers to other folders. */
-export const isDoorFile = (path: string): boolean => /^libs\/core\/.*\/door(\.pg|\.kafka)?\.ts$/.test(path);
+/** Whether the file is an `index.ts`, which only re-exports what its folder offers to other folders. */
+export const isDoorFile = (path: string): boolean => /^libs\/core\/.*\/index(\.pg|\.kafka)?\.ts$/.test(path);
 
 export const roomRule: Rule = {
   name: 'each room of the core imports only from those before it',
@@ -54,7 +54,7 @@ export const roomRule: Rule = {
 export const circlesOfFiles = (files: readonly ProjectFile[]): string[] => circlesOf(files, (path) => path);
 
 /**
- * Returns the import cycles between folders of the core. A subfolder counts as a separate folder. `door.ts` files are
+ * Returns the import cycles between folders of the core. A subfolder counts as a separate folder. `index.ts` files are
  * ignored, because only other rooms import them.
  */
 export const circlesOfFolders = (files: readonly ProjectFile[]): string[] =>

@@ -101,7 +101,7 @@ test('a changed fixture concerns the tests of other subjects that import it', ()
 test('each source of the product has a subject in test/', () => {
   const subjects = readdirSync(join(projectRoot, 'test'));
   const sources = pathsOf(files).filter((path) =>
-    /^(apps|libs)\/(?!testing\/)(?!.*(\.test|\/door.*)\.ts$).*\.ts$/.test(path),
+    /^(apps|libs)\/(?!testing\/)(?!.*(\.test|\/index(\.\w+)?)\.ts$).*\.ts$/.test(path),
   );
   expect(sources.filter((path) => !suite.subjectsOf(path).some((name) => subjects.includes(name)))).toEqual(
     [],

@@ -15,12 +15,8 @@ import { importsOf, projectFiles, target, withoutComments } from './tree.ts';
 const files = projectFiles(projectRoot);
 const textOf = (path: string): string => files.find((file) => file.path === path)!.text;
 
-/**
- * Maps a file and a function to the number of lines that the function may have. Remove entries that are within the
- * general limit again. No number may grow.
- */
-const longerFunctions: Readonly<Record<string, number>> = {};
-const functionLinesMax = 60;
+/** Generous, so that the limit never rewards dense code. */
+const functionLinesMax = 120;
 
 describe('a rule sees what breaks it:', () => {
   test.each(rules.map(({ name, check, broken }) => ({ name, check, broken })))(
@@ -36,21 +32,6 @@ describe('in this project', () => {
     expect(files.flatMap(check)).toEqual([]);
   });
 });
-
-/**
- * Returns entries that exceed the limit and are not listed, that are longer than listed, or that are listed but no
- * longer exceed the limit.
- */
-function compare(found: ReadonlyMap<string, number>, listed: Readonly<Record<string, number>>): string[] {
-  return [
-    ...[...found].flatMap(([name, lines]) =>
-      listed[name] === undefined || lines > listed[name] ? [`${name}: ${lines} lines, split it`] : [],
-    ),
-    ...Object.keys(listed).flatMap((name) =>
-      found.has(name) ? [] : [`${name}: is short enough now, take it off the list`],
-    ),
-  ];
-}
 
 describe('circles of imports', () => {
   test('no files are in one', () => {
@@ -80,18 +61,20 @@ describe('doors', () => {
     expect([...doorViolations(files), ...unusedOffers(files)]).toEqual([]);
   });
 
-  test('there are at most 250', () => {
-    expect(doorsOf(files).length).toBeLessThanOrEqual(250);
+  test('there are at most 75', () => {
+    expect(doorsOf(files).length).toBeLessThanOrEqual(75);
   });
 
   test('an import past a door is seen, and so are a door and a name that nobody uses', () => {
     const tree = [
-      { path: 'libs/core/src/jobs/README.md', text: '\n## Doors\n`door.ts`' },
-      { path: 'libs/core/src/jobs/door.ts', text: `export { a } from './inner.ts';` },
+      { path: 'libs/core/src/jobs/README.md', text: '\n## Doors\n`index.ts`' },
+      { path: 'libs/core/src/jobs/index.ts', text: `export { a } from './inner.ts';` },
       { path: 'apps/cli/src/x.ts', text: `import { a } from '#core/jobs/inner.ts';` },
     ];
     expect(doorViolations(tree)).toHaveLength(2);
-    expect(unusedOffers(tree)).toEqual(['libs/core/src/jobs/door.ts: a']);
+    expect(unusedOffers(tree)).toEqual(['libs/core/src/jobs/index.ts: a']);
+    const open = { path: 'libs/core/src/jobs/README.md', text: 'This room is open.' };
+    expect(doorViolations(tree.with(0, open))).toEqual([]);
   });
 });
 
@@ -132,16 +115,12 @@ describe('sizes', () => {
           ({ name, lines }) => [`${file.path} ${name}`, lines] as const,
         ),
       );
-    expect(compare(new Map(long), longerFunctions)).toEqual([]);
+    expect(long).toEqual([]);
   });
 
-  test('a function that is too long is seen, and so is a list that is too generous', () => {
+  test('a function that is too long is seen', () => {
     const text = `export class A {\n  b(): void {\n${'    f();\n'.repeat(70)}  }\n}\n`;
     expect(longFunctions({ path: 'a.ts', text }, 60)).toEqual([{ name: 'b', lines: 72 }]);
-    expect(compare(new Map([['a', 401]]), {})).toHaveLength(1);
-    expect(compare(new Map(), { a: 401 })).toHaveLength(1);
-    expect(compare(new Map([['a', 411]]), { a: 410 })).toHaveLength(1);
-    expect(compare(new Map([['a', 410]]), { a: 410 })).toEqual([]);
   });
 });
 

@@ -9,11 +9,11 @@ import {
   type FactoryProvider,
   type InjectionToken,
 } from '@nestjs/common';
-import { PostgresLeaseNetwork } from '#core/cluster/leases/door.pg.ts';
-import { RenewedLeases } from '#core/cluster/leases/door.ts';
-import { ReadRates } from '#core/shards/door.ts';
-import { Nodes } from '#core/cluster/nodes/door.pg.ts';
-import { ShardPlacement } from '#core/cluster/topology/door.ts';
+import { PostgresLeaseNetwork } from '#core/cluster/leases/index.pg.ts';
+import { RenewedLeases } from '#core/cluster/leases/index.ts';
+import { ReadRates } from '#core/shards/index.ts';
+import { Nodes } from '#core/cluster/nodes/index.pg.ts';
+import { ShardPlacement } from '#core/cluster/topology/index.ts';
 import {
   Aliases,
   CollectionDirectory,
@@ -23,7 +23,7 @@ import {
   Relay,
   ReplicaRouter,
   resolverCheck,
-} from '#core/data/door.pg.ts';
+} from '#core/data/index.pg.ts';
 import {
   Coordinator,
   Embedders,
@@ -31,7 +31,7 @@ import {
   QuorumReplicator,
   Writer,
   type TransactionEnd,
-} from '#core/data/door.ts';
+} from '#core/data/index.ts';
 import { ReplicaStates } from '#core/replica/postgres/replica-states.pg.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import type { Logger } from '#core/platform/observability/logger.ts';

@@ -1,16 +1,16 @@
 /** The gateway's metrics. Values from the databases are read when somebody asks for the metrics. */
-import type { SecondRead } from '#core/cluster/nodes/door.ts';
-import type { Nodes } from '#core/cluster/nodes/door.pg.ts';
-import { peersOf } from '#core/cluster/topology/door.ts';
-import type { TransactionEnd } from '#core/data/door.ts';
+import type { SecondRead } from '#core/cluster/nodes/index.ts';
+import type { Nodes } from '#core/cluster/nodes/index.pg.ts';
+import { peersOf } from '#core/cluster/topology/index.ts';
+import type { TransactionEnd } from '#core/data/index.ts';
 import {
   HealthMetrics,
   replicaStatuses,
   type Edge,
   type NodeFacts,
   type NodeReport,
-} from '#core/health/door.ts';
-import type { ClusterStatus, StatusBoard } from '#core/health/door.pg.ts';
+} from '#core/health/index.ts';
+import type { ClusterStatus, StatusBoard } from '#core/health/index.pg.ts';
 import {
   Counter,
   createRegistry,

@@ -21,14 +21,14 @@ import { Limiters } from '#core/platform/bandwidth/limiter.ts';
 import { createRegistry } from '#core/platform/observability/metrics.ts';
 import { monotonicMs } from '#core/platform/runtime.ts';
 import { listedNodes } from '#core/membership/discovery/discover.pg.ts';
-import { openCluster, type InitOptions, type OpenedCluster } from '#core/membership/door.pg.ts';
+import { openCluster, type InitOptions, type OpenedCluster } from '#core/membership/index.pg.ts';
 import { ClusterView } from './cluster-view.ts';
 import { ReplicationMetrics } from './metrics.ts';
 import { StatusServer } from './status.server.ts';
 import { REPLICATION, type Replication } from './tokens.ts';
 import { Supervisor } from './supervisor.ts';
 import { servedOf } from './loops.ts';
-import { Embedders } from '#core/data/door.ts';
+import { Embedders } from '#core/data/index.ts';
 
 @Injectable()
 class Loops implements OnApplicationBootstrap, BeforeApplicationShutdown {

@@ -9,7 +9,7 @@ import {
   type PinnedPosition,
   type ReplicaFallbackOptions,
   type SourceState,
-} from '#core/changelog/door.pg.ts';
+} from '#core/changelog/index.pg.ts';
 import { changeFormats } from '#core/platform/config/settings.ts';
 import { changeCodec } from '#core/changelog/encoding/codec.ts';
 import { CloudEventEncoder } from '#core/changelog/encoding/cloud-event.ts';
@@ -20,7 +20,7 @@ import {
   type ChangeLogWriter,
   type DebeziumOptions,
   type Positions,
-} from '#core/changelog/door.ts';
+} from '#core/changelog/index.ts';
 import { kafkaAddress, kafkaProblem } from '#core/changelog/kafka/address.ts';
 import {
   deleteTopics,
@@ -29,7 +29,7 @@ import {
   topicEnd,
   topicEndIfAny,
   type KafkaObserver,
-} from '#core/changelog/door.kafka.ts';
+} from '#core/changelog/index.kafka.ts';
 import { hasCode, PgquorumError } from '#core/platform/errors/error.ts';
 import { timeoutSignal } from '#core/platform/runtime.ts';
 import {
@@ -38,7 +38,7 @@ import {
   pinTopicPosition,
   type PinOptions,
   type TopicApplied,
-} from '#core/replication/door.pg.ts';
+} from '#core/replication/index.pg.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { formatTopicName, topicName } from '#core/model/names.ts';
 import type { NodeNumber } from '#core/model/clocks/dot.ts';

@@ -1,11 +1,11 @@
 /** How this process sees the cluster: which nodes are up, and the status of all nodes. All loops share it. */
-import type { ControlMember } from '#core/cluster/control/door.pg.ts';
-import { Nodes } from '#core/cluster/nodes/door.pg.ts';
-import { guardiansOf, type NodeTopology } from '#core/cluster/topology/door.ts';
+import type { ControlMember } from '#core/cluster/control/index.pg.ts';
+import { Nodes } from '#core/cluster/nodes/index.pg.ts';
+import { guardiansOf, type NodeTopology } from '#core/cluster/topology/index.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import type { PgquorumError } from '#core/platform/errors/error.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
-import { StatusBoard } from '#core/health/door.pg.ts';
+import { StatusBoard } from '#core/health/index.pg.ts';
 
 interface ViewOptions {
   readonly nodes: readonly ClusterNode[];

@@ -1,8 +1,8 @@
 /** The loops that bring changes from node to node, configured by the settings. */
-import { requireConfirmed, runWalBudget } from '#core/changelog/door.pg.ts';
+import { requireConfirmed, runWalBudget } from '#core/changelog/index.pg.ts';
 import type { Schedule } from '#core/platform/loops.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
-import { drainParked, runCopier, runResyncedEdge } from '#core/replication/door.pg.ts';
+import { drainParked, runCopier, runResyncedEdge } from '#core/replication/index.pg.ts';
 import { notePosition, openReader, readOwnTopicToEnd } from './change-log.ts';
 import type { Replication } from './tokens.ts';
 

@@ -1,8 +1,8 @@
 /** With Kafka: feeds a node's topic from its WAL, and publishes the topic in another format for other consumers. */
-import { requireConfirmed, runRepublish } from '#core/changelog/door.pg.ts';
+import { requireConfirmed, runRepublish } from '#core/changelog/index.pg.ts';
 import type { Schedule } from '#core/platform/loops.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
-import { runResyncedFeed } from '#core/replication/door.pg.ts';
+import { runResyncedFeed } from '#core/replication/index.pg.ts';
 import { openFormatWriter, openTopic, openWal, openWriter } from './change-log.ts';
 import type { Replication } from './tokens.ts';
 

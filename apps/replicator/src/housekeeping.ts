@@ -3,13 +3,13 @@
  * the privileges that the database's owner needs for pg_dump, and counts open conflicts.
  */
 import type pg from 'pg';
-import { limitAnchor, reconcilePublication } from '#core/changelog/door.pg.ts';
+import { limitAnchor, reconcilePublication } from '#core/changelog/index.pg.ts';
 import { followPartitions, repartitioned } from '#core/collections/partitions.pg.ts';
-import { pruneMarkers } from '#core/cluster/transactions/door.pg.ts';
+import { pruneMarkers } from '#core/cluster/transactions/index.pg.ts';
 import { reconcileDumpRights } from '#core/collections/dump-rights.pg.ts';
-import { dropClosedSlots } from '#core/replication/door.pg.ts';
-import { correctSequences } from '#core/schema/door.pg.ts';
-import { completeRecords, countOpenConflicts, pruneConflicts, pruneRequests } from '#core/data/door.pg.ts';
+import { dropClosedSlots } from '#core/replication/index.pg.ts';
+import { correctSequences } from '#core/schema/index.pg.ts';
+import { completeRecords, countOpenConflicts, pruneConflicts, pruneRequests } from '#core/data/index.pg.ts';
 import { pruneEvents } from '#core/jobs/events/log.pg.ts';
 import { pruneJobs } from '#core/jobs/job-store.pg.ts';
 import type { Logger } from '#core/platform/observability/logger.ts';

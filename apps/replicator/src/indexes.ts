@@ -3,7 +3,7 @@
  * rebuilds those that do not reach all rows. Only one node of the cluster rebuilds such an index at a time.
  */
 import type pg from 'pg';
-import { ownLeases } from '#core/cluster/leases/door.pg.ts';
+import { ownLeases } from '#core/cluster/leases/index.pg.ts';
 import { isPgquorumError } from '#core/platform/errors/error.ts';
 import { every, type Schedule } from '#core/platform/loops.ts';
 import { monotonicMs } from '#core/platform/runtime.ts';
@@ -20,8 +20,8 @@ import {
   vectorIndexes,
   type IndexState,
   type VectorIndex,
-} from '#core/data/door.pg.ts';
-import { runIndexer } from '#core/schema/door.pg.ts';
+} from '#core/data/index.pg.ts';
+import { runIndexer } from '#core/schema/index.pg.ts';
 import type { Replication } from './tokens.ts';
 
 const connection = { application: 'pgquorum indexes' };

@@ -6,11 +6,11 @@ import {
   removeReplicaWork,
   resizeWork,
   type RemoveWorkOptions,
-} from '#core/membership/door.pg.ts';
-import { attachJob, attachSchemaJob, ddlJob } from '#core/schema/door.ts';
-import { attachSchemaWork, attachWork, ddlWork, indexJob, indexWork } from '#core/schema/door.pg.ts';
-import { backupJob, restoreJob, verifyBackupJob } from '#core/backup/door.ts';
-import { backupWork, restoreWork, verifyBackupWork } from '#core/backup/door.pg.ts';
+} from '#core/membership/index.pg.ts';
+import { attachJob, attachSchemaJob, ddlJob } from '#core/schema/index.ts';
+import { attachSchemaWork, attachWork, ddlWork, indexJob, indexWork } from '#core/schema/index.pg.ts';
+import { backupJob, restoreJob, verifyBackupJob } from '#core/backup/index.ts';
+import { backupWork, restoreWork, verifyBackupWork } from '#core/backup/index.pg.ts';
 import {
   bulkDecisionJob,
   bulkDecisionWork,
@@ -18,22 +18,22 @@ import {
   deleteRowsJob,
   patchRowsJob,
   reembedWork,
-} from '#core/data/door.pg.ts';
+} from '#core/data/index.pg.ts';
 import type { JobWorks } from '#core/jobs/job.ts';
-import { addReplicaJob, removeReplicaJob, resizeJob } from '#core/cluster/topology/door.ts';
+import { addReplicaJob, removeReplicaJob, resizeJob } from '#core/cluster/topology/index.ts';
 import {
   changeFactorWork,
   moveWork,
   rebalanceWork,
   takeShardsWork,
   type ShardJobSettings,
-} from '#core/shards/door.pg.ts';
-import { syncJob, syncWork, verifyJob, verifyWork } from '#core/replication/door.pg.ts';
-import { changeFactorJob, moveJob, rebalanceJob, takeShardsJob } from '#core/shards/door.ts';
+} from '#core/shards/index.pg.ts';
+import { syncJob, syncWork, verifyJob, verifyWork } from '#core/replication/index.pg.ts';
+import { changeFactorJob, moveJob, rebalanceJob, takeShardsJob } from '#core/shards/index.ts';
 import { throwAwayNodes } from '#embedded/throw-away.pg.ts';
 import { deleteTopicsOf, readTopicToEnd } from './change-log.ts';
 import type { Replication } from './tokens.ts';
-import { reembedJob } from '#core/data/door.ts';
+import { reembedJob } from '#core/data/index.ts';
 
 export function shardSettings({ settings, limiters, logger }: Replication): ShardJobSettings {
   const { cluster, rebalance, rebalanceAfterMs, resyncKeysPerS: keysPerSecond } = settings;

@@ -1,12 +1,12 @@
 /** The loops that work with leases, configured by the settings. */
-import { ownLeases, runLeaseReaper, runSqlHolders } from '#core/cluster/leases/door.pg.ts';
+import { ownLeases, runLeaseReaper, runSqlHolders } from '#core/cluster/leases/index.pg.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
-import { runWriter } from '#core/shards/door.pg.ts';
-import { ShardPlacement } from '#core/cluster/topology/door.ts';
+import { runWriter } from '#core/shards/index.pg.ts';
+import { ShardPlacement } from '#core/cluster/topology/index.ts';
 import type { Schedule } from '#core/platform/loops.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import type { Replication } from './tokens.ts';
-import { runEmbedder } from '#core/data/door.pg.ts';
+import { runEmbedder } from '#core/data/index.pg.ts';
 
 export const endGoneLeases =
   ({ nodes, settings: { cluster } }: Replication) =>

@@ -6,17 +6,17 @@ import {
   runFinishJoin,
   watchIdentity,
   watchReturned,
-} from '#core/membership/door.pg.ts';
-import { removeReplicaJob, resizeJob, type TopologyNode } from '#core/cluster/topology/door.ts';
-import { runAutomaticRebalance, runShardUpkeep } from '#core/shards/door.pg.ts';
-import { deleteRowsJob, patchRowsJob } from '#core/data/door.pg.ts';
+} from '#core/membership/index.pg.ts';
+import { removeReplicaJob, resizeJob, type TopologyNode } from '#core/cluster/topology/index.ts';
+import { runAutomaticRebalance, runShardUpkeep } from '#core/shards/index.pg.ts';
+import { deleteRowsJob, patchRowsJob } from '#core/data/index.pg.ts';
 import { runJobs } from '#core/jobs/runner.pg.ts';
 import type { Schedule } from '#core/platform/loops.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { jobWorks, shardSettings } from './job-works.ts';
 import type { Replication } from './tokens.ts';
-import { runControlMember, controlSettings } from '#core/cluster/control/door.pg.ts';
-import { runNodeReconciler } from '#core/schema/door.pg.ts';
+import { runControlMember, controlSettings } from '#core/cluster/control/index.pg.ts';
+import { runNodeReconciler } from '#core/schema/index.pg.ts';
 
 type ProcessLoop = (r: Replication) => (schedule: Schedule) => Promise<void>;
 type NodeLoop = (r: Replication) => (schedule: Schedule, node: ClusterNode) => Promise<void>;

@@ -7,9 +7,9 @@ import {
   type BeforeApplicationShutdown,
   type OnApplicationBootstrap,
 } from '@nestjs/common';
-import { HealthMetrics } from '#core/health/door.ts';
+import { HealthMetrics } from '#core/health/index.ts';
 import { servedOf } from './loops.ts';
-import { witnessesOf } from '#core/cluster/topology/door.ts';
+import { witnessesOf } from '#core/cluster/topology/index.ts';
 import { REPLICATION, type Replication } from './tokens.ts';
 
 @Injectable()

@@ -3,7 +3,7 @@
  * kinds of loops are affected: those of that node, and those that depend on the list of all nodes. Replication between
  * the other nodes keeps running.
  */
-import { openCluster, type OpenedCluster } from '#core/membership/door.pg.ts';
+import { openCluster, type OpenedCluster } from '#core/membership/index.pg.ts';
 import { isConnectionError } from '#core/postgres/classify.ts';
 import type { Replication } from './tokens.ts';
 import { wantedLoops, keyOf, servedOf, type LoopOptions } from './loops.ts';

@@ -6,9 +6,9 @@ import { every, type Schedule } from '#core/platform/loops.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { NodeLock } from '#core/postgres/node-lock.pg.ts';
 import { WorkChecks } from '#core/postgres/work-checks.pg.ts';
-import { anyDueSql, verifyDue, type PurgeBlocker } from '#core/replication/door.pg.ts';
+import { anyDueSql, verifyDue, type PurgeBlocker } from '#core/replication/index.pg.ts';
 import type { Replication } from './tokens.ts';
-import { TopologyStore } from '#core/cluster/control/door.pg.ts';
+import { TopologyStore } from '#core/cluster/control/index.pg.ts';
 
 export function verifyShards(r: Replication): (schedule: Schedule, me: ClusterNode) => Promise<void> {
   const { nodes, settings, limiters, logger, metrics } = r;

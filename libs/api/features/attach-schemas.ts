@@ -1,6 +1,6 @@
 /** Operations that attach all tables of one or more Postgres schemas as collections. */
 import { z } from 'zod';
-import { schemaRequest, tableActions, type SchemaPlan } from '#core/schema/door.ts';
+import { schemaRequest, tableActions, type SchemaPlan } from '#core/schema/index.ts';
 import { operations } from '../operation.ts';
 import { accepted, answer, shows } from '../schemas.ts';
 

@@ -1,7 +1,7 @@
 /** Collections and their tables. */
 import { z } from 'zod';
-import { attachRequest, detachRequest } from '#core/schema/door.ts';
-import type { AttachPreview } from '#core/schema/door.pg.ts';
+import { attachRequest, detachRequest } from '#core/schema/index.ts';
+import type { AttachPreview } from '#core/schema/index.pg.ts';
 import { crdtFieldsSchema, strategies, conflictRulesSchema } from '#core/collections/conflict-rules.ts';
 import {
   metricSchema,
@@ -9,7 +9,7 @@ import {
   vectorTypeSchema,
   type CollectionDefinition,
 } from '#core/collections/definition.ts';
-import { changeRequest, definitionRequest } from '#core/data/door.ts';
+import { changeRequest, definitionRequest } from '#core/data/index.ts';
 import { consistencySchema } from '#core/platform/config/choices.ts';
 import { operations } from '../operation.ts';
 import {

@@ -1,6 +1,6 @@
 /** Transactions as an operator sees them. */
 import { z } from 'zod';
-import { doubtStates } from '#core/health/door.ts';
+import { doubtStates } from '#core/health/index.ts';
 import { operations } from '../operation.ts';
 import { answer, emptyBody, seesCluster, time } from '../schemas.ts';
 

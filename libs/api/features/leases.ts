@@ -1,7 +1,7 @@
 /** Leases, and the writers of leased collections. */
 import { z } from 'zod';
-import { epochPattern, resourcePattern, ttlMsRange, type LeaseInfo } from '#core/cluster/topology/door.ts';
-import type { WriterView } from '#core/shards/door.pg.ts';
+import { epochPattern, resourcePattern, ttlMsRange, type LeaseInfo } from '#core/cluster/topology/index.ts';
+import type { WriterView } from '#core/shards/index.pg.ts';
 import { nodeAddress } from '#core/platform/config/settings.ts';
 import { operations } from '../operation.ts';
 import {

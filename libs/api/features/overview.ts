@@ -1,7 +1,7 @@
 /** The cluster at a glance: what happens now, and throughput and lag over the last hours. */
 import { z } from 'zod';
-import type { Traffic } from '#core/health/door.pg.ts';
-import { samplesKeptMs } from '#core/health/door.ts';
+import type { Traffic } from '#core/health/index.pg.ts';
+import { samplesKeptMs } from '#core/health/index.ts';
 import { operations } from '../operation.ts';
 import { answer, integer, seesCluster, shows, time } from '../schemas.ts';
 import { wire } from '../wire.ts';

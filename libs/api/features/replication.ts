@@ -1,7 +1,7 @@
 /** Replication: its state, its limits, its replicas, and checks. */
 import { z } from 'zod';
-import { addRequest, resizeRequest } from '#core/cluster/topology/door.ts';
-import type { Edge, ReplicaView } from '#core/health/door.ts';
+import { addRequest, resizeRequest } from '#core/cluster/topology/index.ts';
+import type { Edge, ReplicaView } from '#core/health/index.ts';
 import type { LimitsView } from '#core/platform/bandwidth/limits.ts';
 import { choice } from '#core/platform/requests/fields.ts';
 import { operations } from '../operation.ts';

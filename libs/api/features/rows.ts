@@ -1,6 +1,6 @@
 /** Rows by filter. A delete by filter shares its route with the delete by ids, so it is declared in vectors.ts. */
 import { z } from 'zod';
-import type { EmbeddingView, ListedVector } from '#core/data/door.ts';
+import type { EmbeddingView, ListedVector } from '#core/data/index.ts';
 import type { JsonText } from '#core/platform/requests/json-text.ts';
 import { operations } from '../operation.ts';
 import { showEmbedding } from '../own-messages.ts';
@@ -29,7 +29,7 @@ import {
   writeHeaders,
   writeQuery,
 } from './vectors.ts';
-import type { Facet } from '#core/data/door.pg.ts';
+import type { Facet } from '#core/data/index.pg.ts';
 
 const listedVector = shows<ListedVector>()(
   z

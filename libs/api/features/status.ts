@@ -1,8 +1,8 @@
 /** The state of the nodes, and of the gateway itself. */
 import { z } from 'zod';
-import { causes, problemCodes, requestKinds, type Health } from '#core/health/door.ts';
+import { causes, problemCodes, requestKinds, type Health } from '#core/health/index.ts';
 import { levels } from '#core/platform/config/choices.ts';
-import { breakerStates } from '#core/cluster/nodes/door.ts';
+import { breakerStates } from '#core/cluster/nodes/index.ts';
 import { operations } from '../operation.ts';
 import { answer, seesCluster, shortPage, shortPageQuery, shows, time } from '../schemas.ts';
 import { httpOnly } from '../wire.ts';

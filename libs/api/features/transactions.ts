@@ -11,7 +11,7 @@ import {
   type Begun,
   type CommitAnswer,
   type TransactionVector,
-} from '#core/data/door.ts';
+} from '#core/data/index.ts';
 import { consistencySchema } from '#core/platform/config/choices.ts';
 import { isObject } from '#core/platform/requests/fields.ts';
 import { checkedByCollection } from '../input.ts';

@@ -12,7 +12,7 @@ import {
   type Match,
   type SearchResult,
   type StoredVector,
-} from '#core/data/door.ts';
+} from '#core/data/index.ts';
 import { consistencySchema } from '#core/platform/config/choices.ts';
 import { choice } from '#core/platform/requests/fields.ts';
 import { checkedByCollection } from '../input.ts';

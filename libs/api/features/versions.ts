@@ -1,6 +1,6 @@
 /** The version of the cluster, and the releases of its processes. */
 import { z } from 'zod';
-import type { VersionsView } from '#core/health/door.pg.ts';
+import type { VersionsView } from '#core/health/index.pg.ts';
 import { operations } from '../operation.ts';
 import { answer, seesCluster, shows, time } from '../schemas.ts';
 

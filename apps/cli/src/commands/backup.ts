@@ -1,6 +1,6 @@
 /** `pgquorum backup` and its subcommands. */
 import { idsText } from '#core/backup/format/ids-text.ts';
-import type { BackupResult, BackupVerified, BackupView } from '#core/backup/door.ts';
+import type { BackupResult, BackupVerified, BackupView } from '#core/backup/index.ts';
 import type { BackupScheduleRequest, BackupScheduleStatus } from '../../../../libs/client/index.ts';
 import { command } from '../command.ts';
 import { CommandError, usageError } from '../exit.ts';

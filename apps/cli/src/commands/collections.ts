@@ -1,5 +1,5 @@
 /** The commands that create, change and remove collections. */
-import type { AttachJob, DdlJob, Refusal } from '#core/schema/door.ts';
+import type { AttachJob, DdlJob, Refusal } from '#core/schema/index.ts';
 import type {
   AttachPreview,
   AttachRequest,

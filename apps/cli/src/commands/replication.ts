@@ -1,6 +1,6 @@
 /** The commands that show, limit, check and repair replication. */
-import type { SyncJob } from '#core/replication/door.pg.ts';
-import type { Report } from '#core/replication/door.ts';
+import type { SyncJob } from '#core/replication/index.pg.ts';
+import type { Report } from '#core/replication/index.ts';
 import type { Cli } from '../cli.ts';
 import { command } from '../command.ts';
 import { exitCodes, usageError } from '../exit.ts';

@@ -1,6 +1,6 @@
 /** `pgquorum restore`. Before it overwrites rows, it shows a dry run and asks for confirmation. */
 import { wallClockMs } from '#core/platform/runtime.ts';
-import type { RestoreResult } from '#core/backup/door.ts';
+import type { RestoreResult } from '#core/backup/index.ts';
 import type { PgquorumClient, RestoreRequest } from '../../../../libs/client/index.ts';
 import type { Cli } from '../cli.ts';
 import { command } from '../command.ts';

@@ -1,6 +1,6 @@
 /** Finds the cluster that a command works on. */
-import { PostgresLeaseNetwork, processHolder } from '#core/cluster/leases/door.pg.ts';
-import { LeaseStore } from '#core/cluster/leases/door.ts';
+import { PostgresLeaseNetwork, processHolder } from '#core/cluster/leases/index.pg.ts';
+import { LeaseStore } from '#core/cluster/leases/index.ts';
 import type { NodeAddress, Settings } from '#core/platform/config/settings.ts';
 import { listedNodes, namesNodes } from '#core/membership/discovery/discover.pg.ts';
 import { dataFolderPaths } from '#embedded/data-folder.ts';

@@ -1,5 +1,5 @@
-import { preflight } from '#core/membership/door.pg.ts';
-import type { PreflightNeeds, PreflightNode, PreflightReport } from '#core/membership/door.ts';
+import { preflight } from '#core/membership/index.pg.ts';
+import type { PreflightNeeds, PreflightNode, PreflightReport } from '#core/membership/index.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import type { Cli } from '../cli.ts';
 import { nodesOf } from './cluster.ts';

@@ -1,7 +1,7 @@
 import { connect } from '#core/postgres/connect.pg.ts';
 import { migrate } from '#core/postgres/migrate.pg.ts';
-import { addKeySql } from '#core/schema/door.ts';
-import { whileQuiesced, type QuiesceOptions } from '#core/schema/door.pg.ts';
+import { addKeySql } from '#core/schema/index.ts';
+import { whileQuiesced, type QuiesceOptions } from '#core/schema/index.pg.ts';
 import type { Cli } from '../cli.ts';
 import { runGuarded } from '../guarded-command.ts';
 import { environmentWith } from '../settings.ts';

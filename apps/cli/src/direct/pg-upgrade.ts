@@ -1,4 +1,4 @@
-import { cancelPgUpgrade, prepareForPgUpgrade } from '#core/membership/door.pg.ts';
+import { cancelPgUpgrade, prepareForPgUpgrade } from '#core/membership/index.pg.ts';
 import type { Cli } from '../cli.ts';
 import { writableNodesOf } from './cluster.ts';
 

@@ -7,8 +7,8 @@ import {
   setupOf,
   withApplication,
   type Setup,
-} from '#core/membership/door.pg.ts';
-import { preflightReport, type PreflightNode } from '#core/membership/door.ts';
+} from '#core/membership/index.pg.ts';
+import { preflightReport, type PreflightNode } from '#core/membership/index.ts';
 import { settingsTable, type NodeAddress } from '#core/platform/config/settings.ts';
 import { hasCode } from '#core/platform/errors/error.ts';
 import { findProgram } from '#core/postgres/programs.ts';

@@ -6,7 +6,7 @@ import { createInterface } from 'node:readline';
 import { text } from 'node:stream/consumers';
 import { projectRoot } from '#core/platform/config/project-root.ts';
 import { libpqVariables } from '#core/postgres/connect.pg.ts';
-import { whileQuiesced } from '#core/schema/door.pg.ts';
+import { whileQuiesced } from '#core/schema/index.pg.ts';
 import { readRisks, startRehearsal, type Rehearsal, type Risk } from '#embedded/rehearsal.pg.ts';
 import type { Health, SchemaPlan } from '../../../../libs/client/index.ts';
 import type { Cli } from '../cli.ts';

@@ -4,8 +4,8 @@
  */
 import { get } from 'node:https';
 import { join } from 'node:path';
-import type { StatusBoard } from '#core/health/door.pg.ts';
-import { stuckEdges } from '#core/health/door.ts';
+import type { StatusBoard } from '#core/health/index.pg.ts';
+import { stuckEdges } from '#core/health/index.ts';
 import { projectRoot } from '#core/platform/config/project-root.ts';
 import type { NodeAddress, Settings } from '#core/platform/config/settings.ts';
 import type { AskSupervisor } from '#embedded/channel.ts';

@@ -1,11 +1,11 @@
 /** Serves the operations that attach whole schemas. */
 import { Controller, Inject, Module } from '@nestjs/common';
 import { api, type Input, type Result } from '#api/catalog.ts';
-import { Nodes } from '#core/cluster/nodes/door.pg.ts';
-import { JobBoard } from '#core/data/door.pg.ts';
+import { Nodes } from '#core/cluster/nodes/index.pg.ts';
+import { JobBoard } from '#core/data/index.pg.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
-import { previewSchemas } from '#core/schema/door.pg.ts';
-import { attachSchemaJob, type CollectionDefaults } from '#core/schema/door.ts';
+import { previewSchemas } from '#core/schema/index.pg.ts';
+import { attachSchemaJob, type CollectionDefaults } from '#core/schema/index.ts';
 import { settingsToken } from '../core.module.ts';
 import type { Call } from '../serving/caller.ts';
 import { Serves } from '../serving/decorators.ts';

@@ -1,9 +1,9 @@
 /** Serves the backup schedule, which the cluster stores through Raft. The replicator of the leader runs it. */
 import { Controller, Inject, Module } from '@nestjs/common';
 import { api, type Input, type Result } from '#api/catalog.ts';
-import { openTarget } from '#core/backup/door.pg.ts';
-import { newestTopology, TopologyStore } from '#core/cluster/control/door.pg.ts';
-import { Nodes } from '#core/cluster/nodes/door.pg.ts';
+import { openTarget } from '#core/backup/index.pg.ts';
+import { newestTopology, TopologyStore } from '#core/cluster/control/index.pg.ts';
+import { Nodes } from '#core/cluster/nodes/index.pg.ts';
 import {
   backupRunsOf,
   backupScheduleOf,
@@ -12,7 +12,7 @@ import {
   noBackupRuns,
   type BackupSchedule,
   type Topology,
-} from '#core/cluster/topology/door.ts';
+} from '#core/cluster/topology/index.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import { wallClockText } from '#core/platform/runtime.ts';
 import { settingsToken } from '../core.module.ts';

@@ -1,10 +1,10 @@
 /** Serves the operations on backups. Replicators do the work; a gateway only reads manifests. */
 import { Controller, Inject, Module } from '@nestjs/common';
 import { api, type Input, type Result } from '#api/catalog.ts';
-import { listBackups, openTarget } from '#core/backup/door.pg.ts';
-import { backupJob, backupView, restoreJob, verifyBackupJob } from '#core/backup/door.ts';
+import { listBackups, openTarget } from '#core/backup/index.pg.ts';
+import { backupJob, backupView, restoreJob, verifyBackupJob } from '#core/backup/index.ts';
 import { parseTo } from '#core/backup/restore/moment.ts';
-import { JobBoard } from '#core/data/door.pg.ts';
+import { JobBoard } from '#core/data/index.pg.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import { pageOf } from '#core/platform/requests/list-query.ts';
 import { wallClockMs } from '#core/platform/runtime.ts';

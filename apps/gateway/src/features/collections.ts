@@ -2,14 +2,14 @@
 import { isDeepStrictEqual } from 'node:util';
 import { Controller, Inject, Module } from '@nestjs/common';
 import { api, type Input, type Result } from '#api/catalog.ts';
-import { newReplicas, ShardPlacement } from '#core/cluster/topology/door.ts';
+import { newReplicas, ShardPlacement } from '#core/cluster/topology/index.ts';
 import { shardsFrom } from '#core/model/placement/partitioning.ts';
-import { attachJob, ddlJob, parseAttach, parseDetach } from '#core/schema/door.ts';
-import { indexJob, type IndexArguments } from '#core/schema/door.pg.ts';
-import { RenewedLeases } from '#core/cluster/leases/door.ts';
-import { changeFactorJob } from '#core/shards/door.ts';
-import { readWriters } from '#core/shards/door.pg.ts';
-import { Nodes } from '#core/cluster/nodes/door.pg.ts';
+import { attachJob, ddlJob, parseAttach, parseDetach } from '#core/schema/index.ts';
+import { indexJob, type IndexArguments } from '#core/schema/index.pg.ts';
+import { RenewedLeases } from '#core/cluster/leases/index.ts';
+import { changeFactorJob } from '#core/shards/index.ts';
+import { readWriters } from '#core/shards/index.pg.ts';
+import { Nodes } from '#core/cluster/nodes/index.pg.ts';
 import type { CollectionRow } from '#core/collections/catalog.pg.ts';
 import type { CollectionDefinition } from '#core/collections/definition.ts';
 import {
@@ -22,7 +22,7 @@ import {
   planReembed,
   reembedJob,
   type DefinitionDefaults,
-} from '#core/data/door.ts';
+} from '#core/data/index.ts';
 import {
   CollectionDirectory,
   JobBoard,
@@ -30,7 +30,7 @@ import {
   RowScanner,
   sizesOf,
   statesOf,
-} from '#core/data/door.pg.ts';
+} from '#core/data/index.pg.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import { hasCode, isPgquorumError } from '#core/platform/errors/error.ts';
 import { checkCollectionName } from '#core/platform/requests/fields.ts';

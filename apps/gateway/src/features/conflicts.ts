@@ -1,7 +1,7 @@
 /** Serves the operations on conflict records. */
 import { Controller, Inject, Module } from '@nestjs/common';
 import { api, type Input, type Result } from '#api/catalog.ts';
-import { parseFence } from '#core/cluster/topology/door.ts';
+import { parseFence } from '#core/cluster/topology/index.ts';
 import { checkTenant, plainId, prefixOf, storedId } from '#core/collections/tenants.ts';
 import {
   Aliases,
@@ -13,7 +13,7 @@ import {
   RecordTransactions,
   ReplicaRouter,
   ResolveCalls,
-} from '#core/data/door.pg.ts';
+} from '#core/data/index.pg.ts';
 import {
   conflictFilter,
   conflictQuery,
@@ -24,7 +24,7 @@ import {
   type BulkDecision,
   type BulkDecisionArguments,
   type ConflictFilter,
-} from '#core/data/door.ts';
+} from '#core/data/index.ts';
 import type { JobView } from '#core/jobs/job.ts';
 import { hasCode, PgquorumError } from '#core/platform/errors/error.ts';
 import { invalid } from '#core/platform/requests/fields.ts';

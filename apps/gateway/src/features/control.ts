@@ -2,9 +2,9 @@
 import { Controller, Inject, Module, type OnApplicationShutdown, type OnModuleDestroy } from '@nestjs/common';
 import { api, type Input, type Result } from '#api/catalog.ts';
 import { parseInput } from '#api/input.ts';
-import { ControlBoard, type ControlReading } from '#core/health/door.pg.ts';
-import { TopologyStore } from '#core/cluster/control/door.pg.ts';
-import { nodeNamed, presentNodes, type TopologyNode } from '#core/cluster/topology/door.ts';
+import { ControlBoard, type ControlReading } from '#core/health/index.pg.ts';
+import { TopologyStore } from '#core/cluster/control/index.pg.ts';
+import { nodeNamed, presentNodes, type TopologyNode } from '#core/cluster/topology/index.ts';
 import {
   historyView,
   leaderView,
@@ -12,9 +12,9 @@ import {
   topologyView,
   unstableReasons,
   votersOf,
-} from '#core/health/door.ts';
-import { addWitness, removeWitness, type WitnessOptions } from '#core/membership/door.pg.ts';
-import { Nodes } from '#core/cluster/nodes/door.pg.ts';
+} from '#core/health/index.ts';
+import { addWitness, removeWitness, type WitnessOptions } from '#core/membership/index.pg.ts';
+import { Nodes } from '#core/cluster/nodes/index.pg.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import { invalid } from '#core/platform/requests/fields.ts';

@@ -1,11 +1,11 @@
 /** Serves the operations on dead letters. */
 import { Controller, Inject, Module } from '@nestjs/common';
 import { api, type Input, type Result } from '#api/catalog.ts';
-import { Nodes } from '#core/cluster/nodes/door.pg.ts';
-import { DeadLetterReplay, DeadLetterStore } from '#core/data/door.pg.ts';
-import { defaultTimeoutMs } from '#core/data/door.ts';
+import { Nodes } from '#core/cluster/nodes/index.pg.ts';
+import { DeadLetterReplay, DeadLetterStore } from '#core/data/index.pg.ts';
+import { defaultTimeoutMs } from '#core/data/index.ts';
 import { deadlineIn } from '#core/postgres/deadline.ts';
-import { deadLetterQuery } from '#core/replication/door.ts';
+import { deadLetterQuery } from '#core/replication/index.ts';
 import { loggerToken, provide } from '../core.module.ts';
 import type { Call } from '../serving/caller.ts';
 import { Serves } from '../serving/decorators.ts';

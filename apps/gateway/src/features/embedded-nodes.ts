@@ -1,11 +1,11 @@
 /** Serves the operations on the embedded nodes. `pgquorum up` stops and starts them, when this gateway asks it to. */
 import { Controller, Inject, Module } from '@nestjs/common';
 import { api, type Input, type Result } from '#api/catalog.ts';
-import { Nodes } from '#core/cluster/nodes/door.pg.ts';
-import { CollectionDirectory, provokeConflict, ReplicaRouter } from '#core/data/door.pg.ts';
-import { defaultTimeoutMs } from '#core/data/door.ts';
-import { ControlBoard } from '#core/health/door.pg.ts';
-import { whyNeeded } from '#core/health/door.ts';
+import { Nodes } from '#core/cluster/nodes/index.pg.ts';
+import { CollectionDirectory, provokeConflict, ReplicaRouter } from '#core/data/index.pg.ts';
+import { defaultTimeoutMs } from '#core/data/index.ts';
+import { ControlBoard } from '#core/health/index.pg.ts';
+import { whyNeeded } from '#core/health/index.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import { deadlineIn } from '#core/postgres/deadline.ts';
 import type { AskSupervisor, EmbeddedNodeView } from '#embedded/channel.ts';

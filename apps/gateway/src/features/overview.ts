@@ -2,10 +2,17 @@
 import { Controller, Inject, Module } from '@nestjs/common';
 import { api, type Input, type Result } from '#api/catalog.ts';
 import { rangeMsDefault } from '#api/features/overview.ts';
-import { Nodes } from '#core/cluster/nodes/door.pg.ts';
-import { nodeNamed } from '#core/cluster/topology/door.ts';
-import { ControlBoard, readTraffic, StatusBoard } from '#core/health/door.pg.ts';
-import { Flows, leaderView, reportOf, samplePeriodMs, setViews, writesPerSecond } from '#core/health/door.ts';
+import { Nodes } from '#core/cluster/nodes/index.pg.ts';
+import { nodeNamed } from '#core/cluster/topology/index.ts';
+import { ControlBoard, readTraffic, StatusBoard } from '#core/health/index.pg.ts';
+import {
+  Flows,
+  leaderView,
+  reportOf,
+  samplePeriodMs,
+  setViews,
+  writesPerSecond,
+} from '#core/health/index.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import { hasCode } from '#core/platform/errors/error.ts';
 import { settingsToken } from '../core.module.ts';

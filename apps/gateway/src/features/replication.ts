@@ -14,21 +14,21 @@ import {
   type AddedBy,
   type RemoveOptions,
   type ResizeRequest,
-} from '#core/cluster/topology/door.ts';
-import { preflightJob, refuseAnswering } from '#core/membership/door.pg.ts';
+} from '#core/cluster/topology/index.ts';
+import { preflightJob, refuseAnswering } from '#core/membership/index.pg.ts';
 import { sealAddress } from '#core/cluster/control/seal-address.ts';
 import { ThrottleStore } from '#core/cluster/throttle/throttle-store.pg.ts';
-import { Nodes } from '#core/cluster/nodes/door.pg.ts';
-import { CollectionDirectory, JobBoard } from '#core/data/door.pg.ts';
-import { defaultTimeoutMs } from '#core/data/door.ts';
+import { Nodes } from '#core/cluster/nodes/index.pg.ts';
+import { CollectionDirectory, JobBoard } from '#core/data/index.pg.ts';
+import { defaultTimeoutMs } from '#core/data/index.ts';
 import { invalid } from '#core/platform/requests/fields.ts';
-import { syncJob, verifyJob } from '#core/replication/door.pg.ts';
+import { syncJob, verifyJob } from '#core/replication/index.pg.ts';
 import { isFinished, jobQuery, type JobView } from '#core/jobs/job.ts';
 import { limitsOf } from '#core/platform/bandwidth/limits.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import { pageOf } from '#core/platform/requests/list-query.ts';
 import { deadlineIn } from '#core/postgres/deadline.ts';
-import { parseVerifyRequest, verifyArguments } from '#core/replication/door.ts';
+import { parseVerifyRequest, verifyArguments } from '#core/replication/index.ts';
 import { provide, settingsToken } from '../core.module.ts';
 import type { Call } from '../serving/caller.ts';
 import { Serves } from '../serving/decorators.ts';

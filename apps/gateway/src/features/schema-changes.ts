@@ -1,8 +1,8 @@
 /** Serves the operations that turn the replication of schema changes on and off. */
 import { Controller, Inject, Module } from '@nestjs/common';
 import { api, type Input, type Result } from '#api/catalog.ts';
-import { Nodes } from '#core/cluster/nodes/door.pg.ts';
-import { readSchemaChanges, refused, replicateSchema, stopSchemaChanges } from '#core/schema/door.pg.ts';
+import { Nodes } from '#core/cluster/nodes/index.pg.ts';
+import { readSchemaChanges, refused, replicateSchema, stopSchemaChanges } from '#core/schema/index.pg.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import { settingsToken } from '../core.module.ts';
 import type { Call } from '../serving/caller.ts';

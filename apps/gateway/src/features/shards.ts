@@ -1,14 +1,14 @@
 /** Reports where the shards of a collection are and what they hold, moves them, and rebalances. */
 import { Controller, Inject, Module } from '@nestjs/common';
 import { api, type Input, type Result } from '#api/catalog.ts';
-import { newestTopology, TopologyStore } from '#core/cluster/control/door.pg.ts';
-import { ShardPlacement, type Topology } from '#core/cluster/topology/door.ts';
-import { hotShards, modeOf, moveJob, ReadRates, requestsOf, stored } from '#core/shards/door.ts';
-import { measureShards, RebalanceSurvey, type ShardMeasure } from '#core/shards/door.pg.ts';
-import { Nodes } from '#core/cluster/nodes/door.pg.ts';
+import { newestTopology, TopologyStore } from '#core/cluster/control/index.pg.ts';
+import { ShardPlacement, type Topology } from '#core/cluster/topology/index.ts';
+import { hotShards, modeOf, moveJob, ReadRates, requestsOf, stored } from '#core/shards/index.ts';
+import { measureShards, RebalanceSurvey, type ShardMeasure } from '#core/shards/index.pg.ts';
+import { Nodes } from '#core/cluster/nodes/index.pg.ts';
 import type { CollectionRow } from '#core/collections/catalog.pg.ts';
-import { CollectionDirectory, JobBoard } from '#core/data/door.pg.ts';
-import { checkKey, defaultTimeoutMs, storedIds } from '#core/data/door.ts';
+import { CollectionDirectory, JobBoard } from '#core/data/index.pg.ts';
+import { checkKey, defaultTimeoutMs, storedIds } from '#core/data/index.ts';
 import { shardOf } from '#core/model/placement/partitioning.ts';
 import type { ShardNumber } from '#core/model/versioning/version.ts';
 import type { Settings } from '#core/platform/config/settings.ts';

@@ -2,7 +2,7 @@
 import { Controller, Inject, Module } from '@nestjs/common';
 import { api, type Input, type Result } from '#api/catalog.ts';
 import { deletesByFilter } from '#api/features/transactions.ts';
-import { Aliases, Relay } from '#core/data/door.pg.ts';
+import { Aliases, Relay } from '#core/data/index.pg.ts';
 import {
   checkOperations,
   headOf,
@@ -11,7 +11,7 @@ import {
   throwPlain,
   type CommitCall,
   type OperationResult,
-} from '#core/data/door.ts';
+} from '#core/data/index.ts';
 import type { Capability, Rights } from '#core/platform/access/rights.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';

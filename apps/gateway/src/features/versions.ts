@@ -1,8 +1,8 @@
 /** Serves the operations with which an operator monitors and finishes an upgrade. */
 import { Controller, Inject, Module } from '@nestjs/common';
 import { api, type Input, type Result } from '#api/catalog.ts';
-import { Nodes } from '#core/cluster/nodes/door.pg.ts';
-import { raiseVersion, readVersions } from '#core/health/door.pg.ts';
+import { Nodes } from '#core/cluster/nodes/index.pg.ts';
+import { raiseVersion, readVersions } from '#core/health/index.pg.ts';
 import type { Call } from '../serving/caller.ts';
 import { Serves } from '../serving/decorators.ts';
 

@@ -1,9 +1,9 @@
 /** Serves the operations on the writers of leased collections. */
 import { Controller, Inject, type OnModuleDestroy } from '@nestjs/common';
 import { api, type Input, type Result } from '#api/catalog.ts';
-import { RenewedLeases } from '#core/cluster/leases/door.ts';
-import { readWriters, transferWriter } from '#core/shards/door.pg.ts';
-import { Nodes } from '#core/cluster/nodes/door.pg.ts';
+import { RenewedLeases } from '#core/cluster/leases/index.ts';
+import { readWriters, transferWriter } from '#core/shards/index.pg.ts';
+import { Nodes } from '#core/cluster/nodes/index.pg.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import { checkCollectionName } from '#core/platform/requests/fields.ts';
 import { waitMsOf, type Call } from '../serving/caller.ts';

@@ -2,7 +2,7 @@
  * Reads the state of the cluster from its databases, with one statement per node. The result is kept for a moment, so
  * that polling is cheap.
  */
-import type { BreakerState } from '../cluster/nodes/door.ts';
+import type { BreakerState } from '../cluster/nodes/index.ts';
 import { monotonicMs, setTimer, wallClockMs } from '../platform/runtime.ts';
 import { connectionProblem } from '../postgres/connect.pg.ts';
 import type { HealthLimits } from './problems/evidence.ts';
@@ -20,8 +20,8 @@ import {
   type NodeStatus,
 } from './status/status.ts';
 import { FactsReader } from './status/report.pg.ts';
-import type { Node, Nodes } from '../cluster/nodes/door.pg.ts';
-import { livenessNamed } from '../cluster/topology/door.ts';
+import type { Node, Nodes } from '../cluster/nodes/index.pg.ts';
+import { livenessNamed } from '../cluster/topology/index.ts';
 
 const keptDefaultMs = 250;
 /**

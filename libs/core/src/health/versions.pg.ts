@@ -1,5 +1,5 @@
 /** Reads the versions of the cluster and its processes, and finishes an upgrade if all processes are new enough. */
-import type { Nodes } from '../cluster/nodes/door.pg.ts';
+import type { Nodes } from '../cluster/nodes/index.pg.ts';
 import { goneAfterS } from '../cluster/versions/processes.pg.ts';
 import { adoptOwnVersion } from '../cluster/versions/raise.pg.ts';
 import { joinVersions, upgradeOf, type Versions } from '../cluster/versions/versions.ts';

@@ -3,8 +3,8 @@
  * depends on them sends what the gateway expects. A node that knows a newer topology refuses the transaction with
  * `stale-map`. Pure.
  */
-import type { RoutedNodes } from '../cluster/nodes/door.ts';
-import type { Fence } from '../cluster/topology/door.ts';
+import type { RoutedNodes } from '../cluster/nodes/index.ts';
+import type { Fence } from '../cluster/topology/index.ts';
 import type { CollectionRow } from '../collections/catalog.pg.ts';
 import { generationOf } from '../collections/writers.ts';
 import type { ReplicaLists } from '../model/consistency.ts';

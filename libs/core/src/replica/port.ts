@@ -12,7 +12,7 @@
  * - `stale-map`, if the node does not have the expected topology. Then nothing was done.
  * - `table_busy`, `overloaded` or `timeout`.
  */
-import type { RoutedNode, RoutedNodes } from '../cluster/nodes/door.ts';
+import type { RoutedNode, RoutedNodes } from '../cluster/nodes/index.ts';
 import type { CollectionRow } from '../collections/catalog.pg.ts';
 import type { CollectionTable } from '../collections/definition.ts';
 import type { KeyTexts, WriteChange, RequestRecord } from '../model/changes/change.ts';

@@ -22,7 +22,7 @@ import {
   reconcileConnection,
   reconcilePlacement,
   TopologyStore,
-} from '../cluster/control/door.pg.ts';
+} from '../cluster/control/index.pg.ts';
 import {
   followedNumber,
   followedSetting,
@@ -31,8 +31,8 @@ import {
   type DecidedCollection,
   type FollowCommand,
   type Topology,
-} from '../cluster/topology/door.ts';
-import { readSchemaNumber } from '../replication/door.pg.ts';
+} from '../cluster/topology/index.ts';
+import { readSchemaNumber } from '../replication/index.pg.ts';
 import type { NodeAddress } from '../platform/config/settings.ts';
 import { Sessions } from '../postgres/sessions.pg.ts';
 import { peerConnection } from '../collections/shard-map.pg.ts';

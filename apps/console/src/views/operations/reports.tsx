@@ -2,9 +2,9 @@
 import type { ComponentChildren } from 'preact';
 import type { Backup, Job } from '#client/index.ts';
 import { idsText } from '#core/backup/format/ids-text.ts';
-import type { BackupVerified, RestoreResult } from '#core/backup/door.ts';
-import type { PreflightReport } from '#core/membership/door.ts';
-import type { Difference, Report, ReportedView } from '#core/replication/door.ts';
+import type { BackupVerified, RestoreResult } from '#core/backup/index.ts';
+import type { PreflightReport } from '#core/membership/index.ts';
+import type { Difference, Report, ReportedView } from '#core/replication/index.ts';
 import { Command, Json } from '../../parts/code.tsx';
 import { Notice } from '../../parts/feedback.tsx';
 import { bytesText, countText, labelText, plural, timeText } from '../../parts/format.ts';

@@ -1,7 +1,7 @@
 /** Exports of collections. A gateway serves a limited number at once. When it stops, they end with an error. */
 import type { OnModuleDestroy } from '@nestjs/common';
 import type { CollectionRow } from '#core/collections/catalog.pg.ts';
-import type { CollectionDirectory, Exporter, PageRow } from '#core/data/door.pg.ts';
+import type { CollectionDirectory, Exporter, PageRow } from '#core/data/index.pg.ts';
 import {
   defaultTimeoutMs,
   parseExportOptions,
@@ -9,7 +9,7 @@ import {
   plainRow,
   storedIds,
   type ExportOptions,
-} from '#core/data/door.ts';
+} from '#core/data/index.ts';
 import { checkTokenOf, checkTokenTenant } from '#core/replica/token.ts';
 import { deadlineIn } from '#core/postgres/deadline.ts';
 import { endOf, OpenStreams, type StreamCaller } from '../../serving/open-streams.ts';

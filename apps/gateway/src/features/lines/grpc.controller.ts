@@ -10,9 +10,9 @@ import {
   type ItemMessage,
 } from '#api/own-messages.ts';
 import { readJson, type SentJson } from '#api/wire.ts';
-import { Nodes } from '#core/cluster/nodes/door.pg.ts';
-import { embeddingOfText, floatBytes, parseItem, type ParseLine } from '#core/data/door.ts';
-import type { PageRow } from '#core/data/door.pg.ts';
+import { Nodes } from '#core/cluster/nodes/index.pg.ts';
+import { embeddingOfText, floatBytes, parseItem, type ParseLine } from '#core/data/index.ts';
+import type { PageRow } from '#core/data/index.pg.ts';
 import { modelOfRank } from '#core/replica/models.ts';
 import { versionView, type NameOfNode } from '#core/model/versioning/version-view.ts';
 import { isPgquorumError } from '#core/platform/errors/error.ts';

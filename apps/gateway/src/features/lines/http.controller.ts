@@ -2,8 +2,8 @@
 import { Controller, Inject, Param, Req, Res } from '@nestjs/common';
 import type { FastifyReply, FastifyRequest } from 'fastify';
 import { api, type Result } from '#api/catalog.ts';
-import { Nodes } from '#core/cluster/nodes/door.pg.ts';
-import { exportLine, lastLine, parseLine } from '#core/data/door.ts';
+import { Nodes } from '#core/cluster/nodes/index.pg.ts';
+import { exportLine, lastLine, parseLine } from '#core/data/index.ts';
 import { whileKnown } from '../../access/identity.ts';
 import { identityOf, readCall, writeCall } from '../../http/call.ts';
 import { beginLines, type LineAnswer } from '../../http/line-answer.ts';

@@ -8,7 +8,7 @@ import {
   type BlockOptions,
   type CollectionDirectory,
   type ReplicaRouter,
-} from '#core/data/door.pg.ts';
+} from '#core/data/index.pg.ts';
 import {
   blockDigest,
   checkIdempotencyKey,
@@ -24,7 +24,7 @@ import {
   type ReadyBlock,
   type WriteContext,
   type Writer,
-} from '#core/data/door.ts';
+} from '#core/data/index.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import { hasCode, PgquorumError } from '#core/platform/errors/error.ts';
 import { retry, until } from '#core/platform/loops.ts';

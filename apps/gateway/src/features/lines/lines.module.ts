@@ -1,6 +1,6 @@
 import { Module } from '@nestjs/common';
-import { CollectionDirectory, Exporter, ReplicaRouter } from '#core/data/door.pg.ts';
-import { Embedders, Writer } from '#core/data/door.ts';
+import { CollectionDirectory, Exporter, ReplicaRouter } from '#core/data/index.pg.ts';
+import { Embedders, Writer } from '#core/data/index.ts';
 import { provide, settingsToken } from '../../core.module.ts';
 import { GatewayMetrics } from '../../metrics.ts';
 import { ExportOperations } from './exports.ts';

@@ -4,7 +4,7 @@ import type { FastifyReply, FastifyRequest } from 'fastify';
 import { api } from '#api/catalog.ts';
 import { changeCodec, changeType } from '#core/changelog/encoding/codec.ts';
 import { changeJson, operationOf } from '#core/changelog/encoding/change-json.ts';
-import { Nodes } from '#core/cluster/nodes/door.pg.ts';
+import { Nodes } from '#core/cluster/nodes/index.pg.ts';
 import { unknownField } from '#core/platform/requests/fields.ts';
 import { monotonicMs, wallClockText } from '#core/platform/runtime.ts';
 import { whileKnown } from '../../access/identity.ts';

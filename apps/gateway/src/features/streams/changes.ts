@@ -7,18 +7,18 @@ import {
   type ChangeStreams,
   type PlacedChange,
   type StreamPosition,
-} from '#core/changelog/door.ts';
-import type { Nodes } from '#core/cluster/nodes/door.pg.ts';
+} from '#core/changelog/index.ts';
+import type { Nodes } from '#core/cluster/nodes/index.pg.ts';
 import type { CollectionRow } from '#core/collections/catalog.pg.ts';
 import { checkTenant, isOfTenant } from '#core/collections/tenants.ts';
 import { collectionEpochOf } from '#core/collections/epoch.ts';
-import { defaultTimeoutMs, plainChange } from '#core/data/door.ts';
-import type { Aliases, CollectionDirectory } from '#core/data/door.pg.ts';
+import { defaultTimeoutMs, plainChange } from '#core/data/index.ts';
+import type { Aliases, CollectionDirectory } from '#core/data/index.pg.ts';
 import { isDataChange, keyText, type DataChange } from '#core/model/changes/change.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import { oneOf } from '#core/platform/requests/fields.ts';
 import { deadlineIn } from '#core/postgres/deadline.ts';
-import { PostgresLog } from '#core/replication/door.pg.ts';
+import { PostgresLog } from '#core/replication/index.pg.ts';
 import type { Caller } from '../../serving/caller.ts';
 import { OpenStreams, type StreamCaller } from '../../serving/open-streams.ts';
 

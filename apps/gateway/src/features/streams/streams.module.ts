@@ -1,11 +1,11 @@
 import { Module } from '@nestjs/common';
-import { ChangeChannel, ChangeStreams } from '#core/changelog/door.ts';
+import { ChangeChannel, ChangeStreams } from '#core/changelog/index.ts';
 import { changeCodec } from '#core/changelog/encoding/codec.ts';
 import { kafkaAddress } from '#core/changelog/kafka/address.ts';
-import { KafkaSource } from '#core/changelog/door.kafka.ts';
-import { WalSource } from '#core/changelog/door.pg.ts';
-import { Nodes } from '#core/cluster/nodes/door.pg.ts';
-import { Aliases, CollectionDirectory, EventStreams } from '#core/data/door.pg.ts';
+import { KafkaSource } from '#core/changelog/index.kafka.ts';
+import { WalSource } from '#core/changelog/index.pg.ts';
+import { Nodes } from '#core/cluster/nodes/index.pg.ts';
+import { Aliases, CollectionDirectory, EventStreams } from '#core/data/index.pg.ts';
 import { topicName } from '#core/model/names.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import { provide, settingsToken } from '../../core.module.ts';

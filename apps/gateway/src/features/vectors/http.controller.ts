@@ -2,7 +2,7 @@
 import { Controller, Inject, Param, Req, Res } from '@nestjs/common';
 import type { FastifyReply, FastifyRequest } from 'fastify';
 import { api } from '#api/catalog.ts';
-import type { ItemResult, ReadResult, SearchOutcome } from '#core/data/door.ts';
+import type { ItemResult, ReadResult, SearchOutcome } from '#core/data/index.ts';
 import { isPgquorumError, PgquorumError } from '#core/platform/errors/error.ts';
 import { bodyOf, patchCall, readCall, writeCall } from '../../http/call.ts';
 import { problemOf } from '../../http/problem.ts';

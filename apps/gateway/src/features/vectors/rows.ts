@@ -2,8 +2,8 @@
 import { Controller, Inject } from '@nestjs/common';
 import { api, type Input, type Result } from '#api/catalog.ts';
 import { given } from '#api/own-messages.ts';
-import { countFacets, ReplicaRouter, RowScanner, type Scan } from '#core/data/door.pg.ts';
-import { defaultTimeoutMs, listRows, parseFields, parseRowFilter, parseToken } from '#core/data/door.ts';
+import { countFacets, ReplicaRouter, RowScanner, type Scan } from '#core/data/index.pg.ts';
+import { defaultTimeoutMs, listRows, parseFields, parseRowFilter, parseToken } from '#core/data/index.ts';
 import { checkTokenOf, checkTokenTenant } from '#core/replica/token.ts';
 import { limitDefault } from '#core/platform/requests/list-query.ts';
 import { deadlineOf, type Call } from '../../serving/caller.ts';

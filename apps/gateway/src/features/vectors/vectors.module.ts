@@ -1,6 +1,6 @@
 import { Module } from '@nestjs/common';
-import { ReadRates } from '#core/shards/door.ts';
-import { Nodes } from '#core/cluster/nodes/door.pg.ts';
+import { ReadRates } from '#core/shards/index.ts';
+import { Nodes } from '#core/cluster/nodes/index.pg.ts';
 import {
   ChangeCalls,
   CollectionDirectory,
@@ -9,8 +9,8 @@ import {
   RowChanger,
   RowScanner,
   Searcher,
-} from '#core/data/door.pg.ts';
-import { Embedders, LevelReader, QuorumReplicator, Reader, Writer } from '#core/data/door.ts';
+} from '#core/data/index.pg.ts';
+import { Embedders, LevelReader, QuorumReplicator, Reader, Writer } from '#core/data/index.ts';
 import { provide, settingsToken } from '../../core.module.ts';
 import { GatewayMetrics } from '../../metrics.ts';
 import { VectorsGrpcController } from './grpc.controller.ts';

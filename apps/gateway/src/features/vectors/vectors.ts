@@ -2,10 +2,10 @@
  * The operations on vectors. Each checks the options and the body, and returns the results. Callers use "plain" ids,
  * without the tenant. libs/core uses "stored" ids, which include the tenant (collections/tenants.ts).
  */
-import type { ReadRates } from '#core/shards/door.ts';
+import type { ReadRates } from '#core/shards/index.ts';
 import type { CollectionRow } from '#core/collections/catalog.pg.ts';
 import { checkTenant } from '#core/collections/tenants.ts';
-import type { ChangeCalls, CollectionDirectory, Searcher } from '#core/data/door.pg.ts';
+import type { ChangeCalls, CollectionDirectory, Searcher } from '#core/data/index.pg.ts';
 import { parseIfMatch } from '#core/replica/if-match.ts';
 import {
   attempt,
@@ -43,7 +43,7 @@ import {
   type WriteContext,
   type WriteResults,
   type Writer,
-} from '#core/data/door.ts';
+} from '#core/data/index.ts';
 import type { KeyItem } from '#core/replica/writes.ts';
 import { checkTokenTenant, tokenText } from '#core/replica/token.ts';
 import { weakest } from '#core/model/consistency.ts';

@@ -1,14 +1,14 @@
 /** Makes the context of a write from the options of the request, the collection and the settings. */
-import { parseFence } from '#core/cluster/topology/door.ts';
+import { parseFence } from '#core/cluster/topology/index.ts';
 import { checkTenant } from '#core/collections/tenants.ts';
-import type { CollectionDirectory } from '#core/data/door.pg.ts';
+import type { CollectionDirectory } from '#core/data/index.pg.ts';
 import {
   checkIdempotencyKey,
   checkVerb,
   parseWriteOptions,
   usualReplica,
   type WriteContext,
-} from '#core/data/door.ts';
+} from '#core/data/index.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import { ownerOf } from '#core/platform/requests/shares.ts';
 import { deadlineOf, type WriteCall } from '../../serving/caller.ts';

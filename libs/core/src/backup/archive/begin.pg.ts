@@ -7,8 +7,8 @@
  * node's replicator keeps the archive if the backup has a manifest, and otherwise drops the slot (keeper.pg.ts).
  */
 import type pg from 'pg';
-import { lsnFromText } from '../../changelog/door.ts';
-import { requireConfirmedOn, watchSlotCreation, type SlotWait } from '../../changelog/door.pg.ts';
+import { lsnFromText } from '../../changelog/index.ts';
+import { requireConfirmedOn, watchSlotCreation, type SlotWait } from '../../changelog/index.pg.ts';
 import type { Position } from '../../model/changes/change.ts';
 import { archiveSlot } from '../../model/names.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';

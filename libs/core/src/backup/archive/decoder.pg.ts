@@ -1,7 +1,7 @@
 /** Turns the rows that a slot sends into entries of an archive. It reads no table, and buffers no rows. */
 import type pg from 'pg';
 import { versionKeyName } from '../../collections/key-sql.ts';
-import { readKeyText, Tuple, type Relation } from '../../changelog/door.ts';
+import { readKeyText, Tuple, type Relation } from '../../changelog/index.ts';
 import type { TableImage } from '../../model/changes/change.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { conflictsLabel, partEntry, receivedEntry, versionsLabel, type ArchiveEntry } from './files.ts';

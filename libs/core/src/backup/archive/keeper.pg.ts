@@ -6,8 +6,8 @@
  * So a target that hangs cannot keep the node from dropping a slot that holds too much WAL.
  */
 import type pg from 'pg';
-import { dropSlots } from '../../cluster/control/door.pg.ts';
-import { backupScheduleSql } from '../../cluster/topology/door.ts';
+import { dropSlots } from '../../cluster/control/index.pg.ts';
+import { backupScheduleSql } from '../../cluster/topology/index.ts';
 import { emitEvent } from '../../jobs/events/log.pg.ts';
 import { backoffMs } from '../../platform/backoff.ts';
 import { hasCode } from '../../platform/errors/error.ts';

@@ -4,15 +4,15 @@
  * left out is taken from the previous version of the row.
  */
 import type pg from 'pg';
-import { readKeyText } from '../../changelog/door.ts';
+import { readKeyText } from '../../changelog/index.ts';
 import { versionKeyName } from '../../collections/key-sql.ts';
 import { describeTable, type Column } from '../../postgres/columns.pg.ts';
 import { keyText, type KeyTexts, type RowDelta, type TableImage } from '../../model/changes/change.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { quoteName } from '../../postgres/identifier.ts';
 import { SendBuffer } from '../../postgres/send-buffer.ts';
-import { binaryRows } from '../../replication/door.ts';
-import { runCopy } from '../../replication/door.pg.ts';
+import { binaryRows } from '../../replication/index.ts';
+import { runCopy } from '../../replication/index.pg.ts';
 import { conflictsLabel, versionsLabel, type ArchiveEntry, type RestorePoint } from './files.ts';
 import { readAfter, readArchive, type ArchiveSource } from './read.ts';
 

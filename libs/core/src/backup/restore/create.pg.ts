@@ -7,7 +7,7 @@
  * when it returns.
  */
 import type pg from 'pg';
-import { collectionNamed, nextNumber, presentNodes, type Topology } from '../../cluster/topology/door.ts';
+import { collectionNamed, nextNumber, presentNodes, type Topology } from '../../cluster/topology/index.ts';
 import { readCollection } from '../../collections/catalog.pg.ts';
 import { definedInTable, ownTable, tableNameOf, type CollectionTable } from '../../collections/definition.ts';
 import { versionEpoch } from '../../collections/epoch.ts';
@@ -33,8 +33,8 @@ import {
   readLoaded,
   reconcileIndexes,
   runAll,
-} from '../../schema/door.pg.ts';
-import { keySequences, wantedIndexes } from '../../schema/door.ts';
+} from '../../schema/index.pg.ts';
+import { keySequences, wantedIndexes } from '../../schema/index.ts';
 import type { BackupCollection } from '../format/manifest.ts';
 import type { Stage } from './merge-stages.pg.ts';
 import type { PlannedCollection } from './restore-job.ts';

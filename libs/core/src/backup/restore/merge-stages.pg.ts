@@ -26,7 +26,7 @@ import {
   compareVersions,
 } from '../../model/versioning/version.ts';
 import { quoteName, quoteText } from '../../postgres/identifier.ts';
-import { runAll } from '../../schema/door.pg.ts';
+import { runAll } from '../../schema/index.pg.ts';
 import type { BackupCollection, DumpPart } from '../format/manifest.ts';
 import { mergeRulesOf, mergesColumns } from '../../collections/conflict-rules.ts';
 import { addDecimals } from '../../model/columns/decimal.ts';

@@ -7,10 +7,10 @@
  * restored from a physical backup (membership/identity/), and then restarts its loops. The restart interrupts the
  * restore job, and the job's next run finds the nodes renumbered.
  */
-import { TopologyStore, type PeerIdentity } from '../../cluster/control/door.pg.ts';
-import { nextNumber, nodeNamed } from '../../cluster/topology/door.ts';
+import { TopologyStore, type PeerIdentity } from '../../cluster/control/index.pg.ts';
+import { nextNumber, nodeNamed } from '../../cluster/topology/index.ts';
 import { jobWaits, type JobNode } from '../../jobs/job.ts';
-import { startRenumbering } from '../../membership/door.pg.ts';
+import { startRenumbering } from '../../membership/index.pg.ts';
 import { until } from '../../platform/loops.ts';
 import { awaitAll } from '../../postgres/await-all.ts';
 import type { Session } from '../../postgres/sessions.pg.ts';

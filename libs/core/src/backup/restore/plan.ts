@@ -7,7 +7,7 @@ import {
   twoNodes,
   type PlacementSettings,
   type Topology,
-} from '../../cluster/topology/door.ts';
+} from '../../cluster/topology/index.ts';
 import type { CollectionDefinition } from '../../collections/definition.ts';
 import { jobWaits, type JobNode } from '../../jobs/job.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';

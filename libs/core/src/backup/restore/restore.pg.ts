@@ -5,7 +5,7 @@
  * Invariant: nothing is changed before all files were read once and found undamaged. Each step is one transaction on
  * each node, so after a crash the next run repeats the step that was not committed, with the stored plan.
  */
-import { TopologyStore } from '../../cluster/control/door.pg.ts';
+import { TopologyStore } from '../../cluster/control/index.pg.ts';
 import {
   collectionNamed,
   presentNodes,
@@ -13,7 +13,7 @@ import {
   type AliasChange,
   type PlacementSettings,
   type Topology,
-} from '../../cluster/topology/door.ts';
+} from '../../cluster/topology/index.ts';
 import { readCollection } from '../../collections/catalog.pg.ts';
 import { findChange } from '../../collections/changed-table.pg.ts';
 import { jobWaits, type JobHandle, type JobNode, type JobWork } from '../../jobs/job.ts';
@@ -25,9 +25,9 @@ import { isConnectionError } from '../../postgres/classify.ts';
 import { awaitAll } from '../../postgres/await-all.ts';
 import { classifySqlState, hasCondition, sqlStateOf } from '../../postgres/sqlstate.ts';
 import { begin, dryRun, transactionWith } from '../../postgres/transaction.pg.ts';
-import { awaitBarriers, barriersOf, CopyRefused } from '../../replication/door.ts';
-import { logsOf } from '../../replication/door.pg.ts';
-import { failedOn, withNodes, type OpenNode } from '../../schema/door.pg.ts';
+import { awaitBarriers, barriersOf, CopyRefused } from '../../replication/index.ts';
+import { logsOf } from '../../replication/index.pg.ts';
+import { failedOn, withNodes, type OpenNode } from '../../schema/index.pg.ts';
 import { readArchive, timeText } from '../archive/read.ts';
 import { readManifest } from '../format/backups.ts';
 import type { BackupCollection, Manifest } from '../format/manifest.ts';

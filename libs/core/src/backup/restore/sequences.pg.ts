@@ -1,8 +1,8 @@
 /** Moves the sequences of a table beyond the restored rows, so that the next insert finds its number unused. */
 import type pg from 'pg';
 import { quoteName, quoteTable, type TableName } from '../../postgres/identifier.ts';
-import { inspectTable } from '../../schema/door.pg.ts';
-import { isRanged, openEnd } from '../../schema/door.ts';
+import { inspectTable } from '../../schema/index.pg.ts';
+import { isRanged, openEnd } from '../../schema/index.ts';
 
 /**
  * Removes the upper limit of sequences that the dump limits to the range of the dumped node. The restored rows have

@@ -14,7 +14,7 @@ import { copyIn } from '../../postgres/driver/copy-in.pg.ts';
 import { quoteName, quoteTable } from '../../postgres/identifier.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
 import { attempt } from '../../postgres/transaction.pg.ts';
-import { runAll } from '../../schema/door.pg.ts';
+import { runAll } from '../../schema/index.pg.ts';
 import { replayArchive } from '../archive/replay.pg.ts';
 import { readCopied, readDumpToc } from '../format/backups.ts';
 import {

@@ -7,7 +7,7 @@
  * (targets/hold.ts).
  */
 import { wallClockMs } from '../../platform/runtime.ts';
-import type { BackupRetention } from '../../cluster/topology/door.ts';
+import type { BackupRetention } from '../../cluster/topology/index.ts';
 import { backupFolders, listBackups } from '../format/backups.ts';
 import { manifestName, type Manifest } from '../format/manifest.ts';
 import { isHeld } from '../targets/hold.ts';

@@ -7,9 +7,9 @@
  * the next leader continues where the previous leader stopped, and a former holder of the lease cannot start a second
  * backup.
  */
-import { readTopology, TopologyStore } from '../../cluster/control/door.pg.ts';
-import { ownLeases } from '../../cluster/leases/door.pg.ts';
-import type { WriterLease } from '../../cluster/leases/door.ts';
+import { readTopology, TopologyStore } from '../../cluster/control/index.pg.ts';
+import { ownLeases } from '../../cluster/leases/index.pg.ts';
+import type { WriterLease } from '../../cluster/leases/index.ts';
 import {
   backupRunsOf,
   backupRunsSetting,
@@ -25,7 +25,7 @@ import {
   type BackupRun,
   type BackupRuns,
   type BackupSchedule,
-} from '../../cluster/topology/door.ts';
+} from '../../cluster/topology/index.ts';
 import { emitEvent } from '../../jobs/events/log.pg.ts';
 import { cancelJob, readJob, startJob } from '../../jobs/job-store.pg.ts';
 import type { JobError, JobRequest } from '../../jobs/job.ts';

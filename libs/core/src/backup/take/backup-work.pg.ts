@@ -4,8 +4,8 @@
  * target. Only the process that holds the job's lock can store a checkpoint. So a process that has lost the lock cannot
  * write a manifest for files that the next process removes.
  */
-import { readTopology } from '../../cluster/control/door.pg.ts';
-import type { Topology } from '../../cluster/topology/door.ts';
+import { readTopology } from '../../cluster/control/index.pg.ts';
+import type { Topology } from '../../cluster/topology/index.ts';
 import type { JobHandle, JobNode, JobWork } from '../../jobs/job.ts';
 import { failpoint } from '../../platform/faults/failpoint.ts';
 import { pause, wallClockMs, wallClockText } from '../../platform/runtime.ts';

@@ -3,16 +3,16 @@
  * acknowledged before it began. A backup is needed most when something is wrong, so a node that lags or is down causes
  * a warning, not an error.
  */
-import { newestTopology } from '../../cluster/control/door.pg.ts';
-import { numbersOf, type DecidedCollection } from '../../cluster/topology/door.ts';
+import { newestTopology } from '../../cluster/control/index.pg.ts';
+import { numbersOf, type DecidedCollection } from '../../cluster/topology/index.ts';
 import type { JobNode } from '../../jobs/job.ts';
 import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import { Sessions, type Session } from '../../postgres/sessions.pg.ts';
 import { awaitAll } from '../../postgres/await-all.ts';
 import { sqlStateOf } from '../../postgres/sqlstate.ts';
 import { msSql } from '../../postgres/expressions.ts';
-import { awaitBarriers, type Lag } from '../../replication/door.ts';
-import { logsOf } from '../../replication/door.pg.ts';
+import { awaitBarriers, type Lag } from '../../replication/index.ts';
+import { logsOf } from '../../replication/index.pg.ts';
 import { isSpread } from '../format/manifest.ts';
 
 export interface ChoiceOptions {

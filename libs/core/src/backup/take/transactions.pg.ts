@@ -7,7 +7,7 @@
  * (restore/complete.ts).
  */
 import type pg from 'pg';
-import { preparedSql } from '../../cluster/transactions/door.pg.ts';
+import { preparedSql } from '../../cluster/transactions/index.pg.ts';
 import type { JobNode } from '../../jobs/job.ts';
 import { until } from '../../platform/loops.ts';
 import { closeClient, connect } from '../../postgres/connect.pg.ts';

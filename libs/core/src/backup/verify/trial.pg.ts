@@ -8,7 +8,7 @@ import type pg from 'pg';
 import { tableNameOf } from '../../collections/definition.ts';
 import { inVersions, isVersionOfSql, keyColumnsSql } from '../../collections/key-sql.ts';
 import { keyPartTextsSql, versionTable } from '../../collections/trigger.ts';
-import { initCluster } from '../../membership/door.pg.ts';
+import { initCluster } from '../../membership/index.pg.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import type { Logger } from '../../platform/observability/logger.ts';

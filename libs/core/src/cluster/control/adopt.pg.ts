@@ -5,7 +5,7 @@
  */
 import type pg from 'pg';
 import { transaction } from '../../postgres/transaction.pg.ts';
-import { beginResyncWithin } from '../../changelog/door.pg.ts';
+import { beginResyncWithin } from '../../changelog/index.pg.ts';
 
 export interface PeerIdentity {
   readonly name: string;

@@ -16,7 +16,7 @@ import { PgquorumError } from '../../platform/errors/error.ts';
 import { isMemberSql, nodeLockKeySql } from '../../postgres/node-lock.pg.ts';
 import { holdsLockSql } from '../../postgres/lock-holders.pg.ts';
 import { until } from '../../platform/loops.ts';
-import { beginResyncWithin } from '../../changelog/door.pg.ts';
+import { beginResyncWithin } from '../../changelog/index.pg.ts';
 import { slotPrefix } from '../../model/names.ts';
 import type { TopologyNode } from '../topology/topology.ts';
 

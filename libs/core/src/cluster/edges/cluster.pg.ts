@@ -4,7 +4,7 @@ import type { EdgeKind } from '../../model/names.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { Sessions, type Session } from '../../postgres/sessions.pg.ts';
-import { dropClosedSlots, PostgresLog, reachedOn } from '../../replication/door.pg.ts';
+import { dropClosedSlots, PostgresLog, reachedOn } from '../../replication/index.pg.ts';
 import { TopologyStore } from '../control/store.pg.ts';
 import type { Command } from '../topology/decide.ts';
 import type { Topology } from '../topology/topology.ts';

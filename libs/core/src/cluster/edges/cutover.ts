@@ -18,7 +18,7 @@ import {
   type Lag,
   type LogReplica,
   type Unapplied,
-} from '../../replication/door.ts';
+} from '../../replication/index.ts';
 
 export interface Cutover<T, Fenced> extends Partial<Unapplied> {
   /** The nodes whose changes must be drained. If this is a function, it is called before each drain. */

@@ -5,7 +5,7 @@
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { until } from '../../platform/loops.ts';
 import { awaitAll } from '../../postgres/await-all.ts';
-import { drain } from '../../replication/door.ts';
+import { drain } from '../../replication/index.ts';
 import { tryOut, type Command } from '../topology/decide.ts';
 import { covers, edgeBetween, edgesToOpen, type PairEdge } from '../topology/edges.ts';
 import type { Topology } from '../topology/topology.ts';

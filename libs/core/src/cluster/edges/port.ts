@@ -3,7 +3,7 @@
  * SQL, so the simulation runs them unchanged (docs/internals/simulation.md). cluster.pg.ts implements it with Postgres.
  */
 import type { EdgeKind } from '../../model/names.ts';
-import type { LogReplica } from '../../replication/door.ts';
+import type { LogReplica } from '../../replication/index.ts';
 import type { Command } from '../topology/decide.ts';
 import type { Topology } from '../topology/topology.ts';
 

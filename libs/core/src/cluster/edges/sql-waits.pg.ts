@@ -12,7 +12,7 @@
  * retried, and nothing has to survive a restart.
  */
 import type pg from 'pg';
-import { confirmedSql, mayHaveSkippedSql, publicationsIdSql } from '../../changelog/door.pg.ts';
+import { confirmedSql, mayHaveSkippedSql, publicationsIdSql } from '../../changelog/index.pg.ts';
 import { every, type Schedule } from '../../platform/loops.ts';
 import { clearTimer, monotonicMs, setTimer } from '../../platform/runtime.ts';
 import { isDatabaseError } from '../../postgres/classify.ts';
@@ -23,7 +23,7 @@ import { flushIfBehindSql } from '../../postgres/flush.pg.ts';
 import { NodeLock } from '../../postgres/node-lock.pg.ts';
 import { awaitAll } from '../../postgres/await-all.ts';
 import { edgesIndexSql } from '../../replication/apply/reached.ts';
-import { beatSql, expediteSql } from '../../replication/door.pg.ts';
+import { beatSql, expediteSql } from '../../replication/index.pg.ts';
 import { ControlConnections } from '../control/connections.pg.ts';
 import { readTopology } from '../control/tables.pg.ts';
 import { replicaSetsOf } from '../topology/edges.ts';

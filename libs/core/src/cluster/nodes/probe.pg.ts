@@ -4,7 +4,7 @@
  * more, and read the report (health/status/report.pg.ts).
  */
 import { monotonicMs } from '../../platform/runtime.ts';
-import { confirmedSql, createdWhileAbsent, publishedFingerprintSql } from '../../changelog/door.pg.ts';
+import { confirmedSql, createdWhileAbsent, publishedFingerprintSql } from '../../changelog/index.pg.ts';
 import { changedTablesSql, type ChangedTable } from '../../collections/changed-table.ts';
 import type { Prepared, Querying } from '../../postgres/driver/statements.pg.ts';
 import { quoteText } from '../../postgres/identifier.ts';

@@ -13,7 +13,7 @@ import { until } from '../../platform/loops.ts';
 import { listLockHolders } from '../../postgres/lock-holders.pg.ts';
 import { awaitAll } from '../../postgres/await-all.ts';
 import { transactionWith } from '../../postgres/transaction.pg.ts';
-import type { Reached } from '../../replication/door.pg.ts';
+import type { Reached } from '../../replication/index.pg.ts';
 
 export interface Gates {
   /** The nodes that may run transactions on the shards until now. */

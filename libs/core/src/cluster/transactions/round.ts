@@ -13,7 +13,7 @@ import { isNodeFailure } from '../../postgres/classify.ts';
 import { deadlineIn, type Deadline } from '../../postgres/deadline.ts';
 import { sqlStateOf } from '../../postgres/sqlstate.ts';
 import { sessionTimeoutMs } from '../../postgres/timeouts.ts';
-import { classifyFailure } from '../../replication/door.ts';
+import { classifyFailure } from '../../replication/index.ts';
 import { answersOf, type RoutedNode } from '../nodes/routed-node.ts';
 import type { Topology } from '../topology/topology.ts';
 import type { SettleCommand } from '../topology/transaction-state.ts';

@@ -6,7 +6,7 @@ import { until } from '../../platform/loops.ts';
 import { isNodeFailure } from '../../postgres/classify.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { awaitAll } from '../../postgres/await-all.ts';
-import type { Reached } from '../../replication/door.pg.ts';
+import type { Reached } from '../../replication/index.pg.ts';
 import { Nodes } from '../nodes/nodes.pg.ts';
 import { postgresDecisions } from './replica.pg.ts';
 import { Round, type RoundOptions } from './round.ts';

@@ -6,7 +6,7 @@
  * finds neither a prepared transaction nor a marker, the node has lost the part.
  */
 import type pg from 'pg';
-import { confirmedSql } from '../../changelog/door.pg.ts';
+import { confirmedSql } from '../../changelog/index.pg.ts';
 import { nodeLockKeySql } from '../../postgres/node-lock.pg.ts';
 import { awaitAll } from '../../postgres/await-all.ts';
 import { holdsLockSql } from '../../postgres/lock-holders.pg.ts';

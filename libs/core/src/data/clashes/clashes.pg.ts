@@ -7,8 +7,8 @@
  * because any earlier decision would have been committed on one of these nodes.
  */
 import type pg from 'pg';
-import { requireConfirmedOn } from '../../changelog/door.pg.ts';
-import { ownLeases } from '../../cluster/leases/door.pg.ts';
+import { requireConfirmedOn } from '../../changelog/index.pg.ts';
+import { ownLeases } from '../../cluster/leases/index.pg.ts';
 import { readCollection } from '../../collections/catalog.pg.ts';
 import { inVersions } from '../../collections/key-sql.ts';
 import { hasKey, rowTextsSql, type RowTexts } from '../../collections/row-statements.ts';
@@ -39,14 +39,14 @@ import {
   drain,
   type Clash,
   type NotedClash,
-} from '../../replication/door.ts';
+} from '../../replication/index.ts';
 import {
   ApplySession,
   applyTransaction,
   findBlockingRow,
   logsOf,
   NodeSource,
-} from '../../replication/door.pg.ts';
+} from '../../replication/index.pg.ts';
 import { LosingRow, needsReplicaRole, notResolvable, type Loss, type LossCounts } from './losing-row.pg.ts';
 
 export interface ClashList {

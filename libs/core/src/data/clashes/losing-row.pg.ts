@@ -30,7 +30,7 @@ import type { NodeNumber } from '../../model/clocks/dot.ts';
 import { conflictColumns, conflictId, type ConflictJson } from '../../model/changes/conflict-record.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { quoteName, quoteTable, quoteText } from '../../postgres/identifier.ts';
-import type { ApplySession } from '../../replication/door.pg.ts';
+import type { ApplySession } from '../../replication/index.pg.ts';
 
 export interface Loss {
   readonly collection: string;

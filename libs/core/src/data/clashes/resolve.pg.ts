@@ -4,7 +4,7 @@
  * deleted or gets another value, by whatever means. It also resolves the clashes of collections whose definition has a
  * rule for clashes.
  */
-import type { Nodes } from '../../cluster/nodes/door.pg.ts';
+import type { Nodes } from '../../cluster/nodes/index.pg.ts';
 import { inVersions } from '../../collections/key-sql.ts';
 import { hasKey } from '../../collections/row-statements.ts';
 import { versionTable } from '../../collections/trigger.ts';
@@ -25,8 +25,8 @@ import {
   noteClash,
   type ParkedChange,
   type ParkedRow,
-} from '../../replication/door.pg.ts';
-import { clashColumns, classifyFailure, needsDecisionSql, type NotedClash } from '../../replication/door.ts';
+} from '../../replication/index.pg.ts';
+import { clashColumns, classifyFailure, needsDecisionSql, type NotedClash } from '../../replication/index.ts';
 import { DeadLetterStore } from '../dead-letters/dead-letter-store.pg.ts';
 import { DeadLetterReplay } from '../dead-letters/replay.pg.ts';
 import type { Clashes, ResolvedClash } from './clashes.pg.ts';

@@ -3,8 +3,8 @@
  * round trip, and works without a majority. A gateway learns of another gateway's change when it next probes a node
  * that has the change.
  */
-import { readTopology, TopologyStore } from '../../cluster/control/door.pg.ts';
-import { onFirst, type Nodes } from '../../cluster/nodes/door.pg.ts';
+import { readTopology, TopologyStore } from '../../cluster/control/index.pg.ts';
+import { onFirst, type Nodes } from '../../cluster/nodes/index.pg.ts';
 import {
   aliasesOf,
   collectionNamed,
@@ -14,7 +14,7 @@ import {
   type AliasChange,
   type NodeTopology,
   type Topology,
-} from '../../cluster/topology/door.ts';
+} from '../../cluster/topology/index.ts';
 import type { Rights } from '../../platform/access/rights.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { checkCollectionName, invalid } from '../../platform/requests/fields.ts';

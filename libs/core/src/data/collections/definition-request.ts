@@ -6,7 +6,7 @@ import { z } from 'zod';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { choice, invalid, notSupported } from '../../platform/requests/fields.ts';
 import { splitPointsProblem, type RangePartitioning } from '../../model/placement/partitioning.ts';
-import { checkAttachedRules } from '../../schema/door.ts';
+import { checkAttachedRules } from '../../schema/index.ts';
 import {
   changedRules,
   conflictRules,

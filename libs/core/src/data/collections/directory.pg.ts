@@ -17,8 +17,8 @@ import {
   type CollectionRequest,
   type CreateOptions,
   type DefinitionCheck,
-} from '../../schema/door.pg.ts';
-import type { AttachRequest, DetachRequest } from '../../schema/door.ts';
+} from '../../schema/index.pg.ts';
+import type { AttachRequest, DetachRequest } from '../../schema/index.ts';
 import { type CollectionDefinition, embeddingColumn } from '../../collections/definition.ts';
 import {
   listCollections,
@@ -34,8 +34,8 @@ import { newest } from '../../model/shards/entry.ts';
 import { checkCollectionName } from '../../platform/requests/fields.ts';
 import { until } from '../../platform/loops.ts';
 import { jittered, monotonicMs, sleep } from '../../platform/runtime.ts';
-import { firstAnswer, type Committed } from '../../cluster/nodes/door.ts';
-import { onFirst, type Node, type Nodes } from '../../cluster/nodes/door.pg.ts';
+import { firstAnswer, type Committed } from '../../cluster/nodes/index.ts';
+import { onFirst, type Node, type Nodes } from '../../cluster/nodes/index.pg.ts';
 
 const cachedMs = 1000;
 const lateAfterMs = 100;

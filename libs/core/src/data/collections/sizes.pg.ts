@@ -4,7 +4,7 @@
  * Postgres.
  */
 import type pg from 'pg';
-import { onFirst, type Nodes } from '../../cluster/nodes/door.pg.ts';
+import { onFirst, type Nodes } from '../../cluster/nodes/index.pg.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import {
   generationBytesSql,

@@ -15,7 +15,7 @@ import { closeClient, connect } from '../../postgres/connect.pg.ts';
 import { requestError } from '../../postgres/request-error.ts';
 import { deadlineIn } from '../../postgres/deadline.ts';
 import { sqlStateOf } from '../../postgres/sqlstate.ts';
-import { ShardPlacement, type PlacementSettings } from '../../cluster/topology/door.ts';
+import { ShardPlacement, type PlacementSettings } from '../../cluster/topology/index.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
 import { conflictFilter, filterConditions, type BulkDecisionArguments, type BulkDecision } from './query.ts';
 import { retryOnLock } from './record-transaction.pg.ts';

@@ -1,6 +1,6 @@
 /** Lists and counts conflict records. A record exists on all nodes that hold its shard. */
 import type pg from 'pg';
-import type { Node, Nodes } from '../../cluster/nodes/door.pg.ts';
+import type { Node, Nodes } from '../../cluster/nodes/index.pg.ts';
 import { listCollections, readCollection, type CollectionRow } from '../../collections/catalog.pg.ts';
 import type { CollectionTable } from '../../collections/definition.ts';
 import { hasJsonKeySql, inVersions } from '../../collections/key-sql.ts';

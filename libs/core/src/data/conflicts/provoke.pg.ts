@@ -4,7 +4,7 @@
  * cleaning up: the nodes roll back the open transactions.
  */
 import type pg from 'pg';
-import type { Node } from '../../cluster/nodes/door.pg.ts';
+import type { Node } from '../../cluster/nodes/index.pg.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import { tableNameOf } from '../../collections/definition.ts';
 import { shardOf } from '../../model/placement/partitioning.ts';

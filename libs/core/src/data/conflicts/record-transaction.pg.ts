@@ -4,7 +4,7 @@
  * if the transaction waits too long for a lock, it is rolled back and repeated.
  */
 import type pg from 'pg';
-import type { Node } from '../../cluster/nodes/door.pg.ts';
+import type { Node } from '../../cluster/nodes/index.pg.ts';
 import { readCollection, type CollectionRow } from '../../collections/catalog.pg.ts';
 import { generationOf } from '../../collections/writers.ts';
 import { keyText } from '../../model/changes/change.ts';

@@ -1,6 +1,6 @@
 /** The failures of custom resolvers. Only the node that tried knows of a failure, so a list asks all nodes. */
 import type pg from 'pg';
-import type { Nodes } from '../../cluster/nodes/door.pg.ts';
+import type { Nodes } from '../../cluster/nodes/index.pg.ts';
 import { backoffSql } from '../../platform/backoff.ts';
 import { isNodeFailure } from '../../postgres/classify.ts';
 import type { Deadline } from '../../postgres/deadline.ts';

@@ -13,7 +13,7 @@ import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { Sessions } from '../../postgres/sessions.pg.ts';
 import { NodeLock } from '../../postgres/node-lock.pg.ts';
 import { WorkChecks } from '../../postgres/work-checks.pg.ts';
-import type { DefinitionCheck } from '../../schema/door.pg.ts';
+import type { DefinitionCheck } from '../../schema/index.pg.ts';
 import { attemptIsDueSql, saveAttempt } from './resolver-attempts.pg.ts';
 import { openFunction, readFunction } from './resolver-function.pg.ts';
 import { readModule, type ResolverModules } from './resolver-modules.ts';

@@ -7,7 +7,7 @@ import { changeCodec } from '../../changelog/encoding/codec.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { isNodeFailure } from '../../postgres/classify.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
-import type { Node, Nodes } from '../../cluster/nodes/door.pg.ts';
+import type { Node, Nodes } from '../../cluster/nodes/index.pg.ts';
 import { makeCursor } from '../../platform/requests/list-query.ts';
 import {
   compareDeadLetters,
@@ -20,7 +20,7 @@ import {
   type DeadLetterQuery,
   type DeadLetterView,
   type StoredDeadLetter,
-} from '../../replication/door.ts';
+} from '../../replication/index.ts';
 
 const cursorOf = ({ at, node, number }: DeadLetterPosition): string => makeCursor(at, node, number);
 

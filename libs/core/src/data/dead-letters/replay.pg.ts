@@ -13,13 +13,13 @@ import {
   oneTransactionLimit,
   StateFetcher,
   type Obstacle,
-} from '../../replication/door.pg.ts';
-import { nothingWritten, replayedSql, triedSql, type ApplyCounts } from '../../replication/door.ts';
+} from '../../replication/index.pg.ts';
+import { nothingWritten, replayedSql, triedSql, type ApplyCounts } from '../../replication/index.ts';
 import { isDataChange, keyText, type Change, type DataChange } from '../../model/changes/change.ts';
 import { changeCodec } from '../../changelog/encoding/codec.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
-import type { Node } from '../../cluster/nodes/door.pg.ts';
+import type { Node } from '../../cluster/nodes/index.pg.ts';
 import { onRequiredNode, type DeadLetterStore } from './dead-letter-store.pg.ts';
 
 const lockTimeoutMs = 500;

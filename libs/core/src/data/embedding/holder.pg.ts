@@ -18,7 +18,7 @@ import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { deadlineIn } from '../../postgres/deadline.ts';
 import { Sessions } from '../../postgres/sessions.pg.ts';
 import { awaitAll } from '../../postgres/await-all.ts';
-import { failedOn } from '../../schema/door.pg.ts';
+import { failedOn } from '../../schema/index.pg.ts';
 import type { Embedders } from './embedders.ts';
 import {
   dueSql,

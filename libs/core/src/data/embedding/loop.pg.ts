@@ -4,7 +4,7 @@
  * (holder.pg.ts). While no row waits, the loop has no connection of its own.
  */
 import type pg from 'pg';
-import { ownLeases } from '../../cluster/leases/door.pg.ts';
+import { ownLeases } from '../../cluster/leases/index.pg.ts';
 import { listCollections, type CollectionRow } from '../../collections/catalog.pg.ts';
 import { unknownEndpoint } from '../../collections/embedder.ts';
 import { hasCode } from '../../platform/errors/error.ts';
@@ -14,7 +14,7 @@ import { withConnection } from '../../postgres/connect.pg.ts';
 import { NodeLock } from '../../postgres/node-lock.pg.ts';
 import { awaitAll } from '../../postgres/await-all.ts';
 import { WorkChecks } from '../../postgres/work-checks.pg.ts';
-import { failedOn } from '../../schema/door.pg.ts';
+import { failedOn } from '../../schema/index.pg.ts';
 import { Holder, type HolderOptions } from './holder.pg.ts';
 import {
   checkEntries,

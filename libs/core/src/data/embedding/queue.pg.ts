@@ -1,6 +1,6 @@
 /** The statements on a node's queue of rows that wait for an embedding (collections/embedder-sql.ts). */
 import type pg from 'pg';
-import { confirmedSql } from '../../changelog/door.pg.ts';
+import { confirmedSql } from '../../changelog/index.pg.ts';
 import { tableNameOf, type CollectionTable, type EmbeddedColumn } from '../../collections/definition.ts';
 import { hasColumnsSql, textSql, waitsSql } from '../../collections/embedder-sql.ts';
 import { isVersionOfSql, keyColumnsSql, sameKeySql } from '../../collections/key-sql.ts';

@@ -9,8 +9,8 @@
  * different model.
  */
 import type pg from 'pg';
-import { newestTopology } from '../../cluster/control/door.pg.ts';
-import { collectionNamed } from '../../cluster/topology/door.ts';
+import { newestTopology } from '../../cluster/control/index.pg.ts';
+import { collectionNamed } from '../../cluster/topology/index.ts';
 import {
   embeddingColumn,
   tableNameOf,
@@ -34,7 +34,7 @@ import {
   waitForOthers,
   withCurrentNodes,
   type OpenNode,
-} from '../../schema/door.pg.ts';
+} from '../../schema/index.pg.ts';
 import { switchedTo } from '../collections/definition-request.ts';
 import type { ReembedJob } from './reembed.ts';
 import { idSql } from '../../collections/row-address.ts';

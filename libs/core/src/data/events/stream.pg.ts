@@ -6,7 +6,7 @@
 import { isNodeFailure } from '../../postgres/classify.ts';
 import { deadlineIn, type Deadline } from '../../postgres/deadline.ts';
 import { pause, wallClockMs } from '../../platform/runtime.ts';
-import { onFirst, type Node, type Nodes } from '../../cluster/nodes/door.pg.ts';
+import { onFirst, type Node, type Nodes } from '../../cluster/nodes/index.pg.ts';
 import {
   eventView,
   type ClusterEvent,

@@ -6,7 +6,7 @@ import { isDeepStrictEqual } from 'node:util';
 import { hasCondition } from '../../postgres/sqlstate.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { deadlineIn } from '../../postgres/deadline.ts';
-import { askEach, onFirst, type Node, type Nodes } from '../../cluster/nodes/door.pg.ts';
+import { askEach, onFirst, type Node, type Nodes } from '../../cluster/nodes/index.pg.ts';
 import {
   checkJobId,
   jobView,

@@ -13,7 +13,7 @@
  * Two shortcuts would be wrong. If the reader answered before enough replicas hold the row, a later read could miss it.
  * If the reader compared only the winning versions, an open conflict could stay on one node.
  */
-import { pauseForLock, type RoutedNode } from '../../cluster/nodes/door.ts';
+import { pauseForLock, type RoutedNode } from '../../cluster/nodes/index.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import { covers, includes, sameClock } from '../../model/clocks/clock.ts';
 import { everyReplica, isMet, requiredOf, type ReplicaLists } from '../../model/consistency.ts';

@@ -3,7 +3,7 @@
  * this gateway writes, unless that node has failed. If a replica in the gateway's zone does not know the key, other
  * zones are not asked. For other levels see level-reader.ts.
  */
-import { firstAnswer, type Attempt, type OnSecondRead, type RoutedNode } from '../../cluster/nodes/door.ts';
+import { firstAnswer, type Attempt, type OnSecondRead, type RoutedNode } from '../../cluster/nodes/index.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import type { Consistency } from '../../platform/config/choices.ts';
 import { hasCode, isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';

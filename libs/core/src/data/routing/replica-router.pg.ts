@@ -1,6 +1,6 @@
 /** The router over Postgres nodes. Its callers may also send their own SQL to the nodes that it chooses. */
-import type { Node, Nodes } from '../../cluster/nodes/door.pg.ts';
-import type { ShardPlacement } from '../../cluster/topology/door.ts';
+import type { Node, Nodes } from '../../cluster/nodes/index.pg.ts';
+import type { ShardPlacement } from '../../cluster/topology/index.ts';
 import type { ReplicaStates } from '../../replica/postgres/replica-states.pg.ts';
 import { PostgresReplicas } from '../../replica/postgres/replica.pg.ts';
 import type { CollectionDirectory } from '../collections/directory.pg.ts';

@@ -10,8 +10,8 @@
  *   the lock.
  * - Any other error fails only the items that were sent to that node.
  */
-import { pauseForLock, type RoutedNode, type RoutedNodes } from '../../cluster/nodes/door.ts';
-import type { ShardPlacement } from '../../cluster/topology/door.ts';
+import { pauseForLock, type RoutedNode, type RoutedNodes } from '../../cluster/nodes/index.ts';
+import type { ShardPlacement } from '../../cluster/topology/index.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
 import { hasCode, PgquorumError } from '../../platform/errors/error.ts';

@@ -7,8 +7,8 @@
  * the job starts. So a repeat gets the first answer, and does not touch rows that have begun to match since. Every
  * request is treated as a possible retry, because a repeat that missed the stored plan would change other rows.
  */
-import { insertRecords, readRecords } from '../../changelog/door.pg.ts';
-import { onFirst } from '../../cluster/nodes/door.pg.ts';
+import { insertRecords, readRecords } from '../../changelog/index.pg.ts';
+import { onFirst } from '../../cluster/nodes/index.pg.ts';
 import { jobView, type JobView } from '../../jobs/job.ts';
 import { startJob } from '../../jobs/job-store.pg.ts';
 import type { RequestRecord } from '../../model/changes/change.ts';

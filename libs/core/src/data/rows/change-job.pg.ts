@@ -5,10 +5,10 @@
  * The keys of a batch are stored in the checkpoint before they are written, and the batch's idempotency key is the id
  * of the job plus the first key. So after a crash the same batch is repeated, and no row is changed or counted twice.
  */
-import { PostgresLeaseNetwork } from '../../cluster/leases/door.pg.ts';
-import { RenewedLeases } from '../../cluster/leases/door.ts';
-import { Nodes } from '../../cluster/nodes/door.pg.ts';
-import { ShardPlacement, type PlacementSettings } from '../../cluster/topology/door.ts';
+import { PostgresLeaseNetwork } from '../../cluster/leases/index.pg.ts';
+import { RenewedLeases } from '../../cluster/leases/index.ts';
+import { Nodes } from '../../cluster/nodes/index.pg.ts';
+import { ShardPlacement, type PlacementSettings } from '../../cluster/topology/index.ts';
 import { defineJob, type JobHandle, type JobNode, type JobRequest, type JobWork } from '../../jobs/job.ts';
 import { BatchSize } from '../../platform/batch-size.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';

@@ -7,7 +7,7 @@
  * error. Nothing is held open between two pages: the last key is enough to continue, on any gateway.
  */
 import type pg from 'pg';
-import { onFirst, type Node } from '../../cluster/nodes/door.pg.ts';
+import { onFirst, type Node } from '../../cluster/nodes/index.pg.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import { isMet } from '../../model/consistency.ts';
 import { shardOf, shardsFrom } from '../../model/placement/partitioning.ts';

@@ -14,7 +14,7 @@ import { monotonicMs } from '../../platform/runtime.ts';
 import { quoteTable, type TableName } from '../../postgres/identifier.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
 import { transactionWith } from '../../postgres/transaction.pg.ts';
-import { type ReconcileOptions, reconcileIndexes } from '../../schema/door.pg.ts';
+import { type ReconcileOptions, reconcileIndexes } from '../../schema/index.pg.ts';
 import { kMax } from './request.ts';
 import { scanMemoryMultiplier, scanTuplesMax } from './statement.ts';
 

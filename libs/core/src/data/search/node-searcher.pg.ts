@@ -5,8 +5,8 @@
 import type pg from 'pg';
 import { mapInSlices } from '../../platform/event-loop/time-slices.ts';
 import { monotonicMs } from '../../platform/runtime.ts';
-import { firstAnswer, Hedging, type Attempt, type OnSecondRead } from '../../cluster/nodes/door.ts';
-import type { Node, Nodes } from '../../cluster/nodes/door.pg.ts';
+import { firstAnswer, Hedging, type Attempt, type OnSecondRead } from '../../cluster/nodes/index.ts';
+import type { Node, Nodes } from '../../cluster/nodes/index.pg.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import { statement } from '../../collections/write-statements.ts';
 import { shardOf } from '../../model/placement/partitioning.ts';

@@ -9,8 +9,8 @@
  * still be using that node.
  */
 import { monotonicMs } from '../../platform/runtime.ts';
-import type { RoutedNode } from '../../cluster/nodes/door.ts';
-import { livenessNamed, nodeNamed } from '../../cluster/topology/door.ts';
+import type { RoutedNode } from '../../cluster/nodes/index.ts';
+import { livenessNamed, nodeNamed } from '../../cluster/topology/index.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
 import type { Router } from '../routing/router.ts';

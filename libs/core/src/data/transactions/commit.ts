@@ -6,7 +6,7 @@
  * proposed. Only this code proposes commits. The replicators finish whatever this code leaves undone
  * (cluster/transactions).
  */
-import { decideTransaction, encodeState, type Ending } from '../../cluster/transactions/door.ts';
+import { decideTransaction, encodeState, type Ending } from '../../cluster/transactions/index.ts';
 import {
   bytesOfParts,
   isNotHeldText,
@@ -15,7 +15,7 @@ import {
   type Fence,
   type NeededLease,
   type TransactionPart,
-} from '../../cluster/topology/door.ts';
+} from '../../cluster/topology/index.ts';
 import { generationOf, shardLease } from '../../collections/writers.ts';
 import type { Consistency } from '../../platform/config/choices.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';

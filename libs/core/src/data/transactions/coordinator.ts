@@ -6,8 +6,8 @@
  * transaction is stored on the nodes, so any process can answer a repeated commit (outcome.ts).
  */
 import { createHash } from 'node:crypto';
-import { markersKeptMs } from '../../cluster/transactions/door.ts';
-import { parseFence } from '../../cluster/topology/door.ts';
+import { markersKeptMs } from '../../cluster/transactions/index.ts';
+import { parseFence } from '../../cluster/topology/index.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import { strongest, weakest } from '../../model/consistency.ts';
 import { keyedRequestId } from '../../model/versioning/request-id.ts';

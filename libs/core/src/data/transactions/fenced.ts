@@ -6,8 +6,8 @@
  * is guaranteed if a majority confirms the leases after a majority has the rows. If another node has taken a lease
  * over, the replicas must instead show that the rows were not replaced.
  */
-import type { LeasesRead } from '../../cluster/leases/door.ts';
-import { withEach } from '../../cluster/nodes/door.ts';
+import type { LeasesRead } from '../../cluster/leases/index.ts';
+import { withEach } from '../../cluster/nodes/index.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import { shardLease, transactionLease } from '../../collections/writers.ts';
 import { covers } from '../../model/clocks/clock.ts';

@@ -9,8 +9,8 @@
  * other nodes commits only after a node of the attempt has confirmed that the attempt will never commit, by storing the
  * record `abort`. Tries that share a node wait for each other there (pgquorum.lock_request).
  */
-import { withFirst, type RoutedNode } from '../../cluster/nodes/door.ts';
-import type { TransactionKey } from '../../cluster/topology/door.ts';
+import { withFirst, type RoutedNode } from '../../cluster/nodes/index.ts';
+import type { TransactionKey } from '../../cluster/topology/index.ts';
 import type { RequestRecord } from '../../model/changes/change.ts';
 import type { Consistency } from '../../platform/config/choices.ts';
 import { hasRetryCode } from '../../platform/errors/error.ts';

@@ -7,8 +7,8 @@
  *
  * A holder may be out of date. Then its node refuses the transaction, or the commit fails, and `doubt` is called.
  */
-import { answersOf, type RoutedNode, type RoutedNodes } from '../../cluster/nodes/door.ts';
-import type { WriterGeneration } from '../../cluster/topology/door.ts';
+import { answersOf, type RoutedNode, type RoutedNodes } from '../../cluster/nodes/index.ts';
+import type { WriterGeneration } from '../../cluster/topology/index.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import { transactionGroup, transactionLease } from '../../collections/writers.ts';
 import { hasRetryCode } from '../../platform/errors/error.ts';

@@ -8,7 +8,7 @@
  * the notification's payload.
  */
 import type pg from 'pg';
-import type { Node, Nodes } from '../../cluster/nodes/door.pg.ts';
+import type { Node, Nodes } from '../../cluster/nodes/index.pg.ts';
 import { closeClient, connect, connectionProblem } from '../../postgres/connect.pg.ts';
 import { keepAliveSql } from '../../postgres/lock-session.pg.ts';
 import { poolerBetween } from '../../postgres/pooler.pg.ts';

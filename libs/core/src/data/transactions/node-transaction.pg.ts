@@ -1,8 +1,8 @@
 /** A transaction on one node (port.ts): a Postgres transaction on a connection that it keeps between requests. */
 import type pg from 'pg';
-import type { Node } from '../../cluster/nodes/door.pg.ts';
-import { markersKeptMs, type Ending } from '../../cluster/transactions/door.ts';
-import { endPrepared, prepare } from '../../cluster/transactions/door.pg.ts';
+import type { Node } from '../../cluster/nodes/index.pg.ts';
+import { markersKeptMs, type Ending } from '../../cluster/transactions/index.ts';
+import { endPrepared, prepare } from '../../cluster/transactions/index.pg.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import { sentAs, tableNameOf, type CollectionTable } from '../../collections/definition.ts';
 import { inVersions } from '../../collections/key-sql.ts';

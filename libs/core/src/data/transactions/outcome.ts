@@ -3,7 +3,7 @@
  * waits for the consistency level. Each node that has written stores a marker: a row with everything that is needed to
  * answer a repeated commit. keys.ts finds a transaction by its idempotency key.
  */
-import type { Fence, TransactionKey } from '../../cluster/topology/door.ts';
+import type { Fence, TransactionKey } from '../../cluster/topology/index.ts';
 import type { NodeNumber } from '../../model/clocks/dot.ts';
 import { weakest } from '../../model/consistency.ts';
 import { shardOf } from '../../model/placement/partitioning.ts';

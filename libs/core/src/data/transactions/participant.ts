@@ -2,7 +2,7 @@
  * One node's part of a transaction, which stays open between requests. It runs the operations on the node's shards, and
  * remembers what it has locked and written. After any failure the caller must end the transaction.
  */
-import type { RoutedNode } from '../../cluster/nodes/door.ts';
+import type { RoutedNode } from '../../cluster/nodes/index.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import { versionEpoch } from '../../collections/epoch.ts';
 import { transactionShard } from '../../collections/writers.ts';

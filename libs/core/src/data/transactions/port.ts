@@ -6,9 +6,9 @@
  * replica.pg.ts implements it with Postgres, and memory.testing.ts in memory. Both pass the same contract
  * (test/replica/transaction-contract.ts).
  */
-import type { RoutedNode } from '../../cluster/nodes/door.ts';
-import type { Fence, Lease, TransactionKey } from '../../cluster/topology/door.ts';
-import type { DecisionReplicas, Ending } from '../../cluster/transactions/door.ts';
+import type { RoutedNode } from '../../cluster/nodes/index.ts';
+import type { Fence, Lease, TransactionKey } from '../../cluster/topology/index.ts';
+import type { DecisionReplicas, Ending } from '../../cluster/transactions/index.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import type { RequestRecord, WriteChange } from '../../model/changes/change.ts';
 import type { NodeNumber } from '../../model/clocks/dot.ts';

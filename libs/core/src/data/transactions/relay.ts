@@ -7,7 +7,7 @@
  * so it runs each of them once. If the owner is gone or silent, the local Coordinator answers from the nodes. That
  * fallback is the last resort, because a transaction that is still open can never commit after it.
  */
-import type { Node, Nodes } from '../../cluster/nodes/door.pg.ts';
+import type { Node, Nodes } from '../../cluster/nodes/index.pg.ts';
 import type { ErrorCode } from '../../platform/errors/codes.ts';
 import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import { readJsonBytes, ValueBudget } from '../../platform/event-loop/bounded-json.ts';

@@ -1,11 +1,11 @@
 /** The Postgres implementation of the port for transactions (port.ts). */
 import type pg from 'pg';
-import { confirmedSql, insertRecords } from '../../changelog/door.pg.ts';
-import { leaseJsonSql, TopologyStore } from '../../cluster/control/door.pg.ts';
-import type { Node } from '../../cluster/nodes/door.pg.ts';
-import { settingSql, type Topology } from '../../cluster/topology/door.ts';
-import { markersKeptMs } from '../../cluster/transactions/door.ts';
-import { postgresDecisions, preparedSql } from '../../cluster/transactions/door.pg.ts';
+import { confirmedSql, insertRecords } from '../../changelog/index.pg.ts';
+import { leaseJsonSql, TopologyStore } from '../../cluster/control/index.pg.ts';
+import type { Node } from '../../cluster/nodes/index.pg.ts';
+import { settingSql, type Topology } from '../../cluster/topology/index.ts';
+import { markersKeptMs } from '../../cluster/transactions/index.ts';
+import { postgresDecisions, preparedSql } from '../../cluster/transactions/index.pg.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import { statement } from '../../collections/write-statements.ts';
 import {
@@ -20,7 +20,7 @@ import { transactionWith } from '../../postgres/transaction.pg.ts';
 import type { ReplicaStates } from '../../replica/postgres/replica-states.pg.ts';
 import { recordsOn } from '../../replica/postgres/requests.pg.ts';
 import { run } from '../../replica/postgres/transaction.pg.ts';
-import { leaseGroups } from '../../shards/door.ts';
+import { leaseGroups } from '../../shards/index.ts';
 import type { ReplicaRouter } from '../routing/replica-router.pg.ts';
 import { RowScanner } from '../rows/scanner.pg.ts';
 import { findIds, PostgresTransaction } from './node-transaction.pg.ts';

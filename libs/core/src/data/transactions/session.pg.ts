@@ -3,7 +3,7 @@
  * gateway admits. So a transaction never waits for a connection, and never takes one from other requests.
  */
 import type pg from 'pg';
-import type { Node, Nodes } from '../../cluster/nodes/door.pg.ts';
+import type { Node, Nodes } from '../../cluster/nodes/index.pg.ts';
 import { isConnectionError } from '../../postgres/classify.ts';
 import { createPool } from '../../postgres/connect.pg.ts';
 import { detectLostClient } from '../../postgres/connection-budget.pg.ts';

@@ -6,8 +6,8 @@
  * on the node that holds the shard's lease, and commits only while that node still holds the lease.
  */
 import { createHash } from 'node:crypto';
-import type { RoutedNode } from '../../cluster/nodes/door.ts';
-import type { LeaseReader } from '../../cluster/leases/door.ts';
+import type { RoutedNode } from '../../cluster/nodes/index.ts';
+import type { LeaseReader } from '../../cluster/leases/index.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import { shardOf, shardsFrom } from '../../model/placement/partitioning.ts';
 import { keyedRequestId } from '../../model/versioning/request-id.ts';

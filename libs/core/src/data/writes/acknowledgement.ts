@@ -2,7 +2,7 @@
  * The answer to the caller of a write: which nodes have the write, and whether they are enough for the consistency
  * level. The answer is made after quorum-replicator.ts has sent the write to the replicas. Pure.
  */
-import type { Fence } from '../../cluster/topology/door.ts';
+import type { Fence } from '../../cluster/topology/index.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import type { WriteChange } from '../../model/changes/change.ts';
 import type { Clock } from '../../model/clocks/clock.ts';

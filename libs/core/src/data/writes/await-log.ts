@@ -2,7 +2,7 @@
  * Waits until the change log has delivered writes to enough replicas, or until the deadline. The caller must have
  * checked that the nodes that committed the writes have a confirmed identity.
  */
-import { roundTripTo, type RoutedNode } from '../../cluster/nodes/door.ts';
+import { roundTripTo, type RoutedNode } from '../../cluster/nodes/index.ts';
 import { everyReplica, isMet } from '../../model/consistency.ts';
 import { until } from '../../platform/loops.ts';
 import { clearTimer, setTimer } from '../../platform/runtime.ts';

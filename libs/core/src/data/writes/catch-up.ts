@@ -6,7 +6,7 @@
  * `seenByOthers` asks which writes a majority has seen, and `keysBehind` compares these with the coordinator's writes.
  * `catchUp` copies the missing writes to the coordinator.
  */
-import type { RoutedNode } from '../../cluster/nodes/door.ts';
+import type { RoutedNode } from '../../cluster/nodes/index.ts';
 import { emptyClock, includes, join, type Clock } from '../../model/clocks/clock.ts';
 import { everyReplica, isMet, type ReplicaLists } from '../../model/consistency.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
@@ -15,7 +15,7 @@ import { isKind } from '../../postgres/classify.ts';
 import { expectHolders, expectedKeys, replicaLists } from '../../replica/expected-topology.ts';
 import type { VersionKeys } from '../../replica/port.ts';
 import { keyOf, type KeyItem, type Unchanged } from '../../replica/writes.ts';
-import { RowsNeeded } from '../../replication/door.ts';
+import { RowsNeeded } from '../../replication/index.ts';
 import { enough, type Router } from '../routing/router.ts';
 import type { LevelContext } from './acknowledgement.ts';
 import { isFitToWrite } from './write-order.ts';

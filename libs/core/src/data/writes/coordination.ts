@@ -10,7 +10,7 @@
  * against the next writer (lost-writes.ts). Then the write counts as never done, and is executed again. A patch is also
  * executed again if it lost a conflict while only a failed node had it.
  */
-import type { RoutedNode } from '../../cluster/nodes/door.ts';
+import type { RoutedNode } from '../../cluster/nodes/index.ts';
 import { hasCode, isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import { isKind } from '../../postgres/classify.ts';
 import { requestError } from '../../postgres/request-error.ts';

@@ -3,7 +3,7 @@
  * acknowledged. During a network partition, a retry may not see the earlier try. Then the request is written twice, and
  * either write may have the later time.
  */
-import type { RoutedNodes } from '../../cluster/nodes/door.ts';
+import type { RoutedNodes } from '../../cluster/nodes/index.ts';
 import type { ReplicaLists } from '../../model/consistency.ts';
 import { wallClockMs } from '../../platform/runtime.ts';
 import { replicaLists } from '../../replica/expected-topology.ts';

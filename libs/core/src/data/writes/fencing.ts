@@ -8,8 +8,8 @@
  * In a leased collection, the lease of the shard's writer is checked in the same way. The request need not name that
  * lease: the gateway adds it.
  */
-import { notHeldText, type Fence, type Lease } from '../../cluster/topology/door.ts';
-import type { LeaseReader, LeasesRead, LeaseTimers } from '../../cluster/leases/door.ts';
+import { notHeldText, type Fence, type Lease } from '../../cluster/topology/index.ts';
+import type { LeaseReader, LeasesRead, LeaseTimers } from '../../cluster/leases/index.ts';
 import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import { monotonicMs } from '../../platform/runtime.ts';
 

@@ -11,7 +11,7 @@
  * request id includes the hash of the body. A second body under the same key is refused if a node sees both bodies.
  * Otherwise the two requests count as two writes.
  */
-import type { RoutedNode } from '../../cluster/nodes/door.ts';
+import type { RoutedNode } from '../../cluster/nodes/index.ts';
 import type { CollectionTable } from '../../collections/definition.ts';
 import { isMet, type ReplicaLists } from '../../model/consistency.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';

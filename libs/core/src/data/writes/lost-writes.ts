@@ -8,7 +8,7 @@
  * shows in the conflict record, or in the writer's entry in pgquorum.lost_write. That table also covers writes that
  * have no conflict record, because the old writer had overwritten them.
  */
-import type { RoutedNode, RoutedNodes } from '../../cluster/nodes/door.ts';
+import type { RoutedNode, RoutedNodes } from '../../cluster/nodes/index.ts';
 import { versionEpoch } from '../../collections/epoch.ts';
 import { shardLease } from '../../collections/writers.ts';
 import { covers } from '../../model/clocks/clock.ts';

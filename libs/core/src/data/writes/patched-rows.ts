@@ -6,7 +6,7 @@
  * majority yet. A patch on the new node would then be in conflict with them, and one side would lose. So the new patch
  * waits until the earlier patches are answered.
  */
-import type { RoutedNode } from '../../cluster/nodes/door.ts';
+import type { RoutedNode } from '../../cluster/nodes/index.ts';
 import { until } from '../../platform/loops.ts';
 import { remainingMs, type Deadline } from '../../postgres/deadline.ts';
 import { isFitToWrite } from './write-order.ts';

@@ -9,7 +9,7 @@
  * the next writer (lost-writes.ts), and a failed If-Match is reported only after a majority has confirmed the version
  * that was found.
  */
-import type { RoutedNode } from '../../cluster/nodes/door.ts';
+import type { RoutedNode } from '../../cluster/nodes/index.ts';
 import { generationOf } from '../../collections/writers.ts';
 import { covers } from '../../model/clocks/clock.ts';
 import {

@@ -8,7 +8,7 @@
  * undoes a write: a write is valid from its first commit. If too few replicas answer in time, the change log still
  * brings it to the others.
  */
-import type { RoutedNode } from '../../cluster/nodes/door.ts';
+import type { RoutedNode } from '../../cluster/nodes/index.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import { shardLease } from '../../collections/writers.ts';
 import { keyText, type WriteChange } from '../../model/changes/change.ts';
@@ -27,7 +27,7 @@ import { staleMapTries, expectHolders, replicaLists } from '../../replica/expect
 import type { LogLatency } from '../../replica/log-latency.ts';
 import type { Winner, Arrived } from '../../replica/port.ts';
 import { keyOf, type Unchanged } from '../../replica/writes.ts';
-import { classifyFailure, RowsNeeded } from '../../replication/door.ts';
+import { classifyFailure, RowsNeeded } from '../../replication/index.ts';
 import { enough, type Router } from '../routing/router.ts';
 import {
   acknowledgedBy,

@@ -7,7 +7,7 @@
  * RequestRecord. One node stores the RequestRecord first, and its change log delivers it to all others. The gateway
  * also sends it to as many nodes as the level needs.
  */
-import { withFirst, type RoutedNode, type RoutedNodes } from '../../cluster/nodes/door.ts';
+import { withFirst, type RoutedNode, type RoutedNodes } from '../../cluster/nodes/index.ts';
 import type { RequestRecord } from '../../model/changes/change.ts';
 import { everyReplica, isMet, reachedBy, type ReplicaLists } from '../../model/consistency.ts';
 import type { Consistency } from '../../platform/config/choices.ts';

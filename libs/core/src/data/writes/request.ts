@@ -1,6 +1,6 @@
 /** A request to write: its options, its identity, and its results. Pure. */
 import { createHash } from 'node:crypto';
-import type { RoutedNodes } from '../../cluster/nodes/door.ts';
+import type { RoutedNodes } from '../../cluster/nodes/index.ts';
 import { keyedRequestId } from '../../model/versioning/request-id.ts';
 import type { VersionView } from '../../model/versioning/version-view.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';

@@ -3,7 +3,7 @@
  * tries. The kinds are upserts and deletes (row-writes.ts), patches (patches.ts), changes by filter
  * (../rows/changer.pg.ts), and decisions about conflicts (../conflicts/record-transaction.pg.ts).
  */
-import type { RoutedNode } from '../../cluster/nodes/door.ts';
+import type { RoutedNode } from '../../cluster/nodes/index.ts';
 import type { Dot } from '../../model/clocks/dot.ts';
 import type { PgquorumError } from '../../platform/errors/error.ts';
 import type { CommitProgress } from '../../postgres/transaction.pg.ts';

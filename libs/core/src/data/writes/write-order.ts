@@ -1,5 +1,5 @@
 /** Decides which nodes may take a write, and in what order they are tried. */
-import type { RoutedNode } from '../../cluster/nodes/door.ts';
+import type { RoutedNode } from '../../cluster/nodes/index.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
 import type { KeyItem } from '../../replica/writes.ts';

@@ -2,7 +2,7 @@
  * Makes the token for a write, with which a later read can wait for that write. The token of a small batch lists the
  * versions of its keys. The token of a large batch lists the WAL positions of the nodes that committed it.
  */
-import type { RoutedNode } from '../../cluster/nodes/door.ts';
+import type { RoutedNode } from '../../cluster/nodes/index.ts';
 import { deadlineIn, remainingMs, type Deadline } from '../../postgres/deadline.ts';
 import { sessionTimeoutMs } from '../../postgres/timeouts.ts';
 import type { Replicas } from '../../replica/port.ts';

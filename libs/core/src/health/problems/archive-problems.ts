@@ -7,7 +7,7 @@ import {
   type BackupArchive,
   type Limit,
   type NodeArchive,
-} from '../../backup/door.ts';
+} from '../../backup/index.ts';
 import { actions, advise } from '../../platform/errors/actions.ts';
 import { otherwise } from './causes.ts';
 import { newestMember, type Evidence } from './evidence.ts';

@@ -5,7 +5,7 @@ import {
   regularAtMs,
   type BackupFailure,
   type BackupRuns,
-} from '../../cluster/topology/door.ts';
+} from '../../cluster/topology/index.ts';
 import { actions, advise } from '../../platform/errors/actions.ts';
 import { otherwise } from './causes.ts';
 import { whyNoDecisions } from './control-problems.ts';

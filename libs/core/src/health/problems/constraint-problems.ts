@@ -4,7 +4,7 @@
 import { refersSql } from '../../collections/foreign-keys.ts';
 import { actions, advise } from '../../platform/errors/actions.ts';
 import { quoteName } from '../../postgres/identifier.ts';
-import { clashesOf } from '../../replication/door.ts';
+import { clashesOf } from '../../replication/index.ts';
 import type { Evidence } from './evidence.ts';
 import type { Finding } from './problem.ts';
 

@@ -1,7 +1,7 @@
 /**
  * The input from which the health check finds problems. Times are in ms since 1970, by the clock of the database. Pure.
  */
-import type { MemberStatus } from '../../cluster/topology/door.ts';
+import type { MemberStatus } from '../../cluster/topology/index.ts';
 import type { Consistency } from '../../platform/config/choices.ts';
 import type { NodeDetails, PlacedFacts } from '../status/report.ts';
 import type { Edge, NodeReport, StatusLimits } from '../status/status.ts';

@@ -5,7 +5,7 @@ import { indexAdvice } from '../../collections/index-state.ts';
 import { childAdvice, unversionedAdvice } from '../../collections/unversioned-writes.ts';
 import { actions, advise, shellWord } from '../../platform/errors/actions.ts';
 import { sqlState } from '../../postgres/sqlstate.ts';
-import { livenessNamed } from '../../cluster/topology/door.ts';
+import { livenessNamed } from '../../cluster/topology/index.ts';
 import { reportedTopology, isSilent, noWritableNode } from '../status/status.ts';
 import type { NodeFacts } from '../status/report.ts';
 import {

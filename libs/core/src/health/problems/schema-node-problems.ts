@@ -1,5 +1,5 @@
 /** The problems of the node that takes schema changes, and of nodes that a migration has closed to writes. Pure. */
-import { presentNodes } from '../../cluster/topology/door.ts';
+import { presentNodes } from '../../cluster/topology/index.ts';
 import { actions, advise } from '../../platform/errors/actions.ts';
 import { reportedTopology } from '../status/status.ts';
 import { otherwise } from './causes.ts';

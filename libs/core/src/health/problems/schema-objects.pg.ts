@@ -4,10 +4,10 @@
  * locked.
  */
 import type pg from 'pg';
-import { schemaChangesSetting } from '../../cluster/topology/door.ts';
+import { schemaChangesSetting } from '../../cluster/topology/index.ts';
 import { columnsFrom, declaredFacts } from '../../postgres/columns.pg.ts';
 import { comparableSql } from '../../postgres/expressions.ts';
-import { schemaNumberSql } from '../../replication/door.pg.ts';
+import { schemaNumberSql } from '../../replication/index.pg.ts';
 import type { NodeSchema } from './schema-problems.ts';
 import { isUsersTriggerSql } from '../../collections/guard-trigger.ts';
 

@@ -4,9 +4,9 @@
  * sections are read on demand: a caller names those that it needs, and gets them in one statement.
  */
 import type pg from 'pg';
-import { archiveFactsSql } from '../../backup/door.ts';
-import { memberStatusSql } from '../../cluster/control/door.pg.ts';
-import { isKnownSql, nodeStateSql, repeatedQuerySql, RepeatedQuery } from '../../cluster/nodes/door.pg.ts';
+import { archiveFactsSql } from '../../backup/index.ts';
+import { memberStatusSql } from '../../cluster/control/index.pg.ts';
+import { isKnownSql, nodeStateSql, repeatedQuerySql, RepeatedQuery } from '../../cluster/nodes/index.pg.ts';
 import { limitsSql } from '../../cluster/throttle/throttle-store.pg.ts';
 import {
   addReplicaJob,
@@ -16,23 +16,23 @@ import {
   resizeJob,
   schemaChangesSetting,
   settingSql,
-} from '../../cluster/topology/door.ts';
-import { lastFailureSql } from '../../cluster/transactions/door.pg.ts';
+} from '../../cluster/topology/index.ts';
+import { lastFailureSql } from '../../cluster/transactions/index.pg.ts';
 import { brokenIndexesSql, embeddingStateColumns, indexStateColumns } from '../../collections/index-state.ts';
 import { changedTablesSql } from '../../collections/changed-table.ts';
 import { childTablesSql, unversionedWritesSql } from '../../collections/unversioned-writes.ts';
 import { isShardLeaseSql, shardOfLeaseSql } from '../../collections/writers.ts';
 import { columnsFrom } from '../../postgres/columns.pg.ts';
 import { absentStandbysSql, msSql } from '../../postgres/expressions.ts';
-import { unconfirmed } from '../../membership/door.ts';
+import { unconfirmed } from '../../membership/index.ts';
 import type { Querying } from '../../postgres/driver/statements.pg.ts';
 import { quoteText } from '../../postgres/identifier.ts';
 import { foreignKeyColumns, foreignKeysFrom } from '../../collections/foreign-keys.ts';
-import { clashColumns, needsDecisionSql } from '../../replication/door.ts';
+import { clashColumns, needsDecisionSql } from '../../replication/index.ts';
 import { reachedSql } from '../../replication/apply/reached.ts';
-import { indexedRowsMin } from '../../schema/door.ts';
+import { indexedRowsMin } from '../../schema/index.ts';
 import { localTablesSql } from '../../schema/whole/local-tables.ts';
-import { changeFactorJob, moveJob, rebalanceJob, takeShardsJob } from '../../shards/door.ts';
+import { changeFactorJob, moveJob, rebalanceJob, takeShardsJob } from '../../shards/index.ts';
 import { lostWritesWindowMs, type NodeFacts, type Report } from './report.ts';
 import { versionsSql } from '../../cluster/versions/processes.pg.ts';
 

@@ -3,10 +3,15 @@
  * the clock of the database. WAL positions are in bytes. Pure.
  */
 import type { ForeignKey } from '../../collections/foreign-keys.ts';
-import type { NotedClash } from '../../replication/door.ts';
-import type { ArchiveFacts } from '../../backup/door.ts';
-import type { BackupRuns, BackupSchedule, MemberStatus, SchemaChanges } from '../../cluster/topology/door.ts';
-import type { NodeState } from '../../cluster/nodes/door.pg.ts';
+import type { NotedClash } from '../../replication/index.ts';
+import type { ArchiveFacts } from '../../backup/index.ts';
+import type {
+  BackupRuns,
+  BackupSchedule,
+  MemberStatus,
+  SchemaChanges,
+} from '../../cluster/topology/index.ts';
+import type { NodeState } from '../../cluster/nodes/index.pg.ts';
 import type { BrokenIndex, EmbeddingState, IndexState } from '../../collections/index-state.ts';
 import type { ChangedTable } from '../../collections/changed-table.ts';
 import type { ChildTable } from '../../collections/unversioned-writes.ts';

@@ -5,9 +5,9 @@ import {
   noTopology,
   type Liveness,
   type NodeTopology,
-} from '../../cluster/topology/door.ts';
+} from '../../cluster/topology/index.ts';
 import { drifts, offsetsAgainstMedian, type ClockView } from '../../model/clock-drift.ts';
-import { unconfirmed } from '../../membership/door.ts';
+import { unconfirmed } from '../../membership/index.ts';
 import type { NodeFacts } from './report.ts';
 
 export interface NodeReport {

@@ -15,15 +15,15 @@
  */
 import { createHash } from 'node:crypto';
 import type pg from 'pg';
-import { confirmedSql, copyRecords } from '../../changelog/door.pg.ts';
+import { confirmedSql, copyRecords } from '../../changelog/index.pg.ts';
 import {
   adoptNumber,
   newestTopology,
   readTopology,
   TopologyStore,
   type PeerIdentity,
-} from '../../cluster/control/door.pg.ts';
-import { guardiansOf, newestOf, nextNumber, noTopology } from '../../cluster/topology/door.ts';
+} from '../../cluster/control/index.pg.ts';
+import { guardiansOf, newestOf, nextNumber, noTopology } from '../../cluster/topology/index.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import { pauseTogether, type Schedule } from '../../platform/loops.ts';
@@ -33,9 +33,9 @@ import { isOutOfService, isUnreachable } from '../../postgres/classify.ts';
 import { closeClient, connect, withConnection } from '../../postgres/connect.pg.ts';
 import { Sessions } from '../../postgres/sessions.pg.ts';
 import type { StatusSession } from '../../postgres/status-session.ts';
-import { dropPurged } from '../../replication/door.pg.ts';
+import { dropPurged } from '../../replication/index.pg.ts';
 import { reachedSql } from '../../replication/apply/reached.ts';
-import { reconcileNode } from '../../schema/door.pg.ts';
+import { reconcileNode } from '../../schema/index.pg.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { judge, type LocalIdentity, type Memory, unconfirmed, type Verdict } from './identity.ts';
 import { continueAfterPromotion, forgetAwaited, mirroredSql } from './promoted.pg.ts';

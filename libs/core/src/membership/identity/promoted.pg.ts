@@ -13,8 +13,8 @@
  * The slots are not checked here. A reader that finds its slot missing, or too far ahead, begins a resync as always.
  */
 import type pg from 'pg';
-import { lsnFromText } from '../../changelog/door.ts';
-import { adoptNumber, type PeerIdentity } from '../../cluster/control/door.pg.ts';
+import { lsnFromText } from '../../changelog/index.ts';
+import { adoptNumber, type PeerIdentity } from '../../cluster/control/index.pg.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import { standbysSql } from '../../postgres/expressions.ts';

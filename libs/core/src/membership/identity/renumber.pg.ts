@@ -19,7 +19,7 @@
  * Each step may be repeated. pgquorum.node.former holds the old number until all steps are done.
  */
 import type pg from 'pg';
-import { beginResyncWithin, confirmedSql } from '../../changelog/door.pg.ts';
+import { beginResyncWithin, confirmedSql } from '../../changelog/index.pg.ts';
 import { listCollections } from '../../collections/catalog.pg.ts';
 import type { CollectionTable } from '../../collections/definition.ts';
 import { inVersions, keyColumnsSql, sameKeySql } from '../../collections/key-sql.ts';
@@ -27,8 +27,8 @@ import { versionTable } from '../../collections/trigger.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { transaction } from '../../postgres/transaction.pg.ts';
 import { emitEvent } from '../../jobs/events/log.pg.ts';
-import { waitForRunningTransactions, withWaitSql } from '../../replication/door.pg.ts';
-import { recordNumbers, type PeerIdentity } from '../../cluster/control/door.pg.ts';
+import { waitForRunningTransactions, withWaitSql } from '../../replication/index.pg.ts';
+import { recordNumbers, type PeerIdentity } from '../../cluster/control/index.pg.ts';
 import { identifierSql, timelineSql } from './upgraded.pg.ts';
 
 export interface RenumberingOptions {

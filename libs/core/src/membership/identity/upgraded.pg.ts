@@ -11,12 +11,12 @@
  * May be repeated.
  */
 import type pg from 'pg';
-import type { NewSlot } from '../../changelog/door.pg.ts';
+import type { NewSlot } from '../../changelog/index.pg.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import { isOutOfService } from '../../postgres/classify.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { NodeLock } from '../../postgres/node-lock.pg.ts';
-import { recreateSlot } from '../../replication/door.pg.ts';
+import { recreateSlot } from '../../replication/index.pg.ts';
 
 /** The value of pgquorum.node.pg_upgrade. */
 export interface Preparation {

@@ -1,7 +1,7 @@
 /** Copies the objects of the attached schemas from an active node to a database that is about to join. */
 import type pg from 'pg';
-import { readTopology } from '../../cluster/control/door.pg.ts';
-import { schemaChangesOf } from '../../cluster/topology/door.ts';
+import { readTopology } from '../../cluster/control/index.pg.ts';
+import { schemaChangesOf } from '../../cluster/topology/index.ts';
 import { listCollections } from '../../collections/catalog.pg.ts';
 import { tableNameOf } from '../../collections/definition.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
@@ -13,7 +13,7 @@ import {
   readDatabases,
   separateSequences,
   sessionsOn,
-} from '../../schema/door.pg.ts';
+} from '../../schema/index.pg.ts';
 
 export interface SchemasOptions {
   readonly joiner: NodeAddress;

@@ -11,8 +11,8 @@
  * while the node is still copying its data.
  */
 import type pg from 'pg';
-import { copyRecords } from '../../changelog/door.pg.ts';
-import { nodeNamed, shardMaps } from '../../cluster/topology/door.ts';
+import { copyRecords } from '../../changelog/index.pg.ts';
+import { nodeNamed, shardMaps } from '../../cluster/topology/index.ts';
 import { listCollections, type CollectionRow } from '../../collections/catalog.pg.ts';
 import { tableNameOf } from '../../collections/definition.ts';
 import { Sessions } from '../../postgres/sessions.pg.ts';
@@ -25,9 +25,9 @@ import {
   reconcileIndexes,
   vectorIndexesOf,
   type Addition,
-} from '../../schema/door.pg.ts';
+} from '../../schema/index.pg.ts';
 import { monotonicMs } from '../../platform/runtime.ts';
-import { wantedIndexes } from '../../schema/door.ts';
+import { wantedIndexes } from '../../schema/index.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { emitEvent } from '../../jobs/events/log.pg.ts';
 import { failpoint } from '../../platform/faults/failpoint.ts';
@@ -39,10 +39,10 @@ import { quoteTable } from '../../postgres/identifier.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import { NodeLock } from '../../postgres/node-lock.pg.ts';
 import { transaction } from '../../postgres/transaction.pg.ts';
-import { takeShardsJob } from '../../shards/door.ts';
+import { takeShardsJob } from '../../shards/index.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
-import { newestTopology, readTopology, storeTopology } from '../../cluster/control/door.pg.ts';
-import { hasApplied } from '../../replication/door.pg.ts';
+import { newestTopology, readTopology, storeTopology } from '../../cluster/control/index.pg.ts';
+import { hasApplied } from '../../replication/index.pg.ts';
 
 export interface FinishJoinOptions {
   readonly node: ClusterNode;

@@ -7,9 +7,9 @@ import type pg from 'pg';
 import { dryRun } from '../../postgres/transaction.pg.ts';
 import { listCollections, type CollectionRow } from '../../collections/catalog.pg.ts';
 import { tableNameOf } from '../../collections/definition.ts';
-import { readTopology } from '../../cluster/control/door.pg.ts';
-import { schemaChangesOf } from '../../cluster/topology/door.ts';
-import { inspectTable, missingHere, tryTables, whyNoSchemaChanges } from '../../schema/door.pg.ts';
+import { readTopology } from '../../cluster/control/index.pg.ts';
+import { schemaChangesOf } from '../../cluster/topology/index.ts';
+import { inspectTable, missingHere, tryTables, whyNoSchemaChanges } from '../../schema/index.pg.ts';
 import {
   createLikeStatements,
   keySequences,
@@ -18,7 +18,7 @@ import {
   type ExistingTable,
   type KeySequences,
   type NodeTable,
-} from '../../schema/door.ts';
+} from '../../schema/index.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { quoteName, quoteTable } from '../../postgres/identifier.ts';
 import { Sessions } from '../../postgres/sessions.pg.ts';

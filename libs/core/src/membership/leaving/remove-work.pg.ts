@@ -34,7 +34,7 @@
  * address of a lost node stays until that node was notified of its removal.
  */
 import type pg from 'pg';
-import { cutover, lastingFence } from '../../cluster/edges/door.ts';
+import { cutover, lastingFence } from '../../cluster/edges/index.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { hasCode, PgquorumError } from '../../platform/errors/error.ts';
 import { until } from '../../platform/loops.ts';
@@ -52,8 +52,8 @@ import {
   logsOf,
   waitForNoParkedChanges,
   type HandOverOptions,
-} from '../../replication/door.pg.ts';
-import { emptyNode, Mover, type MoverSettings } from '../../shards/door.pg.ts';
+} from '../../replication/index.pg.ts';
+import { emptyNode, Mover, type MoverSettings } from '../../shards/index.pg.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import {
   copyAnew,
@@ -64,8 +64,8 @@ import {
   reconcilePlacement,
   storeTopology,
   TopologyStore,
-} from '../../cluster/control/door.pg.ts';
-import { proposeOwnState } from '../../schema/door.pg.ts';
+} from '../../cluster/control/index.pg.ts';
+import { proposeOwnState } from '../../schema/index.pg.ts';
 import { decideOrRegroup } from '../startup/initialize.pg.ts';
 import {
   checkRemovedBy,
@@ -86,11 +86,11 @@ import {
   type RemoveReplicaJob,
   type Topology,
   type TopologyNode,
-} from '../../cluster/topology/door.ts';
+} from '../../cluster/topology/index.ts';
 import { closeNode, openNode } from '../identity/close.pg.ts';
 import { leaveTables } from './left.pg.ts';
 import { refuseAnswering } from './removable.pg.ts';
-import { settleTransactions } from '../../cluster/transactions/door.pg.ts';
+import { settleTransactions } from '../../cluster/transactions/index.pg.ts';
 
 export interface RemoveWorkOptions extends MoverSettings {
   /**

@@ -11,10 +11,10 @@
  * Its replicator opens it again (membership/identity/upgraded.pg.ts). Each step may be repeated.
  */
 import type pg from 'pg';
-import { reconcilePublication } from '../../changelog/door.pg.ts';
-import { dropSlots, newestTopology } from '../../cluster/control/door.pg.ts';
-import { cutover } from '../../cluster/edges/door.ts';
-import { nodeAddresses } from '../../cluster/topology/door.ts';
+import { reconcilePublication } from '../../changelog/index.pg.ts';
+import { dropSlots, newestTopology } from '../../cluster/control/index.pg.ts';
+import { cutover } from '../../cluster/edges/index.ts';
+import { nodeAddresses } from '../../cluster/topology/index.ts';
 import { slotPrefix } from '../../model/names.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
@@ -23,7 +23,7 @@ import { timeoutSignal } from '../../platform/runtime.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { Sessions, type Session } from '../../postgres/sessions.pg.ts';
 import { awaitAll } from '../../postgres/await-all.ts';
-import { logsOf, waitForRunningTransactions } from '../../replication/door.pg.ts';
+import { logsOf, waitForRunningTransactions } from '../../replication/index.pg.ts';
 import { readIdentity } from '../startup/survey.pg.ts';
 import { unconfirmed } from '../identity/identity.ts';
 import { serverSql, writesSql, type Drained, type Preparation } from '../identity/upgraded.pg.ts';

@@ -2,7 +2,7 @@
  * Reads the facts that preflight.ts judges from each database, as the role of pgquorum. Changes nothing: what it tries
  * is rolled back. The database may already be a node or not.
  */
-import { settingSql } from '../../cluster/topology/door.ts';
+import { settingSql } from '../../cluster/topology/index.ts';
 import { groupText, neededGroupsSetting, sharedTransactions } from '../../collections/writers.ts';
 import { statfs } from 'node:fs/promises';
 import type pg from 'pg';
@@ -36,7 +36,7 @@ import {
   tryReplication,
 } from '../../postgres/rights.pg.ts';
 import { reachesSuperuserSql, standbysSql } from '../../postgres/expressions.ts';
-import { foreignOriginsSql } from '../../changelog/door.pg.ts';
+import { foreignOriginsSql } from '../../changelog/index.pg.ts';
 import { isCondition, sqlStateOf } from '../../postgres/sqlstate.ts';
 import { transactionWith } from '../../postgres/transaction.pg.ts';
 import { poolerBetween } from '../../postgres/pooler.pg.ts';

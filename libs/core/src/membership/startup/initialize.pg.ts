@@ -9,7 +9,7 @@
  * `creating`, nobody knows who created it. Then the slot is dropped and created again.
  */
 import type pg from 'pg';
-import { createSlot, readPublicationsId, type SlotWait } from '../../changelog/door.pg.ts';
+import { createSlot, readPublicationsId, type SlotWait } from '../../changelog/index.pg.ts';
 import {
   adoptMembers,
   adoptNumber,
@@ -17,7 +17,7 @@ import {
   beginTopology,
   reconcileSources,
   TopologyStore,
-} from '../../cluster/control/door.pg.ts';
+} from '../../cluster/control/index.pg.ts';
 import {
   newestOf,
   newNode,
@@ -33,7 +33,7 @@ import {
   type Command,
   type Topology,
   type WithoutShards,
-} from '../../cluster/topology/door.ts';
+} from '../../cluster/topology/index.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { hasCode, PgquorumError } from '../../platform/errors/error.ts';
 import { lockBriefly } from '../../collections/catalog.pg.ts';
@@ -48,7 +48,7 @@ import { Sessions, type Session } from '../../postgres/sessions.pg.ts';
 import { awaitAll } from '../../postgres/await-all.ts';
 import type { NodeNumber } from '../../model/clocks/dot.ts';
 import { transaction } from '../../postgres/transaction.pg.ts';
-import { proposeOwnState } from '../../schema/door.pg.ts';
+import { proposeOwnState } from '../../schema/index.pg.ts';
 import { noteOwn } from '../identity/identity.pg.ts';
 import { edgeSlot, logSlot, publicationNames } from '../../model/names.ts';
 import { joinNode } from './join.pg.ts';

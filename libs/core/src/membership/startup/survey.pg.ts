@@ -21,9 +21,9 @@ import {
   noTopology,
   requireUsable,
   type Topology,
-} from '../../cluster/topology/door.ts';
-import { hasTopologyTables, readTopology } from '../../cluster/control/door.pg.ts';
-import { takesCollections } from '../../schema/door.pg.ts';
+} from '../../cluster/topology/index.ts';
+import { hasTopologyTables, readTopology } from '../../cluster/control/index.pg.ts';
+import { takesCollections } from '../../schema/index.pg.ts';
 import { checkServer } from '../preflight/check-server.pg.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
 

@@ -5,8 +5,8 @@ import { isOwnTriggerSql } from '../../collections/guard-trigger.ts';
 import type { Session } from '../../postgres/sessions.pg.ts';
 import { loadMigrations } from '../../postgres/migrate.pg.ts';
 import { describeChange, type ChangedTable } from '../../collections/changed-table.ts';
-import { presentNodes, type Topology } from '../../cluster/topology/door.ts';
-import { readReconciled } from '../../schema/door.pg.ts';
+import { presentNodes, type Topology } from '../../cluster/topology/index.ts';
+import { readReconciled } from '../../schema/index.pg.ts';
 import { refusedUnlessForced, uninstallRefused } from './databases.pg.ts';
 
 /** Checks that the node has every collection in full, and that nothing is changing the cluster. */

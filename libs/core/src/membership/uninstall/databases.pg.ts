@@ -5,7 +5,7 @@ import { hasCode, PgquorumError } from '../../platform/errors/error.ts';
 import { describeOther, withConnection } from '../../postgres/connect.pg.ts';
 import { awaitAll } from '../../postgres/await-all.ts';
 import { hasUninstallFlag } from '../../postgres/uninstalled.pg.ts';
-import { hasTopologyTables, readMemberStatus, readTopology } from '../../cluster/control/door.pg.ts';
+import { hasTopologyTables, readMemberStatus, readTopology } from '../../cluster/control/index.pg.ts';
 import {
   newestOf,
   noTopology,
@@ -13,8 +13,8 @@ import {
   presentNodes,
   requireUsable,
   type Topology,
-} from '../../cluster/topology/door.ts';
-import { refusing, type DrainReason, type Refusal } from '../../schema/door.pg.ts';
+} from '../../cluster/topology/index.ts';
+import { refusing, type DrainReason, type Refusal } from '../../schema/index.pg.ts';
 import { readIdentity } from '../startup/survey.pg.ts';
 
 type Reason =

@@ -17,8 +17,8 @@ import { listCollections, type CollectionRow } from '../../collections/catalog.p
 import { tableComment } from '../../collections/install.ts';
 import { inVersions, keyColumnsSql } from '../../collections/key-sql.ts';
 import { versionTable } from '../../collections/trigger.ts';
-import { dropSlots } from '../../cluster/control/door.pg.ts';
-import { countOpen, keepLosers } from '../../schema/door.pg.ts';
+import { dropSlots } from '../../cluster/control/index.pg.ts';
+import { countOpen, keepLosers } from '../../schema/index.pg.ts';
 import { dropOwnSchema } from '../leaving/left.pg.ts';
 
 export interface KeptTable {

@@ -24,7 +24,7 @@ import {
   type MemberStatus,
   type Topology,
   type TopologyNode,
-} from '../../cluster/topology/door.ts';
+} from '../../cluster/topology/index.ts';
 import {
   beginTopology,
   decideOn,
@@ -32,7 +32,7 @@ import {
   newestTopology,
   readMemberStatus,
   TopologyStore,
-} from '../../cluster/control/door.pg.ts';
+} from '../../cluster/control/index.pg.ts';
 
 export interface WitnessOptions {
   readonly cluster: string;

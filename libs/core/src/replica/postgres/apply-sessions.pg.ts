@@ -4,7 +4,7 @@
 import { destroySocket } from '../../postgres/driver/fields.pg.ts';
 import { isStalePlan, isUnreachable } from '../../postgres/classify.ts';
 import { answerTimeoutMs } from '../../postgres/timeouts.ts';
-import { ApplySession } from '../../replication/door.pg.ts';
+import { ApplySession } from '../../replication/index.pg.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { AdmissionQueue } from '../../platform/requests/admission-queue.ts';

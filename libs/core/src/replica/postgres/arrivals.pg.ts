@@ -9,8 +9,8 @@
  * without waiting for the disk.
  */
 import type pg from 'pg';
-import type { Node, Nodes } from '../../cluster/nodes/door.pg.ts';
-import { roundTripTo } from '../../cluster/nodes/door.ts';
+import type { Node, Nodes } from '../../cluster/nodes/index.pg.ts';
+import { roundTripTo } from '../../cluster/nodes/index.ts';
 import type { CollectionTable } from '../../collections/definition.ts';
 import { inVersions } from '../../collections/key-sql.ts';
 import { hasIdSql } from '../../collections/row-address.ts';

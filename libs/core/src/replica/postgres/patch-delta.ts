@@ -5,7 +5,7 @@
  * (model/changes/delta.ts). If the replica lacks these values, it writes nothing, and the gateway sends the whole
  * state.
  */
-import type { PublishedCollection } from '../../changelog/door.pg.ts';
+import type { PublishedCollection } from '../../changelog/index.pg.ts';
 import type { TableImage, WriteChange } from '../../model/changes/change.ts';
 import { sameDot } from '../../model/clocks/dot.ts';
 import type { Unchanged } from '../writes.ts';

@@ -8,7 +8,7 @@
  * pipeline too, as in transaction.pg.ts.
  */
 import type pg from 'pg';
-import { confirmedSql } from '../../changelog/door.pg.ts';
+import { confirmedSql } from '../../changelog/index.pg.ts';
 import {
   castSql,
   embeddingColumn,

@@ -1,7 +1,7 @@
 /** Reads the rows and tombstones of keys on one node. */
 import type pg from 'pg';
-import { hasAcknowledgedSql } from '../../changelog/door.pg.ts';
-import type { Node } from '../../cluster/nodes/door.pg.ts';
+import { hasAcknowledgedSql } from '../../changelog/index.pg.ts';
+import type { Node } from '../../cluster/nodes/index.pg.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import { embeddingColumn, metadataColumn, type CollectionTable } from '../../collections/definition.ts';
 import { inVersions, isVersionOfSql } from '../../collections/key-sql.ts';
@@ -13,7 +13,7 @@ import { wallClockMs } from '../../platform/runtime.ts';
 import { runPrepared, type Querying } from '../../postgres/driver/statements.pg.ts';
 import { flushIfBehindSql } from '../../postgres/flush.pg.ts';
 import { quoteName, quoteTable, quoteText } from '../../postgres/identifier.ts';
-import { flushedUpTo } from '../../replication/door.ts';
+import { flushedUpTo } from '../../replication/index.ts';
 import type { Digest, Digests, StoredRow } from '../port.ts';
 
 export interface RowsWanted {

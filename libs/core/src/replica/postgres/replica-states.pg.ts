@@ -13,9 +13,9 @@ import {
   OriginCatalog,
   readStates,
   type PublishedCollection,
-} from '../../changelog/door.pg.ts';
-import type { Node, Nodes } from '../../cluster/nodes/door.pg.ts';
-import { roundTripTo } from '../../cluster/nodes/door.ts';
+} from '../../changelog/index.pg.ts';
+import type { Node, Nodes } from '../../cluster/nodes/index.pg.ts';
+import { roundTripTo } from '../../cluster/nodes/index.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import { statement } from '../../collections/write-statements.ts';
 import type { WriteChange } from '../../model/changes/change.ts';

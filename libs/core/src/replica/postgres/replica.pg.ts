@@ -1,8 +1,8 @@
 /** Implements the interface `Replica` (../port.ts) with Postgres. The statements are in the files beside this one. */
 import type pg from 'pg';
-import { insertRecords, readRecords } from '../../changelog/door.pg.ts';
-import type { Node, Nodes } from '../../cluster/nodes/door.pg.ts';
-import type { TableUse } from '../../cluster/nodes/door.ts';
+import { insertRecords, readRecords } from '../../changelog/index.pg.ts';
+import type { Node, Nodes } from '../../cluster/nodes/index.pg.ts';
+import type { TableUse } from '../../cluster/nodes/index.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import { findChange } from '../../collections/changed-table.pg.ts';
 import { sentAs, type CollectionTable } from '../../collections/definition.ts';

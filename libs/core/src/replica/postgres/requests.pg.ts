@@ -1,7 +1,7 @@
 /** Looks up what a node remembers of idempotency keys. Lookups that wait together share a transaction. */
 import type pg from 'pg';
-import { hasAcknowledgedSql, recordColumnsSql } from '../../changelog/door.pg.ts';
-import type { Node } from '../../cluster/nodes/door.pg.ts';
+import { hasAcknowledgedSql, recordColumnsSql } from '../../changelog/index.pg.ts';
+import type { Node } from '../../cluster/nodes/index.pg.ts';
 import type { CollectionTable } from '../../collections/definition.ts';
 import { statement } from '../../collections/write-statements.ts';
 import type { RequestRecord } from '../../model/changes/change.ts';

@@ -13,8 +13,8 @@ import {
   type ApplyRequest,
   type ApplySession,
   type Obstacle,
-} from '../../replication/door.pg.ts';
-import { classifyFailure, type ApplyCounts } from '../../replication/door.ts';
+} from '../../replication/index.pg.ts';
+import { classifyFailure, type ApplyCounts } from '../../replication/index.ts';
 import { changeBytes, type DataChange } from '../../model/changes/change.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';

@@ -7,7 +7,7 @@
  * `progress.commitSent` tells the caller whether the writes may have been committed.
  */
 import type pg from 'pg';
-import { confirmedSql } from '../../changelog/door.pg.ts';
+import { confirmedSql } from '../../changelog/index.pg.ts';
 import { findChange } from '../../collections/changed-table.pg.ts';
 import type { CollectionTable, VectorType } from '../../collections/definition.ts';
 import {

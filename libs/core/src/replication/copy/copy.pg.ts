@@ -24,7 +24,7 @@ import { monotonicMs } from '../../platform/runtime.ts';
 import { closeClient, connect } from '../../postgres/connect.pg.ts';
 import { bytesReadBy } from '../../postgres/session.pg.ts';
 import { roundTripMs } from '../../postgres/timeouts.ts';
-import { requireConfirmedOn } from '../../changelog/door.pg.ts';
+import { requireConfirmedOn } from '../../changelog/index.pg.ts';
 import { fill } from './fill.pg.ts';
 import { NodeSink, type NodeSinkOptions } from './node-sink.pg.ts';
 import { NodeSource, type BatchLimit, type NodeSourceOptions } from './node-source.pg.ts';

@@ -4,7 +4,7 @@
  * written meanwhile, and keys with CRDT fields or conflict records.
  */
 import type pg from 'pg';
-import { OriginCatalog, type PublishedCollection } from '../../changelog/door.pg.ts';
+import { OriginCatalog, type PublishedCollection } from '../../changelog/index.pg.ts';
 import { inVersions, keyColumnsSql } from '../../collections/key-sql.ts';
 import { keyTextSql, versionTable } from '../../collections/trigger.ts';
 import { keyTextsSql } from '../../collections/unversioned-rows.ts';

@@ -12,7 +12,7 @@ import {
   keyedBy,
 } from '../../collections/key-sql.ts';
 import { keyPartTextsSql, keyTextSql } from '../../collections/trigger.ts';
-import { stateSizeSql, type PublishedCollection } from '../../changelog/door.pg.ts';
+import { stateSizeSql, type PublishedCollection } from '../../changelog/index.pg.ts';
 import type { KeyTexts, StatePlace } from '../../model/changes/change.ts';
 import { quoteName, quoteTable, quoteText } from '../../postgres/identifier.ts';
 

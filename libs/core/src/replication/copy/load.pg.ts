@@ -8,7 +8,7 @@
 import type { Readable } from 'node:stream';
 import { finished } from 'node:stream/promises';
 import type pg from 'pg';
-import { binarySql, type PublishedCollection } from '../../changelog/door.pg.ts';
+import { binarySql, type PublishedCollection } from '../../changelog/index.pg.ts';
 import { columnsFingerprintSql } from '../../postgres/expressions.ts';
 import { tableNameOf } from '../../collections/definition.ts';
 import { epochSql } from '../../collections/epoch.ts';

@@ -15,7 +15,7 @@ import {
   OriginCatalog,
   partsBySize,
   type PublishedCollection,
-} from '../../changelog/door.pg.ts';
+} from '../../changelog/index.pg.ts';
 import { flushLocallyIfBehindSql } from '../../postgres/flush.pg.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
 import { bytesReadBy } from '../../postgres/session.pg.ts';

@@ -17,7 +17,7 @@
  * than the deleted state. So a state with a time in the future (from a wrong clock) stays until that time has passed.
  */
 import type pg from 'pg';
-import { confirmedSql } from '../../changelog/door.pg.ts';
+import { confirmedSql } from '../../changelog/index.pg.ts';
 import { isLockConflict } from '../../postgres/classify.ts';
 import { waitFlushed } from '../../postgres/flush.pg.ts';
 import { causedRows } from '../apply/transaction/caused-changes.ts';

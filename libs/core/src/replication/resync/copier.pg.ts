@@ -28,7 +28,7 @@ import {
   saveTotal,
   type Resync,
   type SourceId,
-} from '../../changelog/door.pg.ts';
+} from '../../changelog/index.pg.ts';
 import { listCollections, readCollection } from '../../collections/catalog.pg.ts';
 import { inVersions, keyColumnsSql, sameKeySql } from '../../collections/key-sql.ts';
 import { appliedShards, filledShards } from '../../collections/shard-map.pg.ts';

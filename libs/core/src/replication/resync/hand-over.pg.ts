@@ -4,8 +4,8 @@
  */
 import type pg from 'pg';
 import type { Limiters } from '../../platform/bandwidth/limiter.ts';
-import { beforeAll, offsetOf } from '../../changelog/door.ts';
-import { copyRecords } from '../../changelog/door.pg.ts';
+import { beforeAll, offsetOf } from '../../changelog/index.ts';
+import { copyRecords } from '../../changelog/index.pg.ts';
 import { listCollections } from '../../collections/catalog.pg.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import type { Logger } from '../../platform/observability/logger.ts';

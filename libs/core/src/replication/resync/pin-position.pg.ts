@@ -14,7 +14,7 @@ import {
   type PinnedPosition,
   type SlotWait,
   type SourceState,
-} from '../../changelog/door.pg.ts';
+} from '../../changelog/index.pg.ts';
 import { edgeSlot } from '../../model/names.ts';
 import { decidedEdgeSql } from '../apply/reached.ts';
 import { recreateSlot, waitForRunningTransactions } from './recreate-slot.pg.ts';

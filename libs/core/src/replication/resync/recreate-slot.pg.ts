@@ -16,7 +16,7 @@ import {
   transactionTextSql,
   type NewSlot,
   type SlotWait,
-} from '../../changelog/door.pg.ts';
+} from '../../changelog/index.pg.ts';
 import { lockCollections } from '../../collections/catalog.pg.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { until } from '../../platform/loops.ts';

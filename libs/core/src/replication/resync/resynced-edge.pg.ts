@@ -13,7 +13,7 @@ import {
   type PinnedPosition,
   type SourceId,
   type SourceState,
-} from '../../changelog/door.pg.ts';
+} from '../../changelog/index.pg.ts';
 import { listCollections, lockBriefly, lockCollections } from '../../collections/catalog.pg.ts';
 import { appliedShards, filledShards } from '../../collections/shard-map.pg.ts';
 import type { EdgeKind } from '../../model/names.ts';

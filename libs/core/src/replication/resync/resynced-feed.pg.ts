@@ -12,7 +12,7 @@ import {
   setProblem,
   type FeedOptions,
   type SourceState,
-} from '../../changelog/door.pg.ts';
+} from '../../changelog/index.pg.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import { NodeLock } from '../../postgres/node-lock.pg.ts';
 import { logSlot } from '../../model/names.ts';

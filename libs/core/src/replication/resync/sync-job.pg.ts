@@ -10,7 +10,7 @@ import { monotonicMs } from '../../platform/runtime.ts';
 import { defineJob, jobWaits, type JobHandle, type JobNode, type JobWork } from '../../jobs/job.ts';
 import { isUnreachable } from '../../postgres/classify.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
-import { beginResync } from '../../changelog/door.pg.ts';
+import { beginResync } from '../../changelog/index.pg.ts';
 
 export interface SyncJob {
   readonly arguments: { readonly node: string };

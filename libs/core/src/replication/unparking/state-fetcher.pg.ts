@@ -14,7 +14,7 @@ import {
   readFitting,
   requireConfirmedOn,
   withRequest,
-} from '../../changelog/door.pg.ts';
+} from '../../changelog/index.pg.ts';
 import { collectionEpochOf } from '../../collections/epoch.ts';
 import { changeBytes, keyText, type KeyTexts, type WriteChange } from '../../model/changes/change.ts';
 import type { Logger } from '../../platform/observability/logger.ts';

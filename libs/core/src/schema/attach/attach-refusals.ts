@@ -2,7 +2,7 @@
  * Finds the reasons why a table cannot be attached, each with a remedy, and warnings for the table's owner. All reasons
  * are found at once. Pure.
  */
-import { isKeyType } from '../../changelog/door.ts';
+import { isKeyType } from '../../changelog/index.ts';
 import { namesLargeObjects } from '../../collections/key-types.ts';
 import type { AttachRequest } from './attach-request.ts';
 import { type ExistingTable, type NodeTable, tableDifferences } from '../tables/existing-table.ts';

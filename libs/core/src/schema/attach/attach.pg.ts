@@ -24,7 +24,7 @@ import { type CollectionRequest, changing, type OpenChange } from '../create/cha
 import { markReconciledSql } from '../create/reconcile-collection.pg.ts';
 import { awaitAll } from '../../postgres/await-all.ts';
 import { runAll } from '../tables/own-tables.pg.ts';
-import type { DecidedCollection } from '../../cluster/topology/door.ts';
+import type { DecidedCollection } from '../../cluster/topology/index.ts';
 import { checkAttachable, type Refusal } from './attach-refusals.ts';
 import type { AttachRequest, Merge } from './attach-request.ts';
 import { attachedDefinition, attachedTable } from './attached-definition.ts';

@@ -26,7 +26,7 @@ import { type CollectionRequest, changing } from '../create/change.pg.ts';
 import { awaitAll } from '../../postgres/await-all.ts';
 import { spreadTimeoutMs } from '../../postgres/timeouts.ts';
 import { lockCollectionsSql } from '../../collections/catalog.pg.ts';
-import type { DecidedCollection } from '../../cluster/topology/door.ts';
+import type { DecidedCollection } from '../../cluster/topology/index.ts';
 import { finishDetachSql } from '../create/reconcile-collection.pg.ts';
 import { lockOutWriters } from './attach.pg.ts';
 import { detachWaitMsDefault, type DetachRequest } from './attach-request.ts';

@@ -7,7 +7,7 @@
  * versions with later dots. The nodes that have already committed keep the batch, and the later versions replace it.
  */
 import type pg from 'pg';
-import { OriginCatalog, type PublishedCollection } from '../../changelog/door.pg.ts';
+import { OriginCatalog, type PublishedCollection } from '../../changelog/index.pg.ts';
 import { inVersions, keyColumnsSql } from '../../collections/key-sql.ts';
 import type { JobNode } from '../../jobs/job.ts';
 import { shardsFrom } from '../../model/placement/partitioning.ts';
@@ -17,8 +17,8 @@ import { monotonicMs } from '../../platform/runtime.ts';
 import { isKind } from '../../postgres/classify.ts';
 import { closeClient, connect } from '../../postgres/connect.pg.ts';
 import { waitFlushed } from '../../postgres/flush.pg.ts';
-import { ApplySession, keyValuesSql, loadableTable, loadStates } from '../../replication/door.pg.ts';
-import type { TargetTable } from '../../replication/door.ts';
+import { ApplySession, keyValuesSql, loadableTable, loadStates } from '../../replication/index.pg.ts';
+import type { TargetTable } from '../../replication/index.ts';
 
 interface Target {
   readonly name: string;

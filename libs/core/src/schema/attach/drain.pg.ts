@@ -4,7 +4,7 @@
  * commits a heartbeat.
  */
 import type pg from 'pg';
-import { cutover, lastingFence } from '../../cluster/edges/door.ts';
+import { cutover, lastingFence } from '../../cluster/edges/index.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { actions } from '../../platform/errors/actions.ts';
 import { hasCode, PgquorumError } from '../../platform/errors/error.ts';
@@ -15,9 +15,9 @@ import { sessionTimeoutMs } from '../../postgres/timeouts.ts';
 import { awaitAll } from '../../postgres/await-all.ts';
 import { versionTable } from '../../collections/trigger.ts';
 import type { CollectionTable } from '../../collections/definition.ts';
-import { drain, emptyReport, kindsText, type Lag } from '../../replication/door.ts';
-import { CollectionPass, logsOf, reachedOn } from '../../replication/door.pg.ts';
-import { settleIfInDoubt } from '../../cluster/transactions/door.pg.ts';
+import { drain, emptyReport, kindsText, type Lag } from '../../replication/index.ts';
+import { CollectionPass, logsOf, reachedOn } from '../../replication/index.pg.ts';
+import { settleIfInDoubt } from '../../cluster/transactions/index.pg.ts';
 
 export type DrainReason = 'behind' | 'parked' | 'dead_letters' | 'rows' | 'writes';
 

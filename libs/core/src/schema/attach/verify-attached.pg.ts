@@ -18,7 +18,7 @@ import { hasJsonKeySql, inVersions, isVersionOfSql, keyColumnsSql } from '../../
 import { versionTable } from '../../collections/trigger.ts';
 import { keyTextsSql, rowHashSql } from '../../collections/unversioned-rows.ts';
 import { awaitAll } from '../../postgres/await-all.ts';
-import { keyValuesSql } from '../../replication/door.pg.ts';
+import { keyValuesSql } from '../../replication/index.pg.ts';
 
 const pollMs = 100;
 

@@ -12,7 +12,7 @@ import {
   schemasAfter,
   type MadeSchemas,
   type Topology,
-} from '../../cluster/topology/door.ts';
+} from '../../cluster/topology/index.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { mayBeReplica, sessionRole } from '../../postgres/rights.pg.ts';
 import { transaction, transactionWith } from '../../postgres/transaction.pg.ts';

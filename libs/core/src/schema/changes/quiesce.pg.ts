@@ -10,8 +10,8 @@
  * committed by then. If the command is killed, the node's replicator opens the node.
  */
 import type pg from 'pg';
-import { cutover } from '../../cluster/edges/door.ts';
-import { schemaChangesOf } from '../../cluster/topology/door.ts';
+import { cutover } from '../../cluster/edges/index.ts';
+import { schemaChangesOf } from '../../cluster/topology/index.ts';
 import { listCollections } from '../../collections/catalog.pg.ts';
 import { mergesColumns } from '../../collections/conflict-rules.ts';
 import { mergesSql } from '../../model/changes/conflict-record.ts';
@@ -28,9 +28,9 @@ import { locks } from '../../postgres/locks.ts';
 import type { Session, Sessions } from '../../postgres/sessions.pg.ts';
 import { awaitAll } from '../../postgres/await-all.ts';
 import { hasCondition, sqlState } from '../../postgres/sqlstate.ts';
-import { logsOf, reachedOn, readSchemaNumber } from '../../replication/door.pg.ts';
+import { logsOf, reachedOn, readSchemaNumber } from '../../replication/index.pg.ts';
 import { transaction, transactionWith } from '../../postgres/transaction.pg.ts';
-import { drain, drainsOfMerges } from '../../replication/door.ts';
+import { drain, drainsOfMerges } from '../../replication/index.ts';
 import { placeWaitTriggers } from './place.pg.ts';
 import { refused, SchemaCluster } from './switch.pg.ts';
 import { renewTriggers } from '../../collections/renew-triggers.pg.ts';

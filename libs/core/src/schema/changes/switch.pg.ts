@@ -6,9 +6,9 @@
  * first decision, and the new schema node has caught up with the old one.
  */
 import type pg from 'pg';
-import { TopologyStore } from '../../cluster/control/door.pg.ts';
+import { TopologyStore } from '../../cluster/control/index.pg.ts';
 import { edgesOn } from '../../cluster/edges/cluster.pg.ts';
-import { edgesFor, openEdges } from '../../cluster/edges/door.ts';
+import { edgesFor, openEdges } from '../../cluster/edges/index.ts';
 import {
   nodeAddresses,
   nodeNamed,
@@ -17,7 +17,7 @@ import {
   schemaChangesSetting,
   type SchemaChanges,
   type Topology,
-} from '../../cluster/topology/door.ts';
+} from '../../cluster/topology/index.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { retry, until } from '../../platform/loops.ts';
@@ -26,7 +26,7 @@ import { isLockConflict } from '../../postgres/classify.ts';
 import { quoteName } from '../../postgres/identifier.ts';
 import { Sessions, type Session } from '../../postgres/sessions.pg.ts';
 import { awaitAll } from '../../postgres/await-all.ts';
-import { readSchemaNumber, shareSigningKeys } from '../../replication/door.pg.ts';
+import { readSchemaNumber, shareSigningKeys } from '../../replication/index.pg.ts';
 import { hasScript, lacksScript, placeSchemaChanges, whyNoSchemaChanges } from './place.pg.ts';
 
 export interface SchemaChangesView {

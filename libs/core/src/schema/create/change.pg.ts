@@ -10,7 +10,7 @@
  */
 import type pg from 'pg';
 import { edgesOn } from '../../cluster/edges/cluster.pg.ts';
-import { edgesFor, openEdges } from '../../cluster/edges/door.ts';
+import { edgesFor, openEdges } from '../../cluster/edges/index.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { isConnectionError, isKind, isLockConflict } from '../../postgres/classify.ts';
 import { begin, rollBack } from '../../postgres/transaction.pg.ts';
@@ -30,7 +30,7 @@ import { closeClient } from '../../postgres/connect.pg.ts';
 import { withFailpointAfterFirst } from '../../platform/faults/failpoint.ts';
 import { retry } from '../../platform/loops.ts';
 import { awaitAll } from '../../postgres/await-all.ts';
-import { readMemberStatus, storeTopology, TopologyStore } from '../../cluster/control/door.pg.ts';
+import { readMemberStatus, storeTopology, TopologyStore } from '../../cluster/control/index.pg.ts';
 import {
   changedCollection,
   collectionNamed,
@@ -43,8 +43,8 @@ import {
   type LiveCollection,
   type MemberStatus,
   type Topology,
-} from '../../cluster/topology/door.ts';
-import type { Committed } from '../../cluster/nodes/door.ts';
+} from '../../cluster/topology/index.ts';
+import type { Committed } from '../../cluster/nodes/index.ts';
 import {
   beginDetach,
   takesCollections,

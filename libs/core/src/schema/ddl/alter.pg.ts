@@ -22,21 +22,21 @@ import { withFailpointAfterFirst } from '../../platform/faults/failpoint.ts';
 import { retry, until } from '../../platform/loops.ts';
 import { jittered, monotonicMs } from '../../platform/runtime.ts';
 import type { JobHandle, JobNode } from '../../jobs/job.ts';
-import { drain, drainsOfMerges } from '../../replication/door.ts';
-import { logsOf } from '../../replication/door.pg.ts';
+import { drain, drainsOfMerges } from '../../replication/index.ts';
+import { logsOf } from '../../replication/index.pg.ts';
 import type { DdlJob } from './ddl-job.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
 import { quoteText } from '../../postgres/identifier.ts';
 import { spreadTimeoutMs } from '../../postgres/timeouts.ts';
 import { inLockOrder } from '../../postgres/locks.ts';
 import { awaitAll } from '../../postgres/await-all.ts';
-import { readTopology, TopologyStore } from '../../cluster/control/door.pg.ts';
+import { readTopology, TopologyStore } from '../../cluster/control/index.pg.ts';
 import {
   changedCollection,
   collectionNamed,
   newestOf,
   type DecidedCollection,
-} from '../../cluster/topology/door.ts';
+} from '../../cluster/topology/index.ts';
 import {
   hasItsTableSql,
   markReconciledSql,
@@ -44,7 +44,7 @@ import {
   tableChanged,
 } from '../create/reconcile-collection.pg.ts';
 import { failedOn, type OpenNode, type Place } from './nodes.pg.ts';
-import { settleIfInDoubt } from '../../cluster/transactions/door.pg.ts';
+import { settleIfInDoubt } from '../../cluster/transactions/index.pg.ts';
 
 /** The lock timeout is short, because users queue behind a waiting lock request. */
 export const lockTimeoutMs = 1000;

@@ -16,7 +16,7 @@ import { isStatementError, isTemporary } from '../../postgres/classify.ts';
 import { awaitAll } from '../../postgres/await-all.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
 import { transaction } from '../../postgres/transaction.pg.ts';
-import { readSchemaNumber } from '../../replication/door.pg.ts';
+import { readSchemaNumber } from '../../replication/index.pg.ts';
 import { whileQuiesced } from '../changes/quiesce.pg.ts';
 import { lockTimeoutMs, whenTableIsFree } from './alter.pg.ts';
 import type { DdlJob } from './ddl-job.ts';

@@ -7,7 +7,7 @@ import { jobWaits, type JobNode } from '../../jobs/job.ts';
 import { Sessions, type Session } from '../../postgres/sessions.pg.ts';
 import { sqlStateOf, isCondition } from '../../postgres/sqlstate.ts';
 import { awaitAll } from '../../postgres/await-all.ts';
-import type { DecidedCollection } from '../../cluster/topology/door.ts';
+import type { DecidedCollection } from '../../cluster/topology/index.ts';
 import { readReconciled } from '../create/reconcile-collection.pg.ts';
 
 export type OpenNode = Session<JobNode>;

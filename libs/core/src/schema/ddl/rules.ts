@@ -3,7 +3,7 @@
  * the statement. Pure.
  */
 import type { Column } from '../../postgres/columns.pg.ts';
-import { whenMissing } from '../../replication/door.ts';
+import { whenMissing } from '../../replication/index.ts';
 import {
   type CollectionDefinition,
   type CollectionTable,

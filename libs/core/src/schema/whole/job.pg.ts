@@ -3,8 +3,8 @@
  * collections, and copies their rows. Before it copies rows, the job needs no checkpoint: a new run plans again, and
  * finds less to do. The rows of each table are copied by the work of the job `attach`, several tables at a time.
  */
-import { newestTopology } from '../../cluster/control/door.pg.ts';
-import { collectionNamed, type Topology } from '../../cluster/topology/door.ts';
+import { newestTopology } from '../../cluster/control/index.pg.ts';
+import { collectionNamed, type Topology } from '../../cluster/topology/index.ts';
 import type { JobHandle, JobWork } from '../../jobs/job.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { failpoint } from '../../platform/faults/failpoint.ts';

@@ -2,7 +2,7 @@
  * Plans the attaching of whole schemas: what happens to each table, what each node gets, and everything that is in the
  * way. Changes nothing, and blocks no writer. The tables are inspected together, so their number adds no round trips.
  */
-import { newestTopology } from '../../cluster/control/door.pg.ts';
+import { newestTopology } from '../../cluster/control/index.pg.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { quoteName, quoteTable } from '../../postgres/identifier.ts';
@@ -33,8 +33,8 @@ import {
 } from './tables.ts';
 import { planSequences, type SequencesOptions } from './sequences.pg.ts';
 import { hasScript } from '../changes/place.pg.ts';
-import { readSchemaNumber } from '../../replication/door.pg.ts';
-import { schemaChangesOf, type SchemaChanges } from '../../cluster/topology/door.ts';
+import { readSchemaNumber } from '../../replication/index.pg.ts';
+import { schemaChangesOf, type SchemaChanges } from '../../cluster/topology/index.ts';
 
 export interface PlanOptions {
   readonly nodes: readonly NodeAddress[];

@@ -1,6 +1,6 @@
 /** Decides what happens to each table of a schema, and in which order their rows are copied. Pure. */
 import { createHash } from 'node:crypto';
-import type { Topology } from '../../cluster/topology/door.ts';
+import type { Topology } from '../../cluster/topology/index.ts';
 import { quoteName, quoteTable, type TableName } from '../../postgres/identifier.ts';
 import {
   addKeySql,

@@ -9,12 +9,12 @@
  * replicas, the change is proposed only after they have applied all such transactions. So the locks and conditions of
  * transactions keep their guarantees during a move.
  */
-import { cutover } from '../../cluster/edges/door.ts';
+import { cutover } from '../../cluster/edges/index.ts';
 import { type ShardEntry, holdersOf } from '../../model/shards/entry.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { until } from '../../platform/loops.ts';
 import { awaitAll } from '../../postgres/await-all.ts';
-import { entryOf } from '../../cluster/topology/door.ts';
+import { entryOf } from '../../cluster/topology/index.ts';
 import type { ShardCluster, ShardReplica } from './port.ts';
 
 export interface ChangeEntryOptions {

@@ -17,8 +17,8 @@ import type { KeyTexts } from '../../model/changes/change.ts';
 import { everyHolder, type ShardEntry } from '../../model/shards/entry.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { failpoint } from '../../platform/faults/failpoint.ts';
-import { collectionNamed, downNodes } from '../../cluster/topology/door.ts';
-import { awaitBarriers, barriersOf, lagText, type Lag } from '../../replication/door.ts';
+import { collectionNamed, downNodes } from '../../cluster/topology/index.ts';
+import { awaitBarriers, barriersOf, lagText, type Lag } from '../../replication/index.ts';
 import type { ShardCluster, ShardCopier, ShardReplica } from './port.ts';
 
 export interface ShardCopyOptions {

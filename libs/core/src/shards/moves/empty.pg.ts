@@ -8,7 +8,7 @@ import { PgquorumError } from '../../platform/errors/error.ts';
 import { until } from '../../platform/loops.ts';
 import { Sessions } from '../../postgres/sessions.pg.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
-import { cleanShard, shardsToClean } from '../../replication/door.pg.ts';
+import { cleanShard, shardsToClean } from '../../replication/index.pg.ts';
 import { adoptEntries } from '../../collections/shard-map.pg.ts';
 import { newestMaps } from './shards.pg.ts';
 

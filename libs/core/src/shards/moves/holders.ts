@@ -8,9 +8,9 @@
  * (replication/purging/cleaner.pg.ts). A node that has rows again, because it was restored from a backup, becomes a
  * holder again.
  */
-import { collectionNamed, shardMaps, type Topology } from '../../cluster/topology/door.ts';
+import { collectionNamed, shardMaps, type Topology } from '../../cluster/topology/index.ts';
 import { everyHolder, holdersOf, shardText, type ShardEntry } from '../../model/shards/entry.ts';
-import { drain } from '../../replication/door.ts';
+import { drain } from '../../replication/index.ts';
 import type { ShardCluster, ShardReplica } from './port.ts';
 
 const drainMs = 5000;

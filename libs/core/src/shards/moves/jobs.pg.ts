@@ -2,8 +2,8 @@
  * The jobs that move shards. Each gives a goal to the mover (mover.pg.ts), and reports its progress. The shard map
  * shows what is done, so a job continues after a kill at any point. The removal of a node uses the mover too.
  */
-import { decideOn, newestTopology } from '../../cluster/control/door.pg.ts';
-import { shardMaps, type Topology } from '../../cluster/topology/door.ts';
+import { decideOn, newestTopology } from '../../cluster/control/index.pg.ts';
+import { shardMaps, type Topology } from '../../cluster/topology/index.ts';
 import { endsJob, jobWaits, type JobHandle, type JobWork } from '../../jobs/job.ts';
 import { sum } from '../../model/placement/parts.ts';
 import { hasCode, PgquorumError } from '../../platform/errors/error.ts';

@@ -14,8 +14,8 @@
  * If the move is cancelled before the switch, the map becomes as it was before, and what the target has copied is
  * deleted there. After the switch there is nothing to cancel.
  */
-import { edgesFor, openEdges } from '../../cluster/edges/door.ts';
-import { entryOf, type Topology } from '../../cluster/topology/door.ts';
+import { edgesFor, openEdges } from '../../cluster/edges/index.ts';
+import { entryOf, type Topology } from '../../cluster/topology/index.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { failpoint } from '../../platform/faults/failpoint.ts';
 import { until } from '../../platform/loops.ts';

@@ -8,10 +8,10 @@
  * The lease keeps tasks from working against each other. The safety of the data does not depend on it: each change of
  * the map names the epoch on which it is based (change.ts). So a rollback needs no lease.
  */
-import { TopologyStore, newestTopology } from '../../cluster/control/door.pg.ts';
-import { ownLeases } from '../../cluster/leases/door.pg.ts';
-import type { LeaseStore, WriterLease } from '../../cluster/leases/door.ts';
-import { shardMaps, type PlacementSettings, type Topology } from '../../cluster/topology/door.ts';
+import { TopologyStore, newestTopology } from '../../cluster/control/index.pg.ts';
+import { ownLeases } from '../../cluster/leases/index.pg.ts';
+import type { LeaseStore, WriterLease } from '../../cluster/leases/index.ts';
+import { shardMaps, type PlacementSettings, type Topology } from '../../cluster/topology/index.ts';
 import { jobWaits } from '../../jobs/job.ts';
 import type { Limiters } from '../../platform/bandwidth/limiter.ts';
 import { hasCode, hasRetryCode, isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';

@@ -2,7 +2,7 @@
  * What a move asks of the cluster, beyond cluster/edges/port.ts. shards.pg.ts implements it with Postgres, and the
  * simulation implements it in memory.
  */
-import type { ClusterPort, EdgeReplica } from '../../cluster/edges/door.ts';
+import type { ClusterPort, EdgeReplica } from '../../cluster/edges/index.ts';
 import type { KeyTexts } from '../../model/changes/change.ts';
 import type { ShardRole } from '../../model/shards/entry.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';

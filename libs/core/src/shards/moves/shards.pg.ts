@@ -1,8 +1,8 @@
 /** Implements the interfaces of port.ts for Postgres. */
-import { newestTopology, TopologyStore } from '../../cluster/control/door.pg.ts';
+import { newestTopology, TopologyStore } from '../../cluster/control/index.pg.ts';
 import { PostgresCluster, PostgresEdges } from '../../cluster/edges/cluster.pg.ts';
-import { entryOf, shardMaps } from '../../cluster/topology/door.ts';
-import { settleIfInDoubt, whileClosed, type Seal } from '../../cluster/transactions/door.pg.ts';
+import { entryOf, shardMaps } from '../../cluster/topology/index.ts';
+import { settleIfInDoubt, whileClosed, type Seal } from '../../cluster/transactions/index.pg.ts';
 import { listCollections } from '../../collections/catalog.pg.ts';
 import { lockEntry } from '../../collections/shard-map.pg.ts';
 import { keyText } from '../../model/changes/change.ts';
@@ -14,8 +14,8 @@ import type { Session } from '../../postgres/sessions.pg.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
 import { spreadTimeoutMs } from '../../postgres/timeouts.ts';
 import { transactionWith } from '../../postgres/transaction.pg.ts';
-import { CollectionPass, NodeCopy, recordMissed, shardsToClean } from '../../replication/door.pg.ts';
-import { emptyReport } from '../../replication/door.ts';
+import { CollectionPass, NodeCopy, recordMissed, shardsToClean } from '../../replication/index.pg.ts';
+import { emptyReport } from '../../replication/index.ts';
 import type { ShardCluster, ShardCopier, ShardPlace, ShardReplica, ShardState } from './port.ts';
 import type { Logger } from 'pino';
 import type { KeptConnections } from '../../postgres/kept-connections.pg.ts';

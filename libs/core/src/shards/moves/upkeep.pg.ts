@@ -11,9 +11,9 @@
  *   the switch and opens the shard again.
  */
 import type pg from 'pg';
-import { readTopology } from '../../cluster/control/door.pg.ts';
-import type { Topology } from '../../cluster/topology/door.ts';
-import { sealedShards } from '../../cluster/transactions/door.pg.ts';
+import { readTopology } from '../../cluster/control/index.pg.ts';
+import type { Topology } from '../../cluster/topology/index.ts';
+import { sealedShards } from '../../cluster/transactions/index.pg.ts';
 import { listCollections, type CollectionRow } from '../../collections/catalog.pg.ts';
 import { peerConnection, shardConnection } from '../../collections/shard-map.pg.ts';
 import { shardText, type ShardEntry } from '../../model/shards/entry.ts';
@@ -26,7 +26,7 @@ import { withConnection } from '../../postgres/connect.pg.ts';
 import { NodeLock } from '../../postgres/node-lock.pg.ts';
 import { Sessions } from '../../postgres/sessions.pg.ts';
 import { WorkChecks } from '../../postgres/work-checks.pg.ts';
-import { cleanShard, shardsToClean, type CleanResult } from '../../replication/door.pg.ts';
+import { cleanShard, shardsToClean, type CleanResult } from '../../replication/index.pg.ts';
 import { changeEntry } from './change.ts';
 import { copyLeftovers } from './copy-shard.ts';
 import { isFormerHolder, reconcileHolder } from './holders.ts';

@@ -14,7 +14,7 @@ import {
   shardTakers,
   type PlacementSettings,
   type Topology,
-} from '../../cluster/topology/door.ts';
+} from '../../cluster/topology/index.ts';
 import { replaced, shardText, type ShardEntry, type ShardMap } from '../../model/shards/entry.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';

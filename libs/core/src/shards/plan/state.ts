@@ -6,7 +6,7 @@ import {
   presentNodes,
   type Command,
   type Topology,
-} from '../../cluster/topology/door.ts';
+} from '../../cluster/topology/index.ts';
 
 export interface RebalanceSettings {
   readonly rebalance: RebalanceMode;

@@ -6,8 +6,8 @@
  *   is back. So a job that an operator cancels does not start again. The last situation is stored in the topology, so a
  *   new leader does not plan for it again.
  */
-import { closeEdges } from '../../cluster/edges/door.ts';
-import { noTopology, surplusEdges } from '../../cluster/topology/door.ts';
+import { closeEdges } from '../../cluster/edges/index.ts';
+import { noTopology, surplusEdges } from '../../cluster/topology/index.ts';
 import { emitEvent } from '../../jobs/events/log.pg.ts';
 import { startJob } from '../../jobs/job-store.pg.ts';
 import { peerConnection } from '../../collections/shard-map.pg.ts';
@@ -16,7 +16,7 @@ import { isJobWaiting } from '../../postgres/classify.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { Sessions } from '../../postgres/sessions.pg.ts';
 import { WorkChecks } from '../../postgres/work-checks.pg.ts';
-import { decideOn, readTopology } from '../../cluster/control/door.pg.ts';
+import { decideOn, readTopology } from '../../cluster/control/index.pg.ts';
 import { hasCode, isPgquorumError } from '../../platform/errors/error.ts';
 import { monotonicMs, wallClockMs } from '../../platform/runtime.ts';
 import type { ShardJobSettings } from '../moves/jobs.pg.ts';

@@ -15,11 +15,11 @@ import {
   resizeJob,
   type LiveCollection,
   type Topology,
-} from '../../cluster/topology/door.ts';
+} from '../../cluster/topology/index.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import { Sessions } from '../../postgres/sessions.pg.ts';
 import { awaitAll } from '../../postgres/await-all.ts';
-import { newestTopology } from '../../cluster/control/door.pg.ts';
+import { newestTopology } from '../../cluster/control/index.pg.ts';
 import { measureShards, type ShardMeasure } from '../moves/measure.pg.ts';
 import { rebalanceJob, takeShardsJob } from '../moves/jobs.ts';
 import type { Measure, PlanNode, RebalancePlan } from '../plan/plan.ts';

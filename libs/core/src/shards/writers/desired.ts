@@ -23,7 +23,7 @@ import {
   type LiveCollection,
   type ShardPlacement,
   type Topology,
-} from '../../cluster/topology/door.ts';
+} from '../../cluster/topology/index.ts';
 
 export type LeasedCollection = DecidedCollection & { readonly live: LiveCollection };
 

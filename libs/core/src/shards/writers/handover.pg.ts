@@ -16,7 +16,7 @@
  * compares its keys with a majority (data/writes/catch-up.ts).
  */
 import type pg from 'pg';
-import { cutover, lastingFence } from '../../cluster/edges/door.ts';
+import { cutover, lastingFence } from '../../cluster/edges/index.ts';
 import { versionEpoch } from '../../collections/epoch.ts';
 import { peerConnection } from '../../collections/shard-map.pg.ts';
 import { hasCode, PgquorumError } from '../../platform/errors/error.ts';
@@ -27,11 +27,11 @@ import { locks } from '../../postgres/locks.ts';
 import { spreadTimeoutMs } from '../../postgres/timeouts.ts';
 import { awaitAll } from '../../postgres/await-all.ts';
 import { transaction } from '../../postgres/transaction.pg.ts';
-import { CollectionPass, logsOf } from '../../replication/door.pg.ts';
-import { emptyReport } from '../../replication/door.ts';
-import type { Lease, Topology } from '../../cluster/topology/door.ts';
-import type { WriterLease } from '../../cluster/leases/door.ts';
-import { redoLacking, whileClosed } from '../../cluster/transactions/door.pg.ts';
+import { CollectionPass, logsOf } from '../../replication/index.pg.ts';
+import { emptyReport } from '../../replication/index.ts';
+import type { Lease, Topology } from '../../cluster/topology/index.ts';
+import type { WriterLease } from '../../cluster/leases/index.ts';
+import { redoLacking, whileClosed } from '../../cluster/transactions/index.pg.ts';
 import { replicasOf, type LeaseGroup } from './desired.ts';
 
 export interface HeldShard {

@@ -7,9 +7,9 @@ import { until } from '../../platform/loops.ts';
 import { isUnreachable } from '../../postgres/classify.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { Sessions } from '../../postgres/sessions.pg.ts';
-import { TopologyStore } from '../../cluster/control/door.pg.ts';
-import { collectionNamed, nodeNamed, type Topology } from '../../cluster/topology/door.ts';
-import type { LeaseReader } from '../../cluster/leases/door.ts';
+import { TopologyStore } from '../../cluster/control/index.pg.ts';
+import { collectionNamed, nodeNamed, type Topology } from '../../cluster/topology/index.ts';
+import type { LeaseReader } from '../../cluster/leases/index.ts';
 import {
   isLeased,
   replicasOf,

@@ -23,7 +23,7 @@ import {
   settingSql,
   type Lease,
   type ShardPlacement,
-} from '../../cluster/topology/door.ts';
+} from '../../cluster/topology/index.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import { every, type Schedule } from '../../platform/loops.ts';
 import { monotonicMs, pause } from '../../platform/runtime.ts';
@@ -31,9 +31,9 @@ import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import { NodeLock } from '../../postgres/node-lock.pg.ts';
 import { WorkChecks } from '../../postgres/work-checks.pg.ts';
-import { leaseJsonSql, readTopology } from '../../cluster/control/door.pg.ts';
-import { ownLeases } from '../../cluster/leases/door.pg.ts';
-import type { LeaseStore, WriterLease } from '../../cluster/leases/door.ts';
+import { leaseJsonSql, readTopology } from '../../cluster/control/index.pg.ts';
+import { ownLeases } from '../../cluster/leases/index.pg.ts';
+import type { LeaseStore, WriterLease } from '../../cluster/leases/index.ts';
 import { handOver, openShards, type WriterContext, type HeldShard } from './handover.pg.ts';
 import { holderOrder, leaseGroups, successorOf, wantOf, type LeaseGroup } from './desired.ts';
 import {

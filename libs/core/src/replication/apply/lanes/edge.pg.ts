@@ -10,8 +10,8 @@
  * An idle edge has no session of its own. It sends its periodic statements on the session that holds its lock. All
  * edges of a process that have the same target share that session.
  */
-import type { ChangeLogReader } from '../../../changelog/door.ts';
-import { readStart, resyncForGap, setProblem, type EdgeStart } from '../../../changelog/door.pg.ts';
+import type { ChangeLogReader } from '../../../changelog/index.ts';
+import { readStart, resyncForGap, setProblem, type EdgeStart } from '../../../changelog/index.pg.ts';
 import { isDataChange, type LogBatch } from '../../../model/changes/change.ts';
 import { originPrefix } from '../../../model/names.ts';
 import type { Logger } from '../../../platform/observability/logger.ts';

@@ -5,7 +5,7 @@
  *
  * Batches keep their order. The records that arrive during one statement are stored together by the next statement.
  */
-import { insertRecords } from '../../../changelog/door.pg.ts';
+import { insertRecords } from '../../../changelog/index.pg.ts';
 import type { LogBatch } from '../../../model/changes/change.ts';
 import type { Querying } from '../../../postgres/driver/statements.pg.ts';
 

@@ -4,7 +4,7 @@
  * transaction that is applied row by row: each of its changes enters when it arrives, as a transaction of its own.
  * Pure.
  */
-import type { Commit } from '../../../changelog/door.ts';
+import type { Commit } from '../../../changelog/index.ts';
 import {
   changeBytes,
   isDataChange,

@@ -10,7 +10,7 @@
  * The statements use row comparisons, such as `(a, b) > ($1, $2)`. Then the planner can choose only one index, even if
  * it plans a statement while the table is empty.
  */
-import type { Commit } from '../../../changelog/door.ts';
+import type { Commit } from '../../../changelog/index.ts';
 import { keyText } from '../../../model/changes/change.ts';
 import { int8Array, textArray } from '../../../postgres/binary-array.ts';
 import type { ApplySession } from '../target/session.pg.ts';

@@ -9,7 +9,7 @@
 import type pg from 'pg';
 import { keyText, type DataChange, type GapChange, type KeyTexts } from '../../../model/changes/change.ts';
 import { changeCodec, eventId } from '../../../changelog/encoding/codec.ts';
-import type { Commit } from '../../../changelog/door.ts';
+import type { Commit } from '../../../changelog/index.ts';
 import { insertDeadLetterSql } from './dead-letter.ts';
 import type { ApplySession } from '../target/session.pg.ts';
 import { arrayOf, int2Array, int8Array, textArray } from '../../../postgres/binary-array.ts';

@@ -9,7 +9,7 @@
  * If a statement fails, everything is rolled back and the edge stops with the reason. The edge is then started again,
  * so it continues when the obstacle is gone.
  */
-import type { EdgeStart } from '../../../changelog/door.pg.ts';
+import type { EdgeStart } from '../../../changelog/index.pg.ts';
 import { versionTable } from '../../../collections/trigger.ts';
 import type { DataChange, LogBatch } from '../../../model/changes/change.ts';
 import { failpoint } from '../../../platform/faults/failpoint.ts';

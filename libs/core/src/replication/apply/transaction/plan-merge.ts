@@ -7,7 +7,7 @@
  * when versions are merged. Instead, the records are published, and a record is closed by a user's write that has seen
  * its loser.
  */
-import { numericBytes, numericText } from '../../../changelog/door.ts';
+import { numericBytes, numericText } from '../../../changelog/index.ts';
 import type { ColumnImage, RowDelta, TableImage, WriteChange } from '../../../model/changes/change.ts';
 import { covers, type Clock } from '../../../model/clocks/clock.ts';
 import { dotText, sameDot, type Dot, type HlcValue } from '../../../model/clocks/dot.ts';

@@ -26,7 +26,7 @@ import { quoteName, quoteTable, quoteText } from '../../../postgres/identifier.t
 import { refuseCommitSql } from '../../../postgres/refusal.ts';
 import { epochSql } from '../../../collections/epoch.ts';
 import { missingColumns, type TargetColumn, type TargetTable } from '../target/target-table.ts';
-import { confirmedSql } from '../../../changelog/door.pg.ts';
+import { confirmedSql } from '../../../changelog/index.pg.ts';
 
 const names = (count: number, prefix: string): string[] =>
   Array.from({ length: count }, (_, at) => `${prefix}${at}`);
