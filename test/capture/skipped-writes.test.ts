@@ -1,7 +1,8 @@
 /** A replication origin or a changed publication can hide writes from a slot. Its stream must notice that. */
 import { expect, test } from '@jest/globals';
 import { setTimeout as delay } from 'node:timers/promises';
-import { publicationCheckMs } from '#core/changelog/wal/publication.pg.ts';
+import { publicationCheckMs, reconcilePublication } from '#core/changelog/wal/publication.pg.ts';
+import { unversionedWritesSql } from '#core/collections/unversioned-writes.ts';
 import { eventually } from '#testing/wait.ts';
 import { startCluster } from '../harness/cluster.ts';
 import { SlotReading } from '../harness/slot-reading.ts';
@@ -110,4 +111,58 @@ test('changes pass while the check of the publication waits for its answer, whic
     process.kill(checker!.pid, 'SIGCONT');
   }
   expect(codeOf(await eventually('the stream ends', () => reading.failure))).toBe('position_lost');
+});
+
+test('a row whose version was not published is not reported as written with disabled triggers', async () => {
+  await using cluster = await startCluster({ count: 2, collections: ['docs', 'other'], started: 'nodes' });
+  const unpublish = () => cluster.query(0, 'alter publication pgquorum drop table pgquorum.version_docs');
+  const publish = async () => reconcilePublication(await cluster.session(0));
+  const reportedAfter = async (id: string) => {
+    await cluster.query(0, 'insert into other (id) values ($1)', [id]);
+    await reading.until('the log is read', ({ writes }) => writes.some(({ key }) => key[0] === id));
+    const [row] = await cluster.query<{ names: string[] }>(0, `select ${unversionedWritesSql} as names`);
+    return row!.names;
+  };
+
+  await unpublish();
+  await cluster.query(0, `insert into docs (id) values ('read after the repair')`);
+  await publish();
+  await using reading = await SlotReading.start(cluster);
+  expect(await reportedAfter('first')).toEqual([]);
+
+  await unpublish();
+  await cluster.query(0, `insert into docs (id) values ('read before the repair')`);
+  expect(await reportedAfter('second')).toEqual([]);
+
+  await publish();
+  await cluster.asSuper(0, `alter table docs disable trigger all; insert into docs (id) values ('loaded')`);
+  expect(await reportedAfter('third')).toEqual(['docs']);
+});
+
+test('a publication that is made again between a row and its version causes no such report', async () => {
+  await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
+  // This trigger runs before the one that writes the version.
+  await cluster.asSuper(
+    0,
+    `create function wait() returns trigger language plpgsql
+      as 'begin perform pg_advisory_xact_lock(7); return null; end';
+    create trigger a_wait after insert on docs for each row execute function wait()`,
+  );
+  await using reading = await SlotReading.start(cluster);
+  await cluster.query(0, `insert into docs (id) values ('a')`);
+  await reading.until('the stream runs', ({ writes }) => writes.length === 1);
+  const administrator = await cluster.session(0);
+  await administrator.query('begin; select pg_advisory_xact_lock(7)');
+  const writing = cluster.query(0, `insert into docs (id) values ('b')`);
+  const waitingSql = `select from pg_stat_activity where wait_event = 'advisory' and datname = current_database()`;
+  await eventually('the row is written', async () => (await cluster.query(0, waitingSql)).length === 1);
+  await administrator.query(
+    'drop publication pgquorum; create publication pgquorum for table pgquorum.heartbeat; commit',
+  );
+  await writing;
+  await eventually('the stream ends', async () => {
+    await cluster.query(0, 'update pgquorum.heartbeat set at = clock_timestamp()');
+    return reading.failure;
+  });
+  expect(await cluster.query(0, `select ${unversionedWritesSql} as names`)).toEqual([{ names: [] }]);
 });

@@ -3,11 +3,23 @@
  * are not sent to other nodes. The reader of the WAL records such writes. The record is cleared when a later deep
  * verification ends without differences between the nodes. Pure.
  */
+import { publicationName } from '../model/names.ts';
 import { actions, advise } from '../platform/errors/actions.ts';
 
-/** Records that rows were written without versions. $1 the collections, $2 when the rows were committed. */
+/**
+ * Records that rows were written without versions. $1 the collection, $2 when the rows were committed, $3 the id of
+ * their transaction.
+ *
+ * The reader also gets rows without versions if someone took the version table out of the publication, or dropped the
+ * publication in the middle of the transaction. Those rows have versions, and a resync copies them. So nothing is
+ * recorded if the version table is not published, or was added to the publication after the transaction began.
+ */
 export const noteUnversionedSql = `update pgquorum.collection c
-  set unversioned_at = greatest(c.unversioned_at, $2::timestamptz) where c.name = any($1::text[])`;
+  set unversioned_at = greatest(c.unversioned_at, $2::timestamptz)
+  where c.name = $1 and exists (
+    select from pg_publication p join pg_publication_rel m on m.prpubid = p.oid join pg_class v on v.oid = m.prrelid
+    where p.pubname = '${publicationName}' and v.relnamespace = 'pgquorum'::regnamespace
+      and v.relname = 'version_' || c.name and age(m.xmin) not between 0 and age($3::xid) - 1)`;
 
 /** Records a deep verification that has left no differences. $1 the collection, $2 when the verification began. */
 export const noteComparedSql = `update pgquorum.collection c set compared_at = greatest(c.compared_at, $2::timestamptz)

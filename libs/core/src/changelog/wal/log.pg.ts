@@ -307,14 +307,14 @@ class Reading {
   }
 
   private finish(joined: Joined, position: Position | null): LogBatch | null {
-    const { commitLsn, commitTimeMs } = this.current();
+    const { xid, commitLsn, commitTimeMs } = this.current();
     this.current().hasParts = true;
     if (joined.changes.length + joined.reread.length + joined.rereadConflicts.length > 0) {
       this.options.session.expectUse();
       this.options.stream.setIdle(false);
     }
     this.passed = null; // an older position must not come between the parts of a transaction
-    return this.rereader.add({ joined, position, commitLsn, commitTimeMs });
+    return this.rereader.add({ joined, xid, position, commitLsn, commitTimeMs });
   }
 
   private passedBatch(): LogBatch {

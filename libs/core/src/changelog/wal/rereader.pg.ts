@@ -34,6 +34,7 @@ import { partsBySize } from './state-size.pg.ts';
 /** A transaction as the WAL has it, or a part of a large one. Only the last part has a position. */
 export interface JoinedTransaction {
   readonly joined: Joined;
+  readonly xid: number;
   readonly position: Position | null;
   readonly commitLsn: bigint;
   readonly commitTimeMs: number;
@@ -123,11 +124,11 @@ export class Rereader {
    * them (collections/unversioned-writes.ts).
    */
   async #noteUnversioned(held: readonly JoinedTransaction[]): Promise<void> {
-    const latest = new Map<string, number>();
-    for (const { joined, commitTimeMs } of held)
-      for (const collection of joined.unversioned) latest.set(collection, commitTimeMs);
-    for (const [collection, atMs] of latest)
-      await (await this.#options.sql()).query(noteUnversionedSql, [[collection], new Date(atMs)]);
+    const latest = new Map<string, JoinedTransaction>();
+    for (const transaction of held)
+      for (const collection of transaction.joined.unversioned) latest.set(collection, transaction);
+    for (const [collection, { commitTimeMs, xid }] of latest)
+      await (await this.#options.sql()).query(noteUnversionedSql, [collection, new Date(commitTimeMs), xid]);
   }
 
   /**
