@@ -9,7 +9,7 @@ import { parseAttach } from '#core/schema/attach/attach-request.ts';
 import { readJob, startJob } from '#core/jobs/job-store.pg.ts';
 import type { Job } from '#core/jobs/job.ts';
 import { eventually, longWait } from '#testing/wait.ts';
-import { withClient } from '../harness/checkers/states.ts';
+import { withUserSession } from '../harness/checkers/states.ts';
 import { failpointsOf } from './failpoints/places.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import type { Program } from '../harness/program.ts';
@@ -18,7 +18,7 @@ import { definition, startUsers } from './failpoints/killing.ts';
 const options = { count: 2, replicators: 'each', started: 'nodes' } as const;
 
 const start = (cluster: Cluster, kind: string, given: object): Promise<Job> =>
-  withClient(cluster.nodes[0]!, (client) => startJob(client, { kind, arguments: given }));
+  withUserSession(cluster.nodes[0]!, (client) => startJob(client, { kind, arguments: given }));
 
 async function done(cluster: Cluster, id: string): Promise<void> {
   await using client = await cluster.session(0);

@@ -6,7 +6,7 @@
 import { describe, expect, test } from '@jest/globals';
 import { kafkaAvailable } from '#testing/kafka-jars.ts';
 import { eventually } from '#testing/wait.ts';
-import { withClient } from '../harness/checkers/states.ts';
+import { withUserSession } from '../harness/checkers/states.ts';
 import { failpointsOf } from './failpoints/places.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import type { Program } from '../harness/program.ts';
@@ -50,7 +50,7 @@ async function setAside(cluster: Cluster, replicator: Program): Promise<void> {
   await eventually('the row is on both', async () =>
     (await cluster.query(1, `select from ${collection} where id = 'held'`)).length === 1 ? true : null,
   );
-  await withClient(cluster.nodes[1]!, async (user) => {
+  await withUserSession(cluster.nodes[1]!, async (user) => {
     await user.query(`begin; select from ${collection} where id = 'held' for update`);
     await replicator.dies('apply-kept-aside', {
       during: () => cluster.query(0, `update ${collection} set metadata = '{"w":"later"}' where id = 'held'`),

@@ -10,7 +10,7 @@ import { eventually } from '#testing/wait.ts';
 import { edgeSlot } from '#core/model/names.ts';
 import { definition, startUsers } from '../guarantees/failpoints/killing.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
-import { withClient } from '../harness/checkers/states.ts';
+import { withUserSession } from '../harness/checkers/states.ts';
 
 const collection = 'docs';
 
@@ -100,7 +100,7 @@ async function invalidate(cluster: Cluster): Promise<void> {
   const [first] = cluster.servers as [TestServer];
   await cluster.replicators[2]!.kill();
   await cluster.query(0, missedSql);
-  await withClient({ ...first, url: first.superUrl } as TestServer, async (client) => {
+  await withUserSession({ ...first, url: first.superUrl } as TestServer, async (client) => {
     await client.query(`alter system set max_slot_wal_keep_size = '1MB'`);
     await client.query('select pg_reload_conf()');
     const slot = slotOf(cluster, 0, 2);

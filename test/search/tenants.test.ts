@@ -19,7 +19,7 @@ const sql = <Row extends object>(text: string): Promise<Row[]> =>
     async (client) => (await client.query<Row>(text)).rows,
   );
 
-async function withClient<T>(
+async function asTenant<T>(
   tenant: string | undefined,
   work: (client: PgquorumClient) => Promise<T>,
 ): Promise<T> {
@@ -45,7 +45,7 @@ async function counts(): Promise<{ rows: number; ownScans: number }> {
 async function searched(tenant: string, more: Pick<SearchRequest, 'filter' | 'exact'> = {}) {
   const vectors = Array.from({ length: 10 }, (_, at) => [at / 10, 0.5, 0.5]);
   const before = await counts();
-  const answers = await withClient(tenant, async (client) => {
+  const answers = await asTenant(tenant, async (client) => {
     const all = [];
     for (const embedding of vectors)
       all.push(await client.vectors.search('docs', { embedding, k, explain: true, ...more }));
@@ -77,7 +77,7 @@ beforeAll(async () => {
     tenant: { field: 'org' },
     metadataIndex: true,
   } as const;
-  await withClient(undefined, (client) => client.collections.put('docs', definition));
+  await asTenant(undefined, (client) => client.collections.put('docs', definition));
   const [index] = await sql<{ text: string }>(
     `select pg_get_indexdef('public.docs_embedding'::regclass) as text`,
   );

@@ -4,7 +4,7 @@ import { dirname, join } from 'node:path';
 import { kafkaAvailable } from '#testing/kafka-jars.ts';
 import { query } from '#testing/query.pg.ts';
 import { eventually, longWait } from '#testing/wait.ts';
-import { withClient } from '../harness/checkers/states.ts';
+import { withUserSession } from '../harness/checkers/states.ts';
 import { copyFolder, identityOf } from '../identity/copies.ts';
 import { drained, replicates, written } from '../identity/writers.ts';
 import {
@@ -68,7 +68,7 @@ test('pg_upgrade refuses a node that is not prepared; a preparation can fail, be
     await replicator.start();
     await replicates(stage);
 
-    await withClient(first, async (client) => {
+    await withUserSession(first, async (client) => {
       await client.query(`begin; insert into docs (id, embedding) values ('open', '[1,2,3]')`);
       expect(await cli('prepare-pg-upgrade', 'n1', '--wait-ms', '5000')).toMatchObject({
         code: 1,
@@ -98,7 +98,7 @@ test('pg_upgrade refuses a node that is not prepared; a preparation can fail, be
 test('a write that passes the closed node is copied to the others, also while its slots are created', () =>
   withStage({ major: [16, 18, 18] }, async (stage) => {
     const { first, servers, writers, cli } = stage;
-    await withClient(first, async (client) => {
+    await withUserSession(first, async (client) => {
       await client.query('begin isolation level repeatable read; select 1');
       expect(await cli('prepare-pg-upgrade', 'n1')).toMatchObject(done);
       await client.query(`insert into docs (id, embedding) values ('passed', '[1,2,3]'); commit`);
@@ -110,7 +110,7 @@ test('a write that passes the closed node is copied to the others, also while it
     for (const server of servers)
       expect(await query(server, `select from docs where id = 'passed'`)).toHaveLength(1);
 
-    await withClient(first, async (client) => {
+    await withUserSession(first, async (client) => {
       await client.query('begin isolation level repeatable read; select 1');
       expect(await cli('prepare-pg-upgrade', 'n1')).toMatchObject(done);
       // Takes a transaction id, so that the creation of the first new slot waits for this transaction.

@@ -18,7 +18,7 @@ import { loadSettings } from '#core/platform/config/settings.ts';
 import { testDefinition } from '#testing/definition.ts';
 import { eventually } from '#testing/wait.ts';
 import { openOperations, type Operations } from '../../apps/gateway/src/embedded.ts';
-import { withClient } from '../harness/checkers/states.ts';
+import { withUserSession } from '../harness/checkers/states.ts';
 import { failpointsOf } from '../guarantees/failpoints/places.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import type { Program } from '../harness/program.ts';
@@ -160,7 +160,7 @@ const finishedIn = (interval: string) =>
   );
 
 async function prepareByHand(place: number, id: string, [table, key]: Row): Promise<void> {
-  await withClient(cluster.servers[place]!, (client) =>
+  await withUserSession(cluster.servers[place]!, (client) =>
     client.query(`begin; insert into ${table} (id, embedding) values ('${key}', '[1,2,3]');
       prepare transaction 'pgquorum:${id}:n${place + 1}'`),
   );
@@ -368,7 +368,7 @@ test('a decision is forgotten early while the write sets are large', async () =>
 test('nothing is left behind, and markers outlive their decisions', async () => {
   await nothingInDoubt();
   await finishedIn('1 hour');
-  const prune = () => Promise.all(cluster.servers.map((server) => withClient(server, pruneMarkers)));
+  const prune = () => Promise.all(cluster.servers.map((server) => withUserSession(server, pruneMarkers)));
   const needed = `select m.id from pgquorum.transaction_marker m join pgquorum.transaction_decision d using (id)
     where d.finished_at > now() order by 1`;
   const before = await cluster.everywhere(needed);

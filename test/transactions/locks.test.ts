@@ -3,7 +3,7 @@ import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import { query } from '#testing/query.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import type { PgquorumClient, Transaction } from '../../libs/client/index.ts';
-import { convergedServers, withClient } from '../harness/checkers/states.ts';
+import { convergedServers, withUserSession } from '../harness/checkers/states.ts';
 import type { Cluster } from '../harness/cluster.ts';
 import { stopLog } from '../harness/faults/database.ts';
 import { createCollection, isWhole, startLeaseCluster } from '../leases/holders/cluster.ts';
@@ -128,7 +128,7 @@ test('a node that returns runs no locking read before those on the other node ha
 
 test('an unfinished part of a node that is up stops no transaction that only writes on another replica', async () => {
   const check = (isOnlyWriter: boolean, origin: string) =>
-    withClient(n1(), (session) =>
+    withUserSession(n1(), (session) =>
       session.query(`begin;
         insert into pgquorum.transaction_part select gen_random_uuid(), name, 'busy', ${origin}, '{0}', '{}', false
           from pgquorum.topology_node where name = 'n2';
@@ -146,7 +146,7 @@ describe('if the node fails with a commit that no other node has', () => {
     await deposit(name, 'a', 1);
     await balances(name);
     for (const node of cluster.servers.slice(1)) await stopLog(n1(), node);
-    await withClient(n1(), (session) =>
+    await withUserSession(n1(), (session) =>
       session.query(`set pgquorum.least_hlc = ${BigInt(Date.now() + 30_000) << 16n};
         update ${name} set metadata = metadata where id = 'a'`),
     );

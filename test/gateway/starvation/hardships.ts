@@ -4,7 +4,7 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { TestServer } from '#testing/servers.pg.ts';
 import type { AppProcess } from '../../harness/processes.ts';
-import { withClient } from '../../harness/checkers/states.ts';
+import { withUserSession } from '../../harness/checkers/states.ts';
 import type { Prng } from '../../simulation/prng.ts';
 import { collections, pick } from './callers.ts';
 
@@ -25,7 +25,7 @@ const notLocked = ['55P03', '40P01', '42P01'];
 
 /** Holds the locks of a statement for a time. The statement may depend on the names of pgquorum's own tables. */
 const holding = ({ server, ms }: Chosen, statement: (ownTables: string[]) => string): Promise<void> =>
-  withClient({ url: server.superUrl }, async (client) => {
+  withUserSession({ url: server.superUrl }, async (client) => {
     const { rows } = await client.query<{ name: string }>(
       `select format('pgquorum.%I', tablename) as name from pg_tables where schemaname = 'pgquorum' order by 1`,
     );
@@ -38,7 +38,7 @@ const holding = ({ server, ms }: Chosen, statement: (ownTables: string[]) => str
   });
 
 const asSuper = (server: TestServer, sql: string): Promise<unknown> =>
-  withClient({ url: server.superUrl }, (client) => client.query(sql));
+  withUserSession({ url: server.superUrl }, (client) => client.query(sql));
 
 const someSessions = (call: string): string =>
   `select ${call}(pid) from pg_stat_activity where usename <> 'postgres' and random() < 0.3`;
@@ -68,7 +68,7 @@ const hardships: Readonly<Record<string, (chosen: Chosen) => Promise<unknown>>> 
     }
   },
   'statements cancelled': async ({ server }) =>
-    withClient({ url: server.superUrl }, async (client) => {
+    withUserSession({ url: server.superUrl }, async (client) => {
       for (let round = 0; round < 20; round += 1) {
         await client.query(someSessions('pg_cancel_backend'));
         await sleep(50);

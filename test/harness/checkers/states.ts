@@ -18,7 +18,11 @@ export interface ServerState {
   readonly problems: readonly string[];
 }
 
-export async function withClient<T>(
+/**
+ * Lends a connection as an application would have it. Its name does not begin with `pgquorum`, by which faults,
+ * checkers and the product recognize pgquorum's own sessions. A failure to connect is the driver's error.
+ */
+export async function withUserSession<T>(
   server: Pick<TestNode, 'url'>,
   work: (client: pg.Client) => Promise<T>,
 ): Promise<T> {

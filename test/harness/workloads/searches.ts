@@ -6,7 +6,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { expect } from '@jest/globals';
 import { PgquorumError, type VectorItem } from '../../../libs/client/index.ts';
 import { linkedOn, notFoundSql } from '../../search/vector-index.ts';
-import { withClient } from '../checkers/states.ts';
+import { withUserSession } from '../checkers/states.ts';
 import type { Choice } from '../choice.ts';
 import { patient, surely, type Client, type Workload } from '../run.ts';
 import { upsert } from './keys.ts';
@@ -53,7 +53,7 @@ export const searches: Workload = async (run) => {
    * transaction is open. Also searches for the newest rows of the node, which include replicated rows.
    */
   const bySql = ({ choice }: Client): Promise<boolean> =>
-    withClient(cluster.nodes[choice.of(initialNodes)]!, async (session) => {
+    withUserSession(cluster.nodes[choice.of(initialNodes)]!, async (session) => {
       const id = `new ${written++}`;
       await session.query('set pgquorum.scope = node; begin');
       await session.query(`insert into ${name} values ($1, $2, $3)`, [

@@ -6,7 +6,7 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import { expect } from '@jest/globals';
 import { query } from '#testing/query.pg.ts';
-import { withClient } from '../checkers/states.ts';
+import { withUserSession } from '../checkers/states.ts';
 import { surely, type Client, type Workload } from '../run.ts';
 import { attach } from './contended.ts';
 import * as schema from './shop-schema.ts';
@@ -84,7 +84,7 @@ export const shop: Workload = async (run) => {
     const { choice } = client;
     const [place, home] = choice.some(homes, 2) as [number, number];
     const rows = choice.chance(70) ? `accounts where home = ${home}` : `orders where writer % 10 = ${home}`;
-    const isParked = await withClient(nodes[place]!, async (session) => {
+    const isParked = await withUserSession(nodes[place]!, async (session) => {
       await session.query(
         `begin; select from ${rows} order by ctid for ${choice.of(['share', 'update', 'no key update'])}`,
       );

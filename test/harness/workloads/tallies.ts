@@ -5,7 +5,7 @@
  */
 import { expect } from '@jest/globals';
 import { sqlStateOf } from '#core/postgres/sqlstate.ts';
-import { withClient } from '../checkers/states.ts';
+import { withUserSession } from '../checkers/states.ts';
 import type { Client, Workload } from '../run.ts';
 import { attach } from './contended.ts';
 
@@ -36,7 +36,7 @@ export const tallies: Workload = async (run) => {
   const add = ({ choice }: Client): Promise<boolean> => {
     const [place, id, tally] = [choice.of(run.initialNodes), `receipt ${(turn += 1)}`, choice.below(2)];
     const amount = choice.between(-500, 1000) / 100;
-    return withClient(cluster.nodes[place]!, async (client) => {
+    return withUserSession(cluster.nodes[place]!, async (client) => {
       await client.query(`update store.tally set sum = sum + ${amount}, by_${place} = '${id}' where id = ${tally};
         insert into store.receipt values ('${id}', ${tally}, ${amount})`);
       try {
