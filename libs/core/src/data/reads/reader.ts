@@ -14,7 +14,7 @@ import { requestError } from '../../postgres/request-error.ts';
 import type { StoredRow } from '../../replica/port.ts';
 import { checkTokenOf, notYetVisible, type Token } from '../../replica/token.ts';
 import type { KeyItem } from '../../replica/writes.ts';
-import { usualReplica, type Router } from '../routing/router.ts';
+import { tokenPollMs, usualReplica, type Router } from '../routing/router.ts';
 import type { LevelContext } from '../writes/acknowledgement.ts';
 import type { ParsedItem } from '../writes/item.ts';
 import { isNotFound } from '../writes/request.ts';
@@ -22,7 +22,6 @@ import type { Locate } from '../writes/writer.ts';
 import type { LevelReader } from './level-reader.ts';
 import { notThere, resultOf, type ReadResult, type StoredVector } from './stored-vector.ts';
 
-const tokenPollMs = 20;
 /**
  * If a node has not answered a read after this time, the node is probed. If it does not answer the probe within the
  * same time, it counts as stalled, and another node is read. A node that is only slow is awaited, because others may

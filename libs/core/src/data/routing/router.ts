@@ -1,6 +1,6 @@
 /**
- * Finds a node for each item of a request. Writes, reads by id, exports and calls about conflicts all come through
- * here.
+ * Finds a node for each item of a request. Writes, reads by id, searches, scans by filter, exports and calls about
+ * conflicts all come through here.
  *
  * - Items with the same first node are sent there together.
  * - If a node fails, its items go to the next nodes of their shards.
@@ -8,6 +8,8 @@
  * - A write in a leased collection goes only to the writer of its shard. It waits while the shard changes its writer.
  * - If the table is locked on a node, its items go to the next nodes too. If no node can serve them, the items wait for
  *   the lock.
+ * - If a node lacks the writes of a read token (`not_yet_visible`), its items go to the next nodes too. If no node can
+ *   serve them, the items wait for those writes.
  * - Any other error fails only the items that were sent to that node.
  */
 import { pauseForLock, type RoutedNode, type RoutedNodes } from '../../cluster/nodes/index.ts';
@@ -15,12 +17,17 @@ import type { ShardPlacement } from '../../cluster/topology/index.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
 import { hasCode, PgquorumError } from '../../platform/errors/error.ts';
+import { pause } from '../../platform/runtime.ts';
 import { isKind, isNodeFailure } from '../../postgres/classify.ts';
-import { timeOver, isOver, type Deadline } from '../../postgres/deadline.ts';
-import { otherWriterIn } from '../../postgres/request-error.ts';
+import { timeOver, isOver, remainingMs, type Deadline } from '../../postgres/deadline.ts';
+import { otherWriterIn, requestError } from '../../postgres/request-error.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
 import { staleMapTries } from '../../replica/expected-topology.ts';
 import type { Replicas } from '../../replica/port.ts';
+import { notYetVisible } from '../../replica/token.ts';
+
+/** The pause before the nodes are asked again for the writes of a read token. */
+export const tokenPollMs = 20;
 
 export interface Routed {
   readonly shard: ShardNumber;
@@ -41,16 +48,36 @@ export interface RouteState<N extends RoutedNode = RoutedNode> {
   readonly lock?: PgquorumError | undefined;
   /** A node has answered that it lacks the items. That answer is valid even if another node is locked. */
   readonly isAnswered?: true;
+  /** One of the `tried` nodes lacks writes of the read token. */
+  readonly isBehind?: boolean;
+  /** The items have waited for the writes of the read token. A timeout is then reported as `not_yet_visible`. */
+  readonly hasAwaitedWrites?: true;
 }
 
-export interface Route<T extends Routed, N extends RoutedNode = RoutedNode> {
+/** The items to send to each node. Items for which no node is left have the key `undefined`. */
+export type Assignment<T, N> = ReadonlyMap<N | undefined, readonly T[]>;
+
+export type Route<T extends Routed, N extends RoutedNode = RoutedNode> =
+  RouteByItem<T, N> | RouteByGroup<T, N>;
+
+interface RouteByItem<T extends Routed, N extends RoutedNode> extends RouteWork<T, N> {
+  /** The nodes that may serve an item, the best one first. */
+  order(item: T, state: RouteState<N>): readonly N[];
+}
+
+/** For reads in which the best node for an item depends on the other items. */
+interface RouteByGroup<T extends Routed, N extends RoutedNode> extends RouteWork<T, N> {
+  readonly writes?: never;
+  /** Chooses among the nodes that are not in `state.tried`. */
+  assign(items: readonly T[], state: RouteState<N>): Assignment<T, N>;
+}
+
+interface RouteWork<T extends Routed, N extends RoutedNode> {
   readonly collection: CollectionRow;
   readonly deadline: Deadline;
   readonly writes?: true;
   /** If the table is locked on a node, the items wait there instead of going to another node. */
   readonly waitsForLock?: boolean;
-  /** The nodes that may serve an item, the best one first. */
-  order(item: T, state: RouteState<N>): readonly N[];
   /** Resolves with the items for which the next node must be asked. */
   work(node: N, items: readonly T[], state: RouteState<N>): Promise<readonly T[]>;
   /**
@@ -111,16 +138,9 @@ export class Router<N extends RoutedNode = RoutedNode> {
       .sort((a, b) => rank(a) - rank(b));
   }
 
-  /** Resolves when each item is done or has failed. Rejects only when `failed` throws. */
+  /** Resolves when each item is done or has failed. Rejects only when `failed` or `assign` throws. */
   run<T extends Routed>(items: readonly T[], route: Route<T, N>): Promise<void> {
-    const { collection } = route;
-    return this.#route(items, route, {
-      collection,
-      tried: new Set(),
-      refused: new Set(),
-      refusals: 0,
-      cause: null,
-    });
+    return this.#route(items, route, initialState(route.collection));
   }
 
   async #route<T extends Routed>(
@@ -128,25 +148,30 @@ export class Router<N extends RoutedNode = RoutedNode> {
     route: Route<T, N>,
     state: RouteState<N>,
   ): Promise<void> {
+    await Promise.all(
+      [...this.#assignItems(items, route, state)].flatMap(([node, group]) => {
+        if (node === undefined) return [this.#waitOrFail(group, route, state)];
+        const apart = route.partsRefused === true && state.refused.has(node);
+        const parts = apart ? [...Map.groupBy(group, ({ shard }) => shard).values()] : [group];
+        return parts.map((part) => this.#ask(node, part, route, state));
+      }),
+    );
+  }
+
+  #assignItems<T extends Routed>(
+    items: readonly T[],
+    route: Route<T, N>,
+    state: RouteState<N>,
+  ): Assignment<T, N> {
+    if ('assign' in route) return route.assign(items, state);
     const writers = route.writes && state.collection.writers;
     const orderOf = (item: T): readonly N[] => {
       if (writers === undefined) return route.order(item, state);
       const writer = this.nodes.byName(writers.byShard[item.shard]?.node ?? '');
       return writer === undefined ? [] : [writer];
     };
-    const nextOf = (item: T): N | undefined =>
-      orderOf(item).find((node) => !state.tried.has(node) && !this.nodes.lacks(node, state.collection.name));
-    await Promise.all(
-      [...Map.groupBy(items, nextOf)].flatMap(([node, group]): unknown[] => {
-        if (node === undefined && writers !== undefined && state.tried.size === 0)
-          return [this.#awaitWriter(group, route, state)];
-        if (node === undefined && state.lock !== undefined && state.isAnswered === undefined)
-          return [this.#awaitLock(group, route, state)];
-        if (node === undefined) return [route.failed(group, noneLeft(state.cause), null)];
-        const apart = route.partsRefused === true && state.refused.has(node);
-        const parts = apart ? [...Map.groupBy(group, ({ shard }) => shard).values()] : [group];
-        return parts.map((part) => this.#ask(node, part, route, state));
-      }),
+    return Map.groupBy(items, (item) =>
+      orderOf(item).find((node) => !state.tried.has(node) && !this.nodes.lacks(node, state.collection.name)),
     );
   }
 
@@ -165,6 +190,7 @@ export class Router<N extends RoutedNode = RoutedNode> {
         return route.waitsForLock === true
           ? this.#awaitLock(items, route, { ...state, lock: cause })
           : this.#route(items, route, { ...next, lock: state.lock ?? cause });
+      if (hasCode(cause, 'not_yet_visible')) return this.#route(items, route, { ...next, isBehind: true });
       const isElsewhere = isNodeFailure(cause) || isKind(cause, 'stale-leases');
       const lacksWriter =
         isKind(cause, 'stale-map') || isElsewhere || (hasCode(cause, 'timeout') && !node.isUp);
@@ -176,9 +202,29 @@ export class Router<N extends RoutedNode = RoutedNode> {
       if (isKind(cause, 'stale-definition')) this.directory.forget(state.collection.name);
       const use = { collection: state.collection.name, access: route.writes ? 'write' : 'read' } as const;
       const lock = hasCode(cause, 'timeout') ? node.locks.errorFor(use) : undefined;
-      return route.failed(items, lock === undefined ? cause : (state.lock ?? lock), node);
+      if (lock !== undefined) return route.failed(items, state.lock ?? lock, node);
+      if (state.hasAwaitedWrites && hasCode(requestError(cause), 'timeout'))
+        return route.failed(items, notYetVisible(), node);
+      return route.failed(items, cause, node);
     }
     if (left.length > 0) await this.#route(left, route, { ...next, isAnswered: true });
+  }
+
+  /**
+   * Handles items for which no node is left. It is `async` so that an error of `failed` becomes a rejection. Otherwise
+   * `#route` would end without handling the rejections of the groups that it has already sent.
+   */
+  async #waitOrFail<T extends Routed>(
+    items: readonly T[],
+    route: Route<T, N>,
+    state: RouteState<N>,
+  ): Promise<void> {
+    if (route.writes && state.collection.writers !== undefined && state.tried.size === 0)
+      return this.#awaitWriter(items, route, state);
+    if (state.lock !== undefined && state.isAnswered === undefined)
+      return this.#awaitLock(items, route, state);
+    if (state.isBehind === true) return this.#awaitTokenWrites(items, route, state);
+    await route.failed(items, noneLeft(state.cause), null);
   }
 
   /** Pauses for a table lock, and then tries all nodes again. Fails at the deadline. */
@@ -188,7 +234,20 @@ export class Router<N extends RoutedNode = RoutedNode> {
     state: RouteState<N>,
   ): Promise<void> {
     if (!(await pauseForLock(route.deadline))) return route.failed(items, state.lock, null);
-    await this.#route(items, route, { ...state, tried: new Set(), lock: undefined });
+    await this.#route(items, route, { ...state, tried: new Set(), lock: undefined, isBehind: false });
+  }
+
+  /** Pauses for the writes of the read token, and then tries all nodes again. Fails at the deadline. */
+  async #awaitTokenWrites<T extends Routed>(
+    items: readonly T[],
+    route: Route<T, N>,
+    state: RouteState<N>,
+  ): Promise<void> {
+    const { deadline } = route;
+    if (remainingMs(deadline) <= tokenPollMs) return route.failed(items, notYetVisible(), null);
+    await pause(tokenPollMs, deadline.signal);
+    if (isOver(deadline)) return route.failed(items, notYetVisible(), null);
+    await this.#route(items, route, { ...initialState<N>(state.collection), hasAwaitedWrites: true });
   }
 
   /** Reads the writers of the shards again, and retries. Fails at the deadline. */
@@ -223,6 +282,10 @@ export class Router<N extends RoutedNode = RoutedNode> {
     const refused = new Set([...state.refused, node]);
     await this.#route(items, route, { ...state, collection, refused, refusals: state.refusals + 1 });
   }
+}
+
+function initialState<N extends RoutedNode>(collection: CollectionRow): RouteState<N> {
+  return { collection, tried: new Set(), refused: new Set(), refusals: 0, cause: null };
 }
 
 function noneLeft(cause: unknown): PgquorumError | null {

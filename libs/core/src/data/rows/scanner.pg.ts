@@ -14,8 +14,7 @@ import { shardOf, shardsFrom } from '../../model/placement/partitioning.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
 import type { Consistency } from '../../platform/config/choices.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import { until } from '../../platform/loops.ts';
-import { remainingMs, type Deadline } from '../../postgres/deadline.ts';
+import type { Deadline } from '../../postgres/deadline.ts';
 import { requestError } from '../../postgres/request-error.ts';
 import { forUsers } from '../../postgres/session.pg.ts';
 import { checkStillHeld } from '../../shards/moves/held.pg.ts';
@@ -38,7 +37,6 @@ import {
   type ValueCount,
 } from './page.pg.ts';
 
-const tokenPollMs = 20;
 /**
  * For facets: a node that counts only some of the shards returns up to this many values of a field, because a value
  * that is rare there may be frequent elsewhere.
@@ -131,43 +129,29 @@ export class RowScanner {
     const { nodes } = this.#router;
     const answers: Answer<T>[] = [];
     const answered = new Map(shards.map((shard) => [shard, new Set<string>()]));
-    let left: Routed[] = shards.map((shard) => ({ shard }));
-    const areAnswered = async (): Promise<boolean> => {
-      const behind = new Set<Routed>();
-      const again: Routed[] = [];
-      await this.#router.run(left, {
-        collection,
-        deadline,
-        order: ({ shard }, { collection: current }) => this.#order(current, shard, level),
-        work: async (node, items, { collection: current }) => {
-          const found = await this.#readOn(node, { ...scan, collection: current }, items, read);
-          if (found === null) {
-            for (const item of items) behind.add(item);
-            return items;
-          }
-          answers.push({ node, found });
-          // Only the current replicas of a shard count for the level. The nodes that the shard is moving to do not have
-          // all of its rows yet.
-          return items.filter(
-            ({ shard }) =>
-              !isMet(
-                level,
-                replicaLists(current, shard, nodes).slice(0, 1),
-                answered.get(shard)!.add(node.name),
-              ),
-          );
-        },
-        failed: (items, cause, node) => {
-          if (node === null && items.every((item) => behind.has(item))) again.push(...items);
-          else if (node !== null && behind.size > 0 && remainingMs(deadline) === 0) throw notYetVisible();
-          else throw cause === null ? tooFew(level) : requestError(cause, collection.name);
-        },
-      });
-      left = again;
-      return left.length === 0;
-    };
-    if (!(await until(areAnswered, { everyMs: tokenPollMs, deadline, reserveMs: tokenPollMs })))
-      throw notYetVisible();
+    const routed = shards.map((shard) => ({ shard }));
+    await this.#router.run(routed, {
+      collection,
+      deadline,
+      order: ({ shard }, { collection: current }) => this.#order(current, shard, level),
+      work: async (node, items, { collection: current }) => {
+        const found = await this.#readOn(node, { ...scan, collection: current }, items, read);
+        answers.push({ node, found });
+        // Only the current replicas of a shard count for the level. The nodes that the shard is moving to do not have
+        // all of its rows yet.
+        return items.filter(
+          ({ shard }) =>
+            !isMet(
+              level,
+              replicaLists(current, shard, nodes).slice(0, 1),
+              answered.get(shard)!.add(node.name),
+            ),
+        );
+      },
+      failed: (_items, cause) => {
+        throw cause === null ? tooFew(level) : requestError(cause, collection.name);
+      },
+    });
     return answers;
   }
 
@@ -182,13 +166,13 @@ export class RowScanner {
     return level === 'one' ? replicas : replicas.toSorted((a, b) => rank(a) - rank(b));
   }
 
-  /** Returns null if the node lacks writes of the token. */
+  /** Throws `not_yet_visible` if the node lacks writes of the token. */
   async #readOn<T>(
     node: Node,
     scan: Scan & Pick<PageWanted, 'byVersions'>,
     items: readonly Routed[],
     read: Read<T>,
-  ): Promise<T | null> {
+  ): Promise<T> {
     const { collection, deadline, filter, token = null, level = 'one' } = scan;
     const shards = items.map(({ shard }) => shard);
     const named = token?.writes.filter(({ id }) => shards.includes(shardOf(id, collection.table))) ?? [];
@@ -208,7 +192,8 @@ export class RowScanner {
       },
       forUsers,
     );
-    return reached ? found : null;
+    if (!reached) throw notYetVisible();
+    return found;
   }
 }
 
