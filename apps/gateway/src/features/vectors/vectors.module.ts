@@ -1,6 +1,5 @@
 import { Module } from '@nestjs/common';
 import { ReadRates } from '#core/shards/index.ts';
-import { Nodes } from '#core/cluster/nodes/index.pg.ts';
 import {
   ChangeCalls,
   CollectionDirectory,
@@ -40,9 +39,9 @@ import { VectorOperations } from './vectors.ts';
     ),
     provide(
       Searcher,
-      [Nodes, Reader, CollectionDirectory, GatewayMetrics],
-      (nodes, reader, directory, metrics) =>
-        new Searcher({ nodes, reader, directory, onSecondRead: (read) => metrics.countSecondRead(read) }),
+      [ReplicaRouter, Reader, GatewayMetrics],
+      (router, reader, metrics) =>
+        new Searcher({ router, reader, onSecondRead: (read) => metrics.countSecondRead(read) }),
     ),
     provide(
       VectorOperations,

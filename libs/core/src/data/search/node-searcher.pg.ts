@@ -10,7 +10,7 @@ import type { Node, Nodes } from '../../cluster/nodes/index.pg.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import { statement } from '../../collections/write-statements.ts';
 import { shardOf } from '../../model/placement/partitioning.ts';
-import { coverShards, type Cover } from '../../model/shards/cover.ts';
+import { coverShards } from '../../model/shards/cover.ts';
 import type { VersionColumns } from '../../model/versioning/version-view.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
 import { remainingMs, type Deadline } from '../../postgres/deadline.ts';
@@ -194,25 +194,6 @@ const kindOf = (node: Node, collection: CollectionRow, part: readonly Search[]):
     part.some(({ request }) => request.by === 'text'),
     part.some(({ request }) => request.filter !== null),
   ].join(' ');
-
-/**
- * Assigns the shards to nodes. Nodes that are late or locked, or that have not caught up after being down, are only
- * asked for shards that no other node has.
- */
-export const coverInTime = (
-  { name: collection, map = [] }: CollectionRow,
-  order: readonly Node[],
-  nodes: Nodes,
-): Cover =>
-  coverShards(
-    map,
-    order.map(({ name }) => name),
-    new Set(
-      order
-        .filter((node) => node.isLate || nodes.isBehind(node) || node.locks.stopsWrites(collection))
-        .map(({ name }) => name),
-    ),
-  );
 
 /**
  * Throws `not_yet_visible` if the node lacks writes that the token names. If the node is only asked for some shards,

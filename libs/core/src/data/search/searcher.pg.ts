@@ -1,59 +1,47 @@
 /**
- * Finds the nearest rows of a collection.
- *
- * If every node holds every shard, one node is asked. Otherwise the gateway asks the smallest set of live nodes that
- * together have all shards. Each node returns only rows of the shards that it is asked for. So no row is returned
- * twice, and rows that a node should not have are never returned. Such rows belong to a shard that moved away, or were
- * written by SQL on a node without the shard.
+ * Finds the nearest rows of a collection. Turns requests into plain searches, has shard-searcher.pg.ts run them on the
+ * nodes, and merges the rows of the nodes into results.
  *
  * Searches of one request are grouped where possible: a node answers a group on one connection, without a round trip
  * between the searches.
  */
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
-import { staleMapTries } from '../../replica/expected-topology.ts';
-import type { CollectionDirectory } from '../collections/directory.pg.ts';
-import { hasCode, isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
-import { isKind, isNodeFailure } from '../../postgres/classify.ts';
+import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
-import { requestError } from '../../postgres/request-error.ts';
 import type { Reader } from '../reads/reader.ts';
 import type { ReadResult } from '../reads/stored-vector.ts';
+import type { ReplicaRouter } from '../routing/replica-router.pg.ts';
 import { shardOf } from '../../model/placement/partitioning.ts';
-import { retry } from '../../platform/loops.ts';
 import { JsonText } from '../../platform/requests/json-text.ts';
-import { pauseForLock, type OnSecondRead } from '../../cluster/nodes/index.ts';
+import type { OnSecondRead } from '../../cluster/nodes/index.ts';
 import type { Nodes } from '../../cluster/nodes/index.pg.ts';
 import { versionView } from '../../model/versioning/version-view.ts';
 import { jsonOfEmbedding, textOfEmbedding } from '../writes/embedding.ts';
-import { checkTokenOf, notYetVisible } from '../../replica/token.ts';
+import { checkTokenOf } from '../../replica/token.ts';
 import { attempt, connectionsMax, partsOf } from './batch.ts';
-import { coverInTime, NodeSearcher, type FoundRows, type Row } from './node-searcher.pg.ts';
+import type { FoundRows, Row } from './node-searcher.pg.ts';
 import { checkDirection, scoreOf, type SearchRequest } from './request.ts';
 import { groupsSql } from './filter-sql.ts';
 import { fuse, sidesOf } from './fusion.ts';
 import { pageOf } from './page.ts';
 import { byDistance, type Match, type SearchOutcome, type SearchResult } from './result.ts';
+import { ShardSearcher, type SearchedShards } from './shard-searcher.pg.ts';
 import { checkFilter, type Search } from './statement.ts';
 import { chosenColumnsSql } from './fields.ts';
-
-const tokenPollMs = 20;
 
 export class Searcher {
   readonly #nodes: Nodes;
   readonly #reader: Reader;
-  readonly #directory: CollectionDirectory;
-  readonly #nodeSearcher: NodeSearcher;
+  readonly #shardSearcher: ShardSearcher;
 
   constructor(options: {
-    readonly nodes: Nodes;
+    readonly router: ReplicaRouter;
     readonly reader: Reader;
-    readonly directory: CollectionDirectory;
     readonly onSecondRead?: OnSecondRead;
   }) {
-    this.#nodes = options.nodes;
+    this.#nodes = options.router.nodes;
     this.#reader = options.reader;
-    this.#directory = options.directory;
-    this.#nodeSearcher = new NodeSearcher(options.nodes, options.onSecondRead);
+    this.#shardSearcher = new ShardSearcher(options.router, options.onSecondRead);
   }
 
   async search(collection: CollectionRow, request: SearchRequest, deadline: Deadline): Promise<SearchResult> {
@@ -85,7 +73,7 @@ export class Searcher {
     // run together.
     while (open.length > 0) {
       const sides = open.map(({ search }) => sidesOf(search));
-      const found = await this.#searchSides(collection, sides.flat(), deadline);
+      const found = await this.#searchRound(collection, sides.flat(), deadline);
       open = open.flatMap(({ at, page, search }, place) => {
         const outcome = fuse(search, found.splice(0, sides[place]!.length));
         const next = isPgquorumError(outcome) ? outcome : attempt(() => page.next(outcome));
@@ -98,85 +86,74 @@ export class Searcher {
     return outcomes as SearchOutcome[];
   }
 
-  async #searchSides(
+  /** Runs plain searches. Returns an outcome for each, in the same order. */
+  async #searchRound(
     collection: CollectionRow,
-    requests: readonly (SearchRequest | PgquorumError)[],
+    requests: readonly SearchRequest[],
     deadline: Deadline,
   ): Promise<SearchOutcome[]> {
-    const together = Map.groupBy(requests.keys(), (at) => awaitedOf(requests[at]!));
-    const outcomes: SearchOutcome[] = [];
+    const outcomes = new Map<SearchRequest, SearchOutcome>();
+    const groups = [...Map.groupBy(requests, awaitedOf).values()];
     await Promise.all(
-      [...together.values()].map(async (places) => {
-        const found = await this.#searchTogether(
-          collection,
-          places.map((at) => requests[at]!),
-          deadline,
-        );
-        places.forEach((at, place) => (outcomes[at] = found[place]!));
+      groups.map(async (group) => {
+        const { searches, refusals } = await this.#prepareSearches(collection, group, deadline);
+        for (const [request, error] of refusals) outcomes.set(request, error);
+        const parts = partsOf(searches);
+        // The workers share this iterator, so each part runs once.
+        const queue = parts.values();
+        const workers = Array.from({ length: Math.min(parts.length, connectionsMax) }, async () => {
+          for (const part of queue) {
+            const results = await this.#searchPart(collection, part, deadline);
+            part.forEach(({ request }, at) => outcomes.set(request, results[at]!));
+          }
+        });
+        await Promise.all(workers);
       }),
     );
-    return outcomes;
-  }
-
-  async #searchTogether(
-    collection: CollectionRow,
-    requests: readonly (SearchRequest | PgquorumError)[],
-    deadline: Deadline,
-  ): Promise<SearchOutcome[]> {
-    const searches = await this.#prepare(collection, requests, deadline);
-    const outcomes = new Map<Search, SearchOutcome>();
-    const parts = partsOf(searches.filter((one): one is Search => !isPgquorumError(one)));
-    const left = parts.values();
-    const runParts = async (): Promise<void> => {
-      for (const part of left) {
-        const found = await this.#searchPart(collection, part, deadline);
-        part.forEach((search, at) => outcomes.set(search, found[at]!));
-      }
-    };
-    await Promise.all(Array.from({ length: Math.min(parts.length, connectionsMax) }, runParts));
-    return searches.map((one) => (isPgquorumError(one) ? one : outcomes.get(one)!));
+    return requests.map((request) => outcomes.get(request)!);
   }
 
   /**
    * Checks what depends on the collection, and reads the stored vectors to search near. All searches near a stored
    * vector must have the same token.
    */
-  async #prepare(
+  async #prepareSearches(
     collection: CollectionRow,
-    requests: readonly (SearchRequest | PgquorumError)[],
+    requests: readonly SearchRequest[],
     deadline: Deadline,
-  ): Promise<(Search | PgquorumError)[]> {
-    const checked = requests.map((request) =>
-      isPgquorumError(request)
-        ? request
-        : attempt(() => {
-            if (request.token !== null) checkTokenOf(request.token, collection.name);
-            if (request.filter !== null) checkFilter(collection, request);
-            if (request.groupBy !== null) groupsSql(collection, request.groupBy.field, () => '$1');
-            chosenColumnsSql(collection, request.fields, () => '$1');
-            return request;
-          }),
+  ): Promise<{ searches: Search[]; refusals: Map<SearchRequest, PgquorumError> }> {
+    const refusals = new Map<SearchRequest, PgquorumError>();
+    for (const request of requests) {
+      const error = attempt(() => checkRequest(collection, request));
+      if (isPgquorumError(error)) refusals.set(request, error);
+    }
+    const valid = requests.filter((request) => !refusals.has(request));
+    const stored = await this.#readStoredVectors(collection, valid, deadline);
+    const searches: Search[] = [];
+    for (const request of valid) {
+      const near = attempt(() => nearOf(collection, request, stored));
+      if (isPgquorumError(near)) refusals.set(request, near);
+      else searches.push({ request, near });
+    }
+    return { searches, refusals };
+  }
+
+  async #readStoredVectors(
+    collection: CollectionRow,
+    requests: readonly SearchRequest[],
+    deadline: Deadline,
+  ): Promise<Map<string | null, ReadResult>> {
+    const wanted = requests.flatMap(({ near, token }) =>
+      near.kind === 'id' ? [{ id: near.id, token }] : [],
     );
-    const near = checked.flatMap((one) =>
-      !isPgquorumError(one) && one.near.kind === 'id' ? [{ id: one.near.id, token: one.token }] : [],
+    if (wanted.length === 0) return new Map();
+    const ids = [...new Set(wanted.map(({ id }) => id))];
+    const results = await this.#reader.getAll(
+      collection,
+      ids.map((id) => ({ ok: true, item: { id, shard: shardOf(id, collection.table) } })),
+      { deadline, siblings: false, token: wanted[0]!.token, level: 'one' },
     );
-    const stored =
-      near.length === 0
-        ? []
-        : await this.#reader.getAll(
-            collection,
-            [...new Set(near.map(({ id }) => id))].map((id) => ({
-              ok: true,
-              item: { id, shard: shardOf(id, collection.table) },
-            })),
-            { deadline, siblings: false, token: near[0]!.token, level: 'one' },
-          );
-    const byId = new Map(stored.map((one) => [one.id, one]));
-    return checked.map((request) =>
-      isPgquorumError(request)
-        ? request
-        : attempt(() => ({ request, near: nearOf(collection, request, byId) })),
-    );
+    return new Map(results.map((result) => [result.id, result]));
   }
 
   async #searchPart(
@@ -185,7 +162,11 @@ export class Searcher {
     deadline: Deadline,
   ): Promise<SearchOutcome[]> {
     try {
-      return await this.#untilSeen(collection, part, deadline);
+      const searched =
+        collection.map === undefined
+          ? await this.#shardSearcher.searchWhole(collection, part, deadline)
+          : await this.#shardSearcher.searchSharded(collection, part, deadline);
+      return this.#mergeAnswers(collection, part, searched);
     } catch (cause) {
       // Errors of single searches were found earlier. This error concerns the nodes or the deadline, so it applies to
       // all searches of the group.
@@ -194,149 +175,26 @@ export class Searcher {
     }
   }
 
-  #untilSeen(
+  #mergeAnswers(
     collection: CollectionRow,
     part: readonly Search[],
-    deadline: Deadline,
-  ): Promise<SearchResult[]> {
-    let behind: unknown = null;
-    const search = () =>
-      collection.map === undefined
-        ? this.#searchOne(collection, part, deadline)
-        : this.#searchShards(collection, part, deadline);
-    const searchUnlocked = () =>
-      retry(search, {
-        on: (cause) => hasCode(cause, 'table_busy'),
-        onRetry: async (cause) => {
-          if (!(await pauseForLock(deadline))) throw cause;
-        },
-      });
-    return retry(searchUnlocked, {
-      // The writes that the token names have not arrived yet.
-      on: (cause) => hasCode(cause, 'not_yet_visible'),
-      onRetry: (cause) => (behind = cause),
-      everyMs: tokenPollMs,
-      deadline,
-      reserveMs: 0,
-    }).catch((cause: unknown) => {
-      // If the time runs out in a later try, `not_yet_visible` remains the answer.
-      throw behind !== null && hasCode(cause, 'timeout') ? behind : cause;
-    });
-  }
-
-  /** Searches on the first node that can do it and has the writes that the token names. */
-  async #searchOne(
-    collection: CollectionRow,
-    part: readonly Search[],
-    deadline: Deadline,
-  ): Promise<SearchResult[]> {
-    let behind: unknown = null;
-    let lock: PgquorumError | undefined;
-    for (const node of this.#nodes.anyOrder(collection.name)) {
-      try {
-        const found = await this.#nodeSearcher.ask(node, collection, part, { shards: null, deadline });
-        const shards = collection.table.shards;
-        return found.rows.map((rows, at) => ({
-          matches: rows.filter(isMatch(part[at]!)).map((row) => this.#match(collection, part[at]!, row)),
-          shardsSearched: shards,
-          shardsTotal: shards,
-          partial: false,
-          nodes: found.nodes,
-          ...explained(part[at]!, [found]),
-        }));
-      } catch (cause) {
-        if (hasCode(cause, 'not_yet_visible')) behind = cause;
-        else if (hasCode(cause, 'table_busy')) lock ??= cause;
-        else if (!isNodeFailure(cause)) throw this.#failure(collection, cause);
-      }
-    }
-    throw lock ?? behind ?? new PgquorumError('replicas_unavailable', 'no node could serve the request');
-  }
-
-  async #searchShards(
-    given: CollectionRow,
-    part: readonly Search[],
-    deadline: Deadline,
-  ): Promise<SearchResult[]> {
-    const { allowPartial } = part[0]!.request;
-    let collection = given;
-    const failed = new Set<string>();
-    let behind = false;
-    let lock: PgquorumError | undefined;
-    for (let staleTries = 0; ;) {
-      const order = this.#nodes
-        .anyOrder(collection.name)
-        .filter((node) => node.isUp && !failed.has(node.name));
-      const { nodes, missing } = coverInTime(collection, order, this.#nodes);
-      const total = collection.table.shards;
-      if (missing.length > 0 && lock !== undefined) throw lock;
-      if (missing.length > 0 && behind) throw notYetVisible();
-      if (missing.length > 0 && !allowPartial)
-        throw new PgquorumError(
-          'replicas_unavailable',
-          `${missing.length} of ${total} shards have no available replica; to search only the other shards, ` +
-            'send "allowPartial": true',
-        );
-      const asked = [...nodes];
-      const answers = await Promise.allSettled(
-        asked.map(([name, shards]) =>
-          this.#nodeSearcher.ask(this.#nodes.byName(name)!, collection, part, { shards, deadline }),
-        ),
-      );
-      const causes = answers.map((answer) =>
-        answer.status === 'rejected' ? (answer.reason as unknown) : null,
-      );
-      const isForOthers = causes.map(
-        (cause) => isNodeFailure(cause) || hasCode(cause, 'not_yet_visible', 'table_busy'),
-      );
-      const other = causes.find((one, at) => one !== null && !isForOthers[at] && !isKind(one, 'stale-map'));
-      if (other !== undefined) throw this.#failure(collection, other);
-      causes.forEach((cause, at) => {
-        if (hasCode(cause, 'not_yet_visible')) behind = true;
-        if (hasCode(cause, 'table_busy')) lock ??= cause;
-        if (isForOthers[at]) failed.add(asked[at]![0]);
-      });
-      if (causes.some((cause) => cause !== null)) {
-        if (causes.some((cause) => isKind(cause, 'stale-map'))) {
-          staleTries += 1;
-          if (staleTries > staleMapTries)
-            throw new PgquorumError(
-              'stale_shard_map',
-              'the shards moved to other nodes during every attempt to search them',
-            );
-          collection = await this.#directory.newerThan(collection, deadline);
-        }
-        continue;
-      }
-      const found = answers.flatMap((answer) => (answer.status === 'fulfilled' ? [answer.value] : []));
-      return this.#merge(collection, part, found, total - missing.length);
-    }
-  }
-
-  #merge(
-    collection: CollectionRow,
-    part: readonly Search[],
-    found: readonly FoundRows[],
-    shardsSearched: number,
+    { answers, shardsSearched }: SearchedShards,
   ): SearchResult[] {
     const shardsTotal = collection.table.shards;
-    const nodes = [...new Set(found.flatMap((one) => one.nodes))];
+    const nodes = [...new Set(answers.flatMap((answer) => answer.nodes))];
     return part.map((search, at) => {
-      const rows = found.flatMap((one) => one.rows[at]!).filter(isMatch(search));
+      const rows = answers.flatMap((answer) => answer.rows[at]!).filter(isMatch(search));
+      // Without a shard map, the rows come from one statement, which has sorted and limited them.
+      const best = collection.map === undefined ? rows : nearest(rows, search.request.k);
       return {
-        matches: nearest(rows, search.request.k).map((row) => this.#match(collection, search, row)),
+        matches: best.map((row) => this.#match(collection, search, row)),
         shardsSearched,
         shardsTotal,
         partial: shardsSearched < shardsTotal,
         nodes,
-        ...explained(search, found),
+        ...explained(search, answers),
       };
     });
-  }
-
-  #failure(collection: CollectionRow, cause: unknown): unknown {
-    if (isKind(cause, 'stale-definition')) this.#directory.forget(collection.name);
-    return requestError(cause, collection.name);
   }
 
   #match(collection: CollectionRow, { request }: Search, row: Row): Match {
@@ -361,9 +219,17 @@ export class Searcher {
   }
 }
 
+/** Throws if the request does not fit the collection. Building SQL checks the fields that the request names. */
+function checkRequest(collection: CollectionRow, request: SearchRequest): void {
+  if (request.token !== null) checkTokenOf(request.token, collection.name);
+  if (request.filter !== null) checkFilter(collection, request);
+  if (request.groupBy !== null) groupsSql(collection, request.groupBy.field, () => '$1');
+  chosenColumnsSql(collection, request.fields, () => '$1');
+}
+
 /** The token that the read of a search's stored vector must wait for, as JSON. 'null' for other searches. */
-const awaitedOf = (request: SearchRequest | PgquorumError): string =>
-  !isPgquorumError(request) && request.near.kind === 'id' ? JSON.stringify(request.token) : 'null';
+const awaitedOf = (request: SearchRequest): string =>
+  request.near.kind === 'id' ? JSON.stringify(request.token) : 'null';
 
 /** The vector to search near, in pgvector's binary or text format. */
 function nearOf(
