@@ -3,9 +3,9 @@ import { execFile } from 'node:child_process';
 import { existsSync, mkdirSync, readdirSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { promisify } from 'node:util';
-import { afterAll, afterEach, beforeAll, beforeEach, expect, test } from '@jest/globals';
+import { afterAll, afterEach, beforeAll, expect, test } from '@jest/globals';
 import { TopologyStore } from '#core/cluster/control/store.pg.ts';
-import { backupRunsSql, backupScheduleSetting } from '#core/cluster/topology/backup-schedule.ts';
+import { backupScheduleSetting } from '#core/cluster/topology/backup-schedule.ts';
 import { projectRoot } from '#core/platform/config/project-root.ts';
 import { eventually, longWait } from '#testing/wait.ts';
 import type { BackupPage, BackupScheduleStatus, Job } from '../../libs/client/index.ts';
@@ -32,14 +32,6 @@ beforeAll(async () => {
   await cluster.call('PUT', '/v1/collections/docs', { dimension: 3, shards: 4 });
   await cluster.query(0, `insert into docs (id, embedding) values ('a', '[1,2,3]')`);
 });
-// A schedule that is set at once inherits the failures of the last one, and each failure delays the next retry.
-beforeEach(() =>
-  eventually(
-    'the runs of the last schedule are forgotten',
-    async () => (await cluster.query(0, `select where ${backupRunsSql} is null`)).length === 1,
-    longWait,
-  ),
-);
 afterEach(() => cluster.call('DELETE', path));
 afterAll(async () => {
   await cluster[Symbol.asyncDispose]();

@@ -18,6 +18,7 @@ import {
   backupScheduleSql,
   beginsAt,
   downNodes,
+  failedRunsOf,
   noBackupRuns,
   nodeNamed,
   noTopology,
@@ -180,19 +181,22 @@ class Scheduler {
       return stored ?? startJob(home, requestOf(run, schedule), run.job);
     });
     if (job?.state === 'done') return this.#advance(run, job.result, schedule);
-    if (job?.state === 'failed') return this.#fail(run, job.error!);
+    if (job?.state === 'failed') return this.#fail(run, schedule, job.error!);
     if (job?.state === 'cancelled')
-      return this.#fail(run, { code: 'job_cancelled', detail: `somebody has cancelled its job ${run.job}` });
+      return this.#fail(run, schedule, {
+        code: 'job_cancelled',
+        detail: `somebody has cancelled its job ${run.job}`,
+      });
     if (nodeNamed(this.#topology, run.node) === undefined || downNodes(this.#topology).includes(run.node)) {
       await this.#cancel(run);
-      return this.#fail(run, {
+      return this.#fail(run, schedule, {
         code: 'node_unreachable',
         detail: `its job ran on ${run.node}, which is down`,
       });
     }
     // The job keeps retrying for an hour. Report the failure now, so that operators learn of it early.
     if (job?.error != null && job.failures > 0 && job.error.code !== failure?.code)
-      await this.#fail(run, job.error, { goesOn: true });
+      await this.#fail(run, schedule, job.error, { goesOn: true });
   }
 
   async #advance(run: BackupRun, result: unknown, schedule: BackupSchedule): Promise<void> {
@@ -207,7 +211,7 @@ class Scheduler {
         await markCounted(await openTarget(this.#options.settings, target), backup, { signal: this.#signal });
     } catch (cause) {
       if (!isPgquorumError(cause) || this.#signal.aborted) throw cause;
-      if (cause.code !== this.#runs.failure?.code) await this.#fail(run, cause, { goesOn: true });
+      if (cause.code !== this.#runs.failure?.code) await this.#fail(run, schedule, cause, { goesOn: true });
       return;
     }
     const last = isRegular ? { backup, target, startedAt, finishedAt: wallClockText() } : this.#runs.last;
@@ -216,10 +220,16 @@ class Scheduler {
     await this.#announce('finished', { backup, target, verified: run.step === 'verify' });
   }
 
-  async #fail(run: BackupRun, { code, detail }: JobError, { goesOn = false } = {}): Promise<void> {
+  async #fail(
+    run: BackupRun,
+    schedule: BackupSchedule,
+    { code, detail }: JobError,
+    { goesOn = false } = {},
+  ): Promise<void> {
     const { step, job, target, backup } = run;
     const at = wallClockText();
-    const { since = at, runs = 0 } = this.#runs.failure ?? {};
+    const since = this.#runs.failure?.since ?? at;
+    const runs = failedRunsOf(schedule, this.#runs);
     const failure = { step, code, detail, since, at, runs: runs + Number(!goesOn) };
     await this.#store({ running: goesOn ? run : null, failure });
     await this.#announce('failed', { step, job, target, backup, code, detail });

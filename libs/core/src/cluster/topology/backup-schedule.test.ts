@@ -1,6 +1,7 @@
 import { expect, test } from '@jest/globals';
 import {
   beginsAt,
+  failedRunsOf,
   nextRunAtMs,
   noBackupRuns,
   overdueAtMs,
@@ -62,6 +63,12 @@ test.each<[Partial<BackupFailure>, boolean, number]>([
 
 test('setting the schedule again ends the pause after a failure', () => {
   expect(nextRunAtMs({ ...daily, since: at(dayMs + 1) }, failed({ runs: 50 }))).toBe(dayMs + 1);
+});
+
+test('a new schedule does not inherit the failed runs of the previous one', () => {
+  expect(failedRunsOf(daily, made)).toBe(0);
+  expect(failedRunsOf(daily, failed({ runs: 50 }))).toBe(50);
+  expect(failedRunsOf({ ...daily, since: at(dayMs + 1) }, failed({ runs: 50 }))).toBe(0);
 });
 
 test('a backup is not overdue while it takes about as long as the last one', () => {

@@ -67,7 +67,7 @@ export interface BackupFailure {
   /** The time of the first failure since the last success. */
   readonly since: string;
   readonly at: string;
-  /** How many runs in a row have failed. It is 0 while the job of the first run is still retrying. */
+  /** How many runs of one schedule have failed in a row. It is 0 while the job of the first run is still retrying. */
   readonly runs: number;
 }
 
@@ -101,6 +101,10 @@ const hourMs = 3_600_000;
 /** When the next regular backup is due. The first one in a target is due at once. */
 export const regularAtMs = ({ everyMs, target, since }: BackupSchedule, { last }: BackupRuns): number =>
   last?.target === target ? Date.parse(last.startedAt) + everyMs : Date.parse(since);
+
+/** How many runs in a row have failed since the schedule was set. Earlier failures must not delay its retries. */
+export const failedRunsOf = ({ since }: BackupSchedule, { failure }: BackupRuns): number =>
+  failure === null || failure.at < since ? 0 : failure.runs;
 
 /** When the next run begins. `isNeeded`: the archive cannot go on without a new backup. */
 export function nextRunAtMs(schedule: BackupSchedule, runs: BackupRuns, isNeeded = false): number {

@@ -10,6 +10,7 @@ export {
   backupSteps,
   backupVerifications,
   beginsAt,
+  failedRunsOf,
   nextRunAtMs,
   noBackupRuns,
   overdueAtMs,
