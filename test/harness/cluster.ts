@@ -42,7 +42,7 @@ import type { TestNode, TestServer } from '#testing/servers.pg.ts';
 import { eventually, noteResponse, type WaitOptions } from '#testing/wait.ts';
 import { routes } from '../../libs/client/calls.ts';
 import { PgquorumClient, type ClientOptions } from '../../libs/client/index.ts';
-import { convergedServers } from './checkers/states.ts';
+import { convergedServers, versionLinesSql } from './checkers/states.ts';
 import { placedExactly } from './checkers/placed.ts';
 import type { TestGateway } from '../support/gateway-fixture.ts';
 import { Edges } from './edges.ts';
@@ -513,18 +513,14 @@ export class Cluster implements AsyncDisposable {
 
   /**
    * Returns the rows, versions and open conflicts of a collection as lines of text. Leaves out what may differ between
-   * nodes that agree.
+   * nodes that agree. Unlike `readState`, it has only the data, so it also compares a collection with a restored copy.
    */
   async state(place: number, collection: string): Promise<string[]> {
     const lines = async (text: string): Promise<string[]> =>
       (await this.query<{ line: string }>(place, text)).map((row) => row.line);
     return [
       ...(await lines(`select 'row ' || t::text as line from public.${collection} t order by 1`)),
-      ...(await lines(
-        `select 'version ' || (to_jsonb(v) - 'applied' - 'unopposed' ||
-          jsonb_build_object('seen', coalesce(v.seen, v.clock)))::text as line from pgquorum.version_${collection} v
-          order by 1`,
-      )),
+      ...(await lines(versionLinesSql(collection))).map((line) => `version ${line}`),
       ...(await lines(
         `select 'conflict ' || jsonb_build_object('key', c.key, 'loser', c.loser_origin || '.' || c.loser_counter,
           'clock', c.loser_clock, 'deleted', c.loser_deleted, 'row', c.loser_row)::text as line

@@ -44,17 +44,18 @@ const tableOf = async (client: pg.Client, collection: string): Promise<string> =
     await lines(client, `select relation::text as line from pgquorum.collection where name = '${collection}'`)
   )[0]!;
 
+/** One line for the version of each key, without the columns that may differ between nodes that agree. */
+export const versionLinesSql = (collection: string): string =>
+  `select (to_jsonb(v) - 'applied' - 'unopposed' || jsonb_build_object('seen', coalesce(v.seen, v.clock)))::text
+    as line from pgquorum.version_${collection} v order by 1`;
+
 export const readState = (server: TestNode, collection: string): Promise<ServerState> =>
   readOn(server, async (client) => ({
     rows: await lines(
       client,
       `select to_jsonb(t)::text as line from ${await tableOf(client, collection)} t order by 1`,
     ),
-    versions: await lines(
-      client,
-      `select (to_jsonb(v) - 'applied' - 'unopposed' || jsonb_build_object('seen', coalesce(v.seen, v.clock)))::text
-        as line from pgquorum.version_${collection} v order by 1`,
-    ),
+    versions: await lines(client, versionLinesSql(collection)),
     records: await lines(
       client,
       `select (c.id, c.key, c.loser_hlc, c.loser_origin, c.loser_counter, c.loser_clock, c.loser_deleted,
