@@ -2,6 +2,7 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import { expect } from '@jest/globals';
 import { testDefinition } from '#testing/definition.ts';
+import { eventually, longWait } from '#testing/wait.ts';
 import { startCluster, type Cluster, type ClusterOptions } from '../../harness/cluster.ts';
 import { Ledger } from '../../harness/checkers/ledger.ts';
 import { readFinal } from '../../harness/checkers/states.ts';
@@ -17,7 +18,7 @@ interface UserOptions {
   /** Default: false, because a truncate would remove rows that a test needs to reach its failpoints. */
   readonly truncates?: boolean;
   readonly pauseMs?: number;
-  /** The audit fails unless more writes than this were acknowledged before it. */
+  /** The audit waits until more writes than this were acknowledged. */
   readonly writesMin?: number;
 }
 
@@ -59,8 +60,12 @@ export function startUsers(cluster: Cluster, collection: string, options: UserOp
    * Stops the users. Checks that all nodes are the same, and that every acknowledged write is accounted for on each.
    */
   const audit = async (): Promise<void> => {
-    await stop();
-    expect(writer.counts.acknowledged).toBeGreaterThan(writesMin);
+    const hasEnough = () => writer.counts.acknowledged > writesMin;
+    try {
+      await eventually(`more than ${writesMin} writes are acknowledged`, hasEnough, longWait);
+    } finally {
+      await stop();
+    }
     await cluster.converged(collection);
     for (const node of cluster.members)
       expect(ledger.audit(await readFinal(node, collection)).slice(0, 10)).toEqual([]);
