@@ -14,9 +14,11 @@ export type PythonAvailability =
 
 /**
  * Returns an interpreter with these packages, which are installed on first use, or why there is none. Each list of
- * packages has its own folder.
+ * packages has its own folder. Also lets the programs that this process starts keep their compiled modules.
  */
 export async function pythonWith(name: string, packages: readonly string[]): Promise<PythonAvailability> {
+  // Many container images set this variable. Each run would then compile all packages again.
+  delete process.env['PYTHONDONTWRITEBYTECODE'];
   const hash = createHash('sha256').update(packages.join('\n')).digest('hex').slice(0, 8);
   const folder = join(machineCacheDir(), `python-${name}-${hash}`);
   const available = { kind: 'available', python: join(folder, 'bin/python') } as const;

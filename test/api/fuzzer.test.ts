@@ -73,8 +73,6 @@ describeWithFuzzer('schemathesis', () => {
     if (python.kind !== 'available') return;
     const url = `http://127.0.0.1:${gateway.gateway.httpPort}/openapi.json`;
     const options = ['--max-examples=6', '--generation-deterministic', '--no-shrink', '--workers=1'];
-    // Many container images set this variable. Each run would then compile all packages again.
-    const env = { ...process.env, PYTHONDONTWRITEBYTECODE: '' };
     const { code, stdout, stderr } = await run(
       python.python,
       [
@@ -89,7 +87,7 @@ describeWithFuzzer('schemathesis', () => {
         '--warnings=off',
         '--request-timeout=30',
       ],
-      { timeoutMs: 900_000, cwd: folder, env },
+      { timeoutMs: 900_000, cwd: folder },
     );
     const tail = `${stdout}${stderr}`;
     expect([code, code === 0 ? '' : tail.slice(-20_000)]).toEqual([0, '']);

@@ -41,7 +41,6 @@ describeWithPython('the Python package', () => {
       ...process.env,
       PYTHONPATH: isBare ? '' : join(folder, 'installed'),
       PYTHONPYCACHEPREFIX: isBare ? '' : cache,
-      PYTHONDONTWRITEBYTECODE: '',
       PGQUORUM_URL: cluster.url,
       GATEWAY_URLS: `${cluster.url},http://127.0.0.1:${second.gateway.httpPort}`,
     };

@@ -60,7 +60,6 @@ async function whileFarIsDown(work: () => Promise<unknown>): Promise<void> {
 const environment = (node: number) => ({
   DATABASE_URL: appUrl(cluster, node),
   PYTHONPYCACHEPREFIX: join(dirname(python), '../pycache'),
-  PYTHONDONTWRITEBYTECODE: '',
 });
 
 /** Runs `pgquorum migrate -- <command>`. */

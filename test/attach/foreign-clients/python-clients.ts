@@ -36,8 +36,6 @@ export async function runClients(...steps: readonly Step[]): Promise<unknown[]> 
     env: {
       ...process.env,
       PYTHONPYCACHEPREFIX: join(dirname(python), '../pycache'),
-      // Many container images set this. Each run would then compile all packages again.
-      PYTHONDONTWRITEBYTECODE: '',
     },
   });
   if (answer.code !== 0) throw new Error(answer.stderr.slice(-2000));
