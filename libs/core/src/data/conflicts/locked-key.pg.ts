@@ -28,7 +28,7 @@ import type { VersionColumns } from '../../model/versioning/version-view.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { sqlState } from '../../postgres/sqlstate.ts';
 import { modelOfRank } from '../../replica/models.ts';
-import { nameModel } from '../../replica/postgres/transaction.pg.ts';
+import { nameModel } from '../../replica/postgres/write-rows.pg.ts';
 import { splitNumber } from '../../collections/embedder.ts';
 
 export type { RowTexts };

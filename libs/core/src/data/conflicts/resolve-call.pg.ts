@@ -12,7 +12,7 @@ import { parseEmbedding, textOfEmbedding } from '../writes/embedding.ts';
 import { metadataText } from '../writes/item.ts';
 import { checkIfMatch, parseIfMatch } from '../../replica/if-match.ts';
 import { namedModel } from '../../replica/models.ts';
-import { nameModel } from '../../replica/postgres/transaction.pg.ts';
+import { nameModel } from '../../replica/postgres/write-rows.pg.ts';
 import { LockedKey, nameLoserModel, type LockedVersion, type RowTexts } from './locked-key.pg.ts';
 import type { RecordCall, RecordTransactions, DecisionAnswer, Decided } from './record-transaction.pg.ts';
 import type { ConflictJson } from '../../model/changes/conflict-record.ts';

@@ -26,7 +26,7 @@ import {
   run,
   writeInSteps,
   type TransactionOptions,
-} from '../../replica/postgres/transaction.pg.ts';
+} from '../../replica/postgres/write-rows.pg.ts';
 import { tokenText } from '../../replica/token.ts';
 import { metadataBytesMax, type KeyItem, type WrittenKey } from '../../replica/writes.ts';
 import type { LevelReader } from '../reads/level-reader.ts';

@@ -33,7 +33,7 @@ import {
   run,
   upsertItems,
   type TransactionOptions,
-} from '../../replica/postgres/transaction.pg.ts';
+} from '../../replica/postgres/write-rows.pg.ts';
 import {
   keyOf,
   type KeyItem,

@@ -19,7 +19,7 @@ import { hasCondition } from '../../postgres/sqlstate.ts';
 import { transactionWith } from '../../postgres/transaction.pg.ts';
 import type { ReplicaStates } from '../../replica/postgres/replica-states.pg.ts';
 import { recordsOn } from '../../replica/postgres/requests.pg.ts';
-import { run } from '../../replica/postgres/transaction.pg.ts';
+import { run } from '../../replica/postgres/write-rows.pg.ts';
 import { leaseGroups } from '../../shards/index.ts';
 import type { ReplicaRouter } from '../routing/replica-router.pg.ts';
 import { RowScanner } from '../rows/scanner.pg.ts';

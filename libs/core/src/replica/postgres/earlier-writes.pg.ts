@@ -13,7 +13,7 @@ import type { Version } from '../../model/versioning/version.ts';
 import { int2Array, int8Array, textArray } from '../../postgres/binary-array.ts';
 import type { Fate, FateQuery } from '../port.ts';
 import type { SecondWrite, KeyItem, NodeOutcome } from '../writes.ts';
-import { run, type WriteOptions } from './transaction.pg.ts';
+import { run, type WriteOptions } from './write-rows.pg.ts';
 
 const triesSql = `from pgquorum.request r where r.collection = $1 and r.key = u.id collate "C"
   and r.request = $6::uuid and r.hlc > 0`;

@@ -5,7 +5,7 @@
  *
  * All statements of a patch are sent in one pipeline. One of them decides whether the patch is allowed, and notes that
  * in the setting `pgquorum.patch`. The writing statements do nothing if it is not allowed. Usually the commit is in the
- * pipeline too, as in transaction.pg.ts.
+ * pipeline too, as in write-rows.pg.ts.
  */
 import type pg from 'pg';
 import { confirmedSql } from '../../changelog/index.pg.ts';
@@ -63,7 +63,7 @@ import {
   proveNew,
   run,
   type TransactionOptions,
-} from './transaction.pg.ts';
+} from './write-rows.pg.ts';
 
 export interface Patch {
   readonly request: RequestIdentity;

@@ -36,7 +36,7 @@ import { ArrivalWatcher, findWrites } from './arrivals.pg.ts';
 import { deltaOf, withoutUnchanged } from './patch-delta.ts';
 import { StateDelivery } from './state-delivery.pg.ts';
 import { readExpecting } from './topology-check.pg.ts';
-import { run } from './transaction.pg.ts';
+import { run } from './write-rows.pg.ts';
 
 const confirmedBackoff = { firstMs: 50, maxMs: 400 };
 const definitionTries = 3;

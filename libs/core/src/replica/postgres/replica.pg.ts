@@ -59,7 +59,7 @@ import type { ReplicaStates } from './replica-states.pg.ts';
 import { RequestLookups, recordsOn } from './requests.pg.ts';
 import { isReached, purgedAmong } from './token-reached.pg.ts';
 import { readExpecting } from './topology-check.pg.ts';
-import { upsertOn, deleteOn, type WriteOptions } from './transaction.pg.ts';
+import { upsertOn, deleteOn, type WriteOptions } from './write-rows.pg.ts';
 
 /**
  * The statement timeout of a transaction that requests may share (`WriteGroup.isShort`), so that one request's slow

@@ -13,7 +13,7 @@ import { awaitAll } from '../../postgres/await-all.ts';
 import { GroupQueue, lastDeadline, classifyGroupFailure, type Grouped } from '../group-queue.ts';
 import type { Recalled, RequestQuery } from '../port.ts';
 import { keyIdOf } from '../writes.ts';
-import { run } from './transaction.pg.ts';
+import { run } from './write-rows.pg.ts';
 
 /** One request's lookup. */
 interface Lookup extends Grouped, RequestQuery {
