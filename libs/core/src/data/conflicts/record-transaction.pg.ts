@@ -29,6 +29,7 @@ import { assertTopology } from '../../replica/postgres/topology-check.pg.ts';
 import type { KeyItem } from '../../replica/writes.ts';
 import type { ReplicaRouter } from '../routing/replica-router.pg.ts';
 import type { LevelOptions, LevelContext } from '../writes/acknowledgement.ts';
+import type { CommittedWrite } from '../writes/acknowledgement.ts';
 import { catchUpAll } from '../writes/catch-up.ts';
 import type { WriteKind, NodeAttempt } from '../writes/write-kind.ts';
 import type { Writer } from '../writes/writer.ts';
@@ -174,17 +175,16 @@ const deciding = (id: string, work: Work<Decided>): WriteKind<KeyItem> => ({
       });
     if (found === null) return new Map(); // this node does not have the record yet
     const [item, { version, fresh }] = [items[0]!, found.done];
-    const write = {
+    const write: CommittedWrite = {
       ...item,
+      kind: fresh ? 'new' : 'found',
       dots: [dotOf(version)],
       coordinator: node.name,
-      fresh,
       generation: generationOf(collection, item),
     };
     const shown = versionView(version, (number) => router.nodes.nameOf(number));
-    return new Map([
-      [item.id, { write, result: { ...item, version: shown, coordinator: node.name, acks: [node.name] } }],
-    ]);
+    const result = { ...item, version: shown, coordinator: node.name, acks: [node.name] };
+    return new Map([[item.id, { write, result, onLoss: { kind: 'accept' } }]]);
   },
   explain: (_attempt, _items, cause) =>
     Promise.resolve(cause === null ? new PgquorumError('conflict_not_found', `conflict ${id}`) : null),

@@ -197,15 +197,15 @@ async function acknowledgeIn(
   const writes = rows.flatMap(({ node, keys, generations }) =>
     keys.map(([key, origin, counter]): CommittedWrite => {
       const shard = shardOf(key, collection.definition);
-      const fresh = visibleOn.includes(node);
+      const isVisible = visibleOn.includes(node);
       const dots = [{ origin: origin as NodeNumber, counter }];
       return {
+        kind: isVisible ? 'new' : 'found',
         id: key,
         shard,
         dots,
         coordinator: node,
-        fresh,
-        generation: fresh ? generations?.[shard] : undefined,
+        generation: isVisible ? generations?.[shard] : undefined,
       };
     }),
   );
@@ -216,7 +216,7 @@ async function acknowledgeIn(
   const all = [...acknowledged.values()];
   const refusal = all.find((one) => one.refusal !== undefined)?.refusal;
   if (refusal !== undefined) throw refusal;
-  const late = all.find(({ met }) => !met);
+  const late = all.find(({ kind }) => kind === 'not-met');
   if (late !== undefined && onTimeout === 'fail')
     throw notYetReached(
       id,

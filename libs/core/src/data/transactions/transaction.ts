@@ -295,7 +295,7 @@ export class Transaction {
       }
       if (!isWrite(operation)) continue;
       for (const { collection, shard } of wanted[at]!) {
-        const error = await replicator.unreachable(this.#context(collection, deadline), shard);
+        const error = await replicator.whyUnreachable(this.#context(collection, deadline), shard);
         if (error !== null) throw error;
       }
     }

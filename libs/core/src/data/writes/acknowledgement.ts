@@ -23,11 +23,15 @@ export interface LevelOptions {
 }
 
 export interface Acknowledgement {
+  /**
+   * Whether enough replicas have the write. `met-after-outage`: they have, but the coordinator failed after the commit,
+   * so for a while no other node may have had the write.
+   */
+  readonly kind: 'met' | 'met-after-outage' | 'not-met';
   /** Names of the nodes that have the write. */
   readonly acks: readonly string[];
   /** The level that was reached, never higher than the requested one. */
   readonly reached: Consistency;
-  readonly met: boolean;
   readonly required: number;
   /** Set if the write must not be acknowledged, because its lease is over. */
   readonly refusal?: PgquorumError;
@@ -35,32 +39,24 @@ export interface Acknowledgement {
   readonly locks: readonly string[];
   /** The winning version on each node where this write does not win, by node name. Copied from PendingKey. */
   readonly winners?: ReadonlyMap<string, Winner> | undefined;
-  /** True if the coordinator failed after the commit. Copied from PendingKey. */
-  readonly wasStranded?: boolean | undefined;
 }
 
-export function acknowledgedBy(
-  holders: ReadonlySet<string>,
-  {
-    level,
-    sets,
-    coordinator,
-    locks,
-  }: {
-    level: Consistency;
-    sets: ReplicaLists;
-    coordinator: string;
-    locks?: ReadonlyMap<string, PgquorumError> | undefined;
-  },
-): Acknowledgement {
-  const met = isMet(level, sets, holders);
+export function acknowledgementOf(key: PendingKey, level: Consistency, coordinator: string): Acknowledgement {
+  const { holders, sets, locks, winners } = key;
+  const kind = acknowledgementKindOf(key, level);
   return {
+    kind,
     acks: holders.size > 0 ? [...holders] : [coordinator],
-    met,
-    reached: met ? level : (reachedBy(sets, holders) ?? 'one'),
+    reached: kind === 'not-met' ? (reachedBy(sets, holders) ?? 'one') : level,
     required: requiredOf(level, sets),
     locks: [...(locks?.values() ?? [])].map(({ detail }) => detail),
+    winners,
   };
+}
+
+function acknowledgementKindOf(key: PendingKey, level: Consistency): Acknowledgement['kind'] {
+  if (!isMet(level, key.sets, key.holders)) return 'not-met';
+  return key.hasCoordinatorFailed ? 'met-after-outage' : 'met';
 }
 
 /** Describes a write that is committed but not on enough replicas yet. */
@@ -86,11 +82,11 @@ interface Reached {
 export function withAcks<T extends Pick<Receipt, 'id' | 'version'>>(
   { level, onTimeout, keyed }: LevelOptions & { readonly keyed: object | null },
   result: T,
-  { acks, met, reached, required, refusal, locks }: Acknowledgement,
+  { kind, acks, reached, required, refusal, locks }: Acknowledgement,
   isRepeatable = true,
 ): (T & Reached) | { readonly id: string; readonly error: PgquorumError } {
   if (refusal !== undefined) return { id: result.id, error: refusal };
-  if (met) return { ...result, acks };
+  if (kind !== 'not-met') return { ...result, acks };
   if (onTimeout === 'degrade') return { ...result, acks, reached };
   const { id, version } = result;
   const receipt: Receipt = {
@@ -112,22 +108,22 @@ export function withAcks<T extends Pick<Receipt, 'id' | 'version'>>(
 
 /** A write that one node has committed. */
 export interface CommittedWrite {
+  /** `new`: this try has just committed the write. `found`: a node had it already, usually from an earlier try. */
+  readonly kind: 'new' | 'found';
   readonly id: string;
   readonly shard: ShardNumber;
   readonly dots: readonly Dot[];
   /** Name of the node that committed the write. */
   readonly coordinator: string;
-  /** True if this request committed the write. False if an earlier request with the same idempotency key did. */
-  readonly fresh: boolean;
-  /** For a fresh write in a leased collection: the writer generation in which it was committed. */
+  /** For a new write in a leased collection: the writer generation in which it was committed. */
   readonly generation?: number | undefined;
-  /** For a fresh write: its vector clock, which says which earlier writes it had seen. */
+  /** For a new write: its vector clock, which says which earlier writes it had seen. */
   readonly clock?: Clock;
   /** True if the committing transaction has checked that the identity of its node is confirmed. */
   readonly isConfirmed?: boolean;
-  /** For a fresh write: the state of its key, if that was read along with the commit. */
+  /** For a new write: the state of its key, if that was read along with the commit. */
   readonly state?: WriteChange | undefined;
-  /** For a fresh patch: the values that need not be sent to the replicas. */
+  /** For a new patch: the values that need not be sent to the replicas. */
   readonly unchanged?: Unchanged | undefined;
 }
 
@@ -138,15 +134,26 @@ export interface PendingKey extends AwaitedKey {
   sets: ReplicaLists;
   /** If set, collects the winning version on each node where this write does not win, by node name. */
   readonly winners?: Map<string, Winner> | undefined;
-  /** True if a node that should send or receive the key's state was unreachable, or its table was locked. */
-  isLost?: boolean;
-  /** True if a node that should send or receive the key's state has a newer shard map than the gateway. */
-  isRefused?: boolean;
-  /** The coordinator failed after the commit, so for a while no other node may have had the write. */
-  wasStranded?: boolean;
+  /** What has kept nodes from sending or receiving the key's state in the current round. */
+  obstacles?: Set<Obstacle>;
+  /** True if the state could not be read from the node that has just committed the write. */
+  hasCoordinatorFailed?: boolean;
   /** Node name -> the lock that kept the node from sending or receiving the state. */
   locks?: Map<string, PgquorumError>;
 }
+
+/** `unavailable`: a node is unreachable, or its table is locked. `stale-map`: a node has a newer shard map. */
+export type Obstacle = 'unavailable' | 'stale-map';
+
+/** Records that a node has the write. If another write wins on that node, also records that winner. */
+export function addHolder(key: PendingKey, node: string, winner: Winner | null | undefined): void {
+  key.holders.add(node);
+  key.locks?.delete(node);
+  if (winner != null) key.winners?.set(node, winner);
+}
+
+export const keysBelowLevel = (level: Consistency, keys: readonly PendingKey[]): PendingKey[] =>
+  keys.filter(({ sets, holders }) => !isMet(level, sets, holders));
 
 export interface LevelContext extends LevelOptions {
   readonly collection: CollectionRow;

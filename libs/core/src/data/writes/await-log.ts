@@ -28,8 +28,8 @@ export async function awaitLog(
   const { nodes, directory } = router;
   const { level, deadline } = context;
   let { collection } = context;
-  const keys = writes.map(({ id, shard, dots, coordinator, fresh }): Awaited => {
-    const holders = new Set(fresh ? [coordinator] : []);
+  const keys = writes.map(({ kind, id, shard, dots, coordinator }): Awaited => {
+    const holders = new Set(kind === 'new' ? [coordinator] : []);
     return { id, shard, dots, coordinator, holders, sets: replicaLists(collection, shard, nodes) };
   });
   // Reads the shard map again, because replicas with another map refuse to answer. If the new map cannot be read, the

@@ -1,288 +1,598 @@
 /**
- * Takes one write request from its items to their results, for every kind of write (write-kind.ts). See `run` for the
- * steps.
+ * Takes one write request from its items to their results. It runs in the gateway. writer.ts calls it for every kind of
+ * write (write-kind.ts): upserts, deletes, patches, changes by filter, and decisions about conflicts.
  *
- * If a node fails, its keys go to the next node. That is safe even if the failed node has committed them: both writes
- * have the same request id and merge as one. If the request has an idempotency key, the nodes are first asked whether
- * they have the write already.
+ * An item is the write of one key. One replica of its shard, the coordinator, commits it without asking the others for
+ * a vote. The gateway then waits until enough replicas have it (quorum-replicator.ts): at QUORUM, a majority. If two
+ * writes of a key have not seen each other, all replicas choose the same winner, usually by timestamp.
  *
- * A repeated request is answered with what its earlier try wrote. In a leased collection that write may have lost
- * against the next writer (lost-writes.ts). Then the write counts as never done, and is executed again. A patch is also
- * executed again if it lost a conflict while only a failed node had it.
+ * A client may send a request several times with one idempotency key. Each of these is a "try".
+ *
+ * Invariants:
+ * - A commit is never undone. So an error does not always mean that nothing was written: `consistency_not_met` says
+ *   that the write is committed, and `write_outcome_unknown` that it may take effect.
+ * - Among writes that are acknowledged beyond ONE, none loses against one that was acknowledged before it began.
+ * - Beyond ONE, all tries of a request together take effect at most once.
+ *
+ * Each item has its own state, and succeeds or fails alone. The numbers are the steps of `run`. Usually an item goes
+ * from `unwritten` to `committed` to `acknowledged`.
+ *
+ *   +--> unwritten ---- 1 too few replicas are up; 3 no node accepts it ---------------------> failed
+ *   |     |     |
+ *   |     |     | 3 the commit was sent, and the node did not answer
+ *   |     |     v
+ *   |     |    in-doubt ---- 3 no other node can repeat it: outcome unknown -----------------> failed
+ *   |     |     |
+ *   |     |     | 2, 3 an earlier try is found, or a node commits (*)
+ *   |     v     v
+ *   |    committed ---- 4 enough replicas have it -------------------------------------------> acknowledged
+ *   |     |     |  `--- 4 too few have it at the deadline (**), or its lease is over --------> failed
+ *   |     |     |
+ *   |     |     | 4 enough replicas have it, but on one of them another version wins
+ *   |     |     v
+ *   |     |    contested ---- 6 that version rightly follows the write ----------------------> acknowledged
+ *   |     |     |
+ *   |     |     | 6 an older write may win
+ *   |     |     v
+ *   |     |    superseded ---- 7 a second write, or a rightful winner, is replicated --------> acknowledged
+ *   |     |               `--- 7 that fails (**) --------------------------------------------> failed
+ *   |     |
+ *   |     | 4 it counts only if it has won against concurrent writes
+ *   |     v
+ *   |    unverified ---- 5 it has won, and enough replicas have it --------------------------> acknowledged
+ *   |     |         `--- 5 too few have it (**), nobody can tell, or its If-Match has lost --> failed
+ *   +-----+ 5 it has lost
+ *
+ *   (*)  If an earlier try has left a request record (records.ts), the item gets the recorded answer at once.
+ *   (**) With `onTimeout: degrade`, the item is acknowledged instead, with the level that it has reached.
  */
 import type { RoutedNode } from '../../cluster/nodes/index.ts';
+import type { Dot } from '../../model/clocks/dot.ts';
 import { hasCode, isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import { isKind } from '../../postgres/classify.ts';
 import { requestError } from '../../postgres/request-error.ts';
 import type { CommitProgress } from '../../postgres/transaction.pg.ts';
 import { expectWriting } from '../../replica/expected-topology.ts';
 import type { Token } from '../../replica/token.ts';
-import { writeName, type KeyItem } from '../../replica/writes.ts';
+import { writeName, type KeyItem, type SecondWrite, type UnchangedKey } from '../../replica/writes.ts';
 import { withAcks, type Acknowledgement, type CommittedWrite } from './acknowledgement.ts';
 import { requestToRemember } from './earlier-tries.ts';
-import { earlierOutcomes, type EarlierWrite, type EarlierOutcome } from './lost-writes.ts';
+import { earlierOutcomes, type EarlierOutcome } from './lost-writes.ts';
 import { countsAsRetry, isNotFound, type ItemResult, type Written } from './request.ts';
-import { fulfils, judge, notWrittenAgain, type Contested } from './superseded-writes.ts';
-import type { Attempt, BlindKind, Committed, Outcomes, WriteKind } from './write-kind.ts';
+import {
+  fulfils,
+  judge,
+  notWrittenAgain,
+  type BlindRequest,
+  type Contested,
+  type Remedy,
+} from './superseded-writes.ts';
+import type { Attempt, CheckAfterCommit, Committed, Outcomes, RepeatRisk, WriteKind } from './write-kind.ts';
 import { writeOrder } from './write-order.ts';
 import { tokenOfWrites } from './write-token.ts';
 
-export class Coordination<T extends KeyItem> {
-  /** The answers so far, by id. */
-  readonly results = new Map<string, ItemResult>();
-  readonly committed = new Map<string, Committed>();
-  readonly #kind: WriteKind<T>;
-  #attempt: Attempt;
-  /** The writes of earlier tries that have lost against a concurrent write, by `writeName`. */
-  readonly #lost = new Set<string>();
-  /** The acknowledged writes against which another version of the key wins on some replica, by id. */
-  readonly #contested = new Map<string, Contested>();
-
-  constructor(attempt: Attempt, kind: WriteKind<T>) {
-    this.#attempt = attempt;
-    this.#kind = kind;
-  }
-
-  /** Gives each item its result. Returns a token for the writes, or null if no token can cover them all. */
-  async run(items: readonly T[]): Promise<Token | null> {
-    const { replicator, router } = this.#attempt;
-    // 1. Nothing is written if the lease is over, or if too few replicas are up.
-    await replicator.checkFence(this.#attempt);
-    for (const [shard, ofShard] of Map.groupBy(items, (item) => item.shard)) {
-      const error = await replicator.unreachable(this.#attempt, shard);
-      if (error !== null) for (const { id } of ofShard) this.results.set(id, { id, error });
+type ItemState =
+  | { readonly kind: 'unwritten' }
+  | { readonly kind: 'in-doubt' }
+  | { readonly kind: 'committed'; readonly commit: Committed }
+  | {
+      readonly kind: 'unverified';
+      readonly commit: Committed;
+      readonly acknowledgement: Acknowledgement;
+      /** One of these writes must have won. A dot identifies a write by its node and a counter. */
+      readonly tries: readonly Dot[];
     }
-    // 2. A retry looks for its earlier tries.
-    const isDelicate = items.some((item) => this.#kind.isDelicate?.(item));
-    if (countsAsRetry(this.#attempt, router.nodes, isDelicate))
-      await this.#recall(this.#attempt, this.#open(items));
-    let [token, left] = [null as Token | null, items];
+  | {
+      readonly kind: 'contested';
+      readonly commit: Committed;
+      readonly result: Written;
+      readonly winners: Contested['winners'];
+    }
+  | {
+      readonly kind: 'superseded';
+      readonly commit: Committed;
+      readonly result: Written;
+      readonly remedy: Remedy;
+    }
+  | { readonly kind: 'acknowledged'; readonly commit: Committed; readonly result: Written }
+  | { readonly kind: 'failed'; readonly commit?: Committed | undefined; readonly error: PgquorumError };
+
+type State<K extends ItemState['kind']> = Extract<ItemState, { readonly kind: K }>;
+type FinalState = State<'acknowledged' | 'failed'>;
+
+export interface Coordinated {
+  /** The result of each item, by id. */
+  readonly results: ReadonlyMap<string, ItemResult>;
+  /** With this token, a later read can wait for the writes. Null if no token can cover them all. */
+  readonly token: Token | null;
+  /** The written keys for which the caller must store a request record before it answers, by id. */
+  readonly records: ReadonlyMap<string, UnchangedKey>;
+}
+
+export class Coordination<T extends KeyItem> {
+  #attempt: Attempt;
+  readonly #writeKind: WriteKind<T>;
+  readonly #items: readonly T[];
+  /** The state of each item, by id. */
+  readonly #states = new Map<string, ItemState>();
+  /** The writes that step 5 has found to have lost, by `writeName`. They no longer count as earlier tries. */
+  readonly #lostTries = new Set<string>();
+
+  constructor(attempt: Attempt, writeKind: WriteKind<T>, items: readonly T[]) {
+    this.#attempt = attempt;
+    this.#writeKind = writeKind;
+    this.#items = items;
+    for (const { id } of items) this.#states.set(id, { kind: 'unwritten' });
+  }
+
+  /** Each step takes all items that are in its state, so that they share their round trips. */
+  async run(): Promise<Coordinated> {
+    await this.#checkPreconditions(); // 1
+    if (this.#mayBeRetry()) await this.#findEarlierTries(this.#attempt, this.#uncommitted(this.#items)); // 2
+
+    let token: Token | null;
     do {
-      // 3. One node commits each key.
-      await this.#commit(this.#open(left));
-      // 4. Replicate the writes to enough replicas. If an item's earlier try has lost, the item is committed again.
-      const done = left.flatMap(({ id }) => this.committed.get(id) ?? []);
-      [, token] = await Promise.all([this.#replicate(done), this.#token()]);
-      left = this.#open(left);
-    } while (left.length > 0);
-    // 5. If a write that the coordinator had not seen wins, the key is written again.
-    const blind = this.#contested.size === 0 ? null : this.#kind.blindIn!(this.#attempt.collection);
-    return blind !== null && (await this.#writeAgain(items, blind)) ? this.#token() : token;
+      await this.#commitItems(); // 3
+      [, token] = await Promise.all([this.#replicateAndVerify(), this.#makeToken()]); // 4, 5
+    } while (this.#itemsIn('unwritten').length > 0);
+
+    const check = this.#checkAfterCommit();
+    if (check !== null && this.#itemsIn('contested').length > 0) {
+      await this.#judgeContested(check); // 6
+      const hasWrittenAgain = await this.#rewriteSuperseded(check); // 7
+      if (hasWrittenAgain) token = await this.#makeToken();
+    }
+    return this.#collectResults(token);
   }
 
-  #open(items: readonly T[]): T[] {
-    return items.filter(({ id }) => !this.results.has(id));
+  /** Step 1. Nothing is written if the lease that the request names is over, or if too few replicas are up. */
+  async #checkPreconditions(): Promise<void> {
+    const { replicator } = this.#attempt;
+    await replicator.checkFence(this.#attempt);
+    for (const [shard, items] of Map.groupBy(this.#items, (item) => item.shard)) {
+      const error = await replicator.whyUnreachable(this.#attempt, shard);
+      if (error === null) continue;
+      for (const { id } of items) this.#refuseItem(id, error);
+    }
   }
 
-  #token(): Promise<Token | null> {
-    const writes = [...this.committed.values()].map(({ write }) => write);
-    return tokenOfWrites(this.#attempt, writes, this.#attempt.router.replicas);
+  #mayBeRetry(): boolean {
+    const isRepeatHarmful = this.#items.some((item) => this.#repeatRiskOf(item) !== 'none');
+    return countsAsRetry(this.#attempt, this.#attempt.router.nodes, isRepeatHarmful);
   }
 
   /**
-   * Stores the outcomes as results. `inDoubt` has the ids whose commit was sent to a node that did not answer. An error
-   * for such an id may be caused by that very commit, so the outcome is reported as unknown.
+   * Step 2. Asks the nodes what they have written for the idempotency key. Beyond ONE, a retry writes only after a
+   * majority has answered, so it cannot miss a try that was acknowledged. A write that is found takes the place of a
+   * new one. It still goes through step 4, because its own try may have ended before that.
    */
-  #take(outcomes: Outcomes, inDoubt?: ReadonlySet<string>): void {
-    for (const [id, outcome] of outcomes) {
-      if ('error' in outcome) {
-        const isUnknown = inDoubt?.has(id) === true && outcome.isRecorded !== true;
-        this.results.set(id, { id, error: isUnknown ? outcomeUnknown(outcome.error) : outcome.error });
-        continue;
-      }
-      this.results.set(id, outcome.result);
-      this.committed.set(id, outcome);
-    }
+  async #findEarlierTries(attempt: Attempt, items: readonly T[]): Promise<void> {
+    if (items.length === 0 || !hasIdempotencyKey(attempt)) return;
+    // The nodes would only report the try that has lost again.
+    if (this.#lostTries.size > 0) return;
+    const outcomes = await this.#writeKind.recall?.(attempt, items);
+    if (outcomes !== undefined) this.#recordOutcomes(outcomes);
   }
 
-  async #recall(attempt: Attempt, items: readonly T[]): Promise<void> {
-    // Do not ask once an earlier try is known to have lost: the nodes would only report that try again.
-    if (items.length > 0 && attempt.request.bodyHash !== null && this.#lost.size === 0)
-      this.#take((await this.#kind.recall?.(attempt, items)) ?? new Map());
-  }
-
-  /** Commits each item on the first of its replicas that can. */
-  async #commit(all: readonly T[]): Promise<void> {
-    const { router, collection, deadline, request, level, fence } = this.#attempt;
-    const inDoubt = new Set<string>();
-    await router.run(all, {
+  /**
+   * Step 3. Commits each item on the first of its replicas that can. If a node fails, the router takes its items to the
+   * next node. That is safe even if the failed node has committed them: both writes have the same request id, and merge
+   * as one. In a leased collection only one node may write a shard, so the router waits for the next such writer.
+   */
+  async #commitItems(): Promise<void> {
+    const { router, collection, deadline } = this.#attempt;
+    const items = this.#uncommitted(this.#items);
+    const orderNodes = this.#writeKind.order ?? writeOrder;
+    await router.run(items, {
       collection,
       deadline,
       writes: true,
-      waitsForLock: all.some((item) => this.#kind.waitsForLock?.(item)),
-      order: (item, routing) =>
-        (this.#kind.order ?? writeOrder)(router, routing.collection, item, this.#attempt),
-      work: async (node, routed, routing) => {
-        const attempt = (this.#attempt = { ...this.#attempt, collection: routing.collection });
-        const doubtful = routed.filter(({ id }) => inDoubt.has(id));
-        await this.#recall(attempt, doubtful);
-        const items = this.#open(routed);
-        if (items.length === 0) return [];
-        const lost = this.#lost.size === 0 ? {} : { lost: this.#lost };
-        const again = { ...request, ...lost, mayBeCommitted: doubtful.length > 0 || this.#lost.size > 0 };
-        // Record the expected topology before `commit` fetches missing writes, so that the node refuses the commit if
-        // the topology changes meanwhile.
-        const expected = expectWriting(attempt.collection, items, { level, fence, nodes: router.nodes });
-        const progress: CommitProgress = { commitSent: false, onCommit: () => node.commits.sent() };
-        try {
-          this.#take(
-            await this.#kind.commit({ ...attempt, request: again, node, expected, progress }, items),
-            inDoubt,
-          );
-          return this.#open(items);
-        } catch (cause) {
-          if (!progress.commitSent) throw cause;
-          for (const { id } of items) inDoubt.add(id);
-          const countsTwice =
-            request.bodyHash === null && items.some((item) => this.#kind.countsTwice?.(item));
-          throw countsTwice ? outcomeUnknown(cause) : cause;
-        }
+      waitsForLock: items.some((item) => this.#writeKind.waitsForLock?.(item)),
+      order: (item, routing) => orderNodes(router, routing.collection, item, this.#attempt),
+      work: (node, routed, routing) => {
+        // The router may have read a newer shard map. The later steps need it too.
+        this.#attempt = { ...this.#attempt, collection: routing.collection };
+        return this.#commitOnNode(this.#attempt, node, routed);
       },
-      failed: async (items, cause, node) => {
-        const certain = items.filter(({ id }) => !inDoubt.has(id));
-        const error = certain.length === 0 ? null : await this.#explain(certain, cause, node);
-        for (const { id } of items)
-          this.results.set(id, { id, error: inDoubt.has(id) ? outcomeUnknown(cause) : error! });
-      },
+      failed: (routed, cause, node) => this.#giveUpItems(routed, cause, node),
     });
   }
 
-  async #explain(items: readonly T[], cause: unknown, node: RoutedNode | null): Promise<PgquorumError> {
-    return (
-      (await this.#kind.explain?.(this.#attempt, items, cause, node)) ??
-      writeError(this.#attempt, cause, node)
-    );
-  }
+  /** Returns the items that the node has left to the next one. If it throws, the router decides by the error. */
+  async #commitOnNode(attempt: Attempt, node: RoutedNode, routed: readonly T[]): Promise<T[]> {
+    const { router, collection, level, fence } = attempt;
+    // A commit that got no answer may have succeeded, and may have reached other nodes.
+    const sentBefore = routed.filter(({ id }) => this.#stateOf(id).kind !== 'unwritten');
+    await this.#findEarlierTries(attempt, sentBefore);
+    const items = this.#uncommitted(routed);
+    if (items.length === 0) return [];
 
-  /**
-   * Replicates the writes, and adds the acknowledgements to the results. If an item's earlier tries have all lost
-   * against concurrent writes, its result becomes the error `ifLost`. Without `ifLost`, the result is removed, so that
-   * `run` commits the item again.
-   */
-  async #replicate(all: readonly Committed[]): Promise<void> {
-    const attempt = this.#attempt;
-    const { router, replicator, request, collection, level } = attempt;
-    // Skip repeated writes that have a request record: that record is stored only after the row has reached the
-    // consistency level.
-    const done = all.filter(({ write, record }) => write.fresh || record === undefined);
-    // A leased collection needs no check for other winners: the only writer of a shard has all earlier writes.
-    const wantsWinners =
-      level !== 'one' && collection.writers === undefined && this.#kind.blindIn?.(collection) != null;
-    const acknowledged = await replicator.replicate(
-      attempt,
-      done.map(({ write }) => write),
-      {
-        wantsWinners,
-        request: done.every(({ isOperation }) => isOperation) ? undefined : requestToRemember(request),
-      },
-    );
-    // Returns the tries of an item that may be acknowledged only if one of its tries has won against concurrent writes.
-    // Returns none for other items: these are acknowledged even if they lose, and leave a conflict.
-    const triesOf = ({
-      write: { id, shard, dots },
-      tries = [],
-      ifLost,
-      mayBeRedone,
-    }: Committed): EarlierWrite[] => {
-      const { met, wasStranded } = acknowledged.get(id)!;
-      if (mayBeRedone && wasStranded && met) return dots.map((dot) => ({ id, shard, dot }));
-      return collection.writers === undefined && ifLost === undefined
-        ? []
-        : tries.map((dot) => ({ id, shard, dot }));
-    };
-    const tries = done.flatMap(triesOf);
-    const asked = { request: done.some(({ ifLost }) => ifLost) ? request.id : undefined };
-    const fates = tries.length === 0 ? [] : await earlierOutcomes(router.replicas, attempt, tries, asked);
-    for (const one of done)
-      this.#answer(one, acknowledged.get(one.write.id)!, fates.splice(0, triesOf(one).length));
-  }
-
-  /** Sets the result of one item. `fates` says for each earlier try of the item whether it has won or lost. */
-  #answer(one: Committed, acknowledged: Acknowledgement, fates: readonly EarlierOutcome[]): void {
-    const { write, tries = write.dots, ifLost } = one;
-    const { id } = write;
-    if (fates.length > 0 && fates.every((fate) => fate === 'lost')) {
-      for (const dot of tries) this.#lost.add(writeName(id, dot));
-      this.committed.delete(id);
-      if (ifLost === undefined) this.results.delete(id);
-      else this.results.set(id, { id, error: ifLost });
-      return;
+    const request =
+      this.#lostTries.size > 0
+        ? { ...attempt.request, lost: this.#lostTries, mayBeCommitted: true }
+        : { ...attempt.request, mayBeCommitted: sentBefore.length > 0 };
+    // Record the expected topology before `commit` fetches missing writes, so that the node refuses the commit if the
+    // topology changes meanwhile.
+    const expected = expectWriting(collection, items, { level, fence, nodes: router.nodes });
+    const progress: CommitProgress = { commitSent: false, onCommit: () => node.commits.sent() };
+    try {
+      const outcomes = await this.#writeKind.commit({ ...attempt, request, node, expected, progress }, items);
+      this.#recordOutcomes(outcomes);
+      return this.#uncommitted(items);
+    } catch (cause) {
+      if (!progress.commitSent) throw cause;
+      for (const { id } of items) this.#states.set(id, { kind: 'in-doubt' });
+      // Without an idempotency key, an increment must not go to another node. This error stops the router.
+      if (!hasIdempotencyKey(attempt) && items.some((item) => this.#repeatRiskOf(item) === 'applied-twice'))
+        throw outcomeUnknown(cause);
+      throw cause;
     }
-    const won = fates.map((fate) => fate === 'won');
-    const result = (won.includes(true) ? one.resultOf?.(won) : undefined) ?? one.result;
-    const answer = withAcks(this.#attempt, result, acknowledged, !one.countsTwice);
-    const unknown = won.includes(true) || 'error' in answer ? undefined : fates.find(isPgquorumError);
-    this.results.set(id, unknown === undefined ? answer : { id, error: unknown });
-    const { winners, reached } = acknowledged;
-    if (winners !== undefined && winners.size > 0 && reached !== 'one' && !('error' in answer))
-      this.#contested.set(id, { write, winners });
   }
 
-  /**
-   * Writes a key again if its write would otherwise lose to an earlier write (superseded-writes.ts). Returns whether
-   * any key was written again.
-   */
-  async #writeAgain(items: readonly T[], { deletes, again: kindOf }: BlindKind<T>): Promise<boolean> {
+  #recordOutcomes(outcomes: Outcomes): void {
+    for (const [id, outcome] of outcomes) {
+      if ('error' in outcome) {
+        // The commit that is in doubt may itself have caused the refusal, for example by deleting the row.
+        const isCertain = this.#stateOf(id).kind === 'unwritten' || outcome.isRecorded === true;
+        this.#refuseItem(id, isCertain ? outcome.error : outcomeUnknown(outcome.error));
+      } else if (outcome.write.kind === 'found' && outcome.record !== undefined) {
+        // A request record is stored only after the row has reached the consistency level.
+        this.#states.set(id, { kind: 'acknowledged', commit: outcome, result: outcome.result });
+      } else {
+        this.#states.set(id, { kind: 'committed', commit: outcome });
+      }
+    }
+  }
+
+  /** `node` has refused the items. It is null if no node was left to ask. */
+  async #giveUpItems(items: readonly T[], cause: unknown, node: RoutedNode | null): Promise<void> {
+    const unwritten: T[] = [];
+    for (const item of items) {
+      if (this.#stateOf(item.id).kind === 'unwritten') unwritten.push(item);
+      else this.#refuseItem(item.id, outcomeUnknown(cause));
+    }
+    if (unwritten.length === 0) return;
+    const explained = await this.#writeKind.explain?.(this.#attempt, unwritten, cause, node);
+    const error = explained ?? (await writeError(this.#attempt, cause, node));
+    for (const { id } of unwritten) this.#refuseItem(id, error);
+  }
+
+  #refuseItem(id: string, error: PgquorumError): void {
+    const state = this.#stateOf(id);
+    // The router fails a whole group of items. An item whose write was found meanwhile goes on without the group.
+    if (state.kind === 'committed') return;
+    this.#states.set(id, { kind: 'failed', commit: commitOf(state), error });
+  }
+
+  /** Step 4. Waits until enough replicas have the committed writes, or until the deadline. Step 5 follows at once. */
+  async #replicateAndVerify(): Promise<void> {
+    const { replicator, request } = this.#attempt;
+    const committed = this.#itemsIn('committed');
+    const writes = committed.map(({ state }) => state.commit.write);
+    const areOperations = committed.every(({ state }) => state.commit.isOperation);
+    const acknowledgements = await replicator.replicate(this.#attempt, writes, {
+      wantsWinners: this.#checkAfterCommit() !== null,
+      // The replicas must remember the request for step 2 of a retry. An operation on CRDT fields names it anyway.
+      request: areOperations ? undefined : requestToRemember(request),
+    });
+
+    for (const { item, state } of committed) {
+      const { commit } = state;
+      const acknowledgement = acknowledgements.get(item.id)!;
+      const tries = this.#triesToVerify(commit, acknowledgement);
+      if (tries.length > 0) this.#states.set(item.id, { kind: 'unverified', commit, acknowledgement, tries });
+      else this.#states.set(item.id, this.#stateAfterReplication(item, commit, acknowledgement));
+    }
+    if (this.#itemsIn('unverified').length > 0) await this.#verifyTries();
+  }
+
+  /** Returns the writes of which one must have won against concurrent writes, or none if the item may lose. */
+  #triesToVerify({ write, onLoss }: Committed, acknowledgement: Acknowledgement): readonly Dot[] {
+    switch (onLoss.kind) {
+      case 'accept':
+        // The usual case. Concurrent writes are all acknowledged, and the loser is kept as a conflict.
+        return [];
+      case 'redo-after-outage':
+        // A new patch. While only its failed coordinator had it, later patches went to another node and missed it.
+        return acknowledgement.kind === 'met-after-outage' ? write.dots : [];
+      case 'redo-if-leased':
+        // An earlier try. A former writer of the shard may have committed it, unseen by the next writer.
+        return this.#attempt.collection.writers === undefined ? [] : onLoss.tries;
+      case 'fail':
+        // An earlier try with If-Match. Another write may have replaced the same version.
+        return onLoss.tries;
+    }
+  }
+
+  #stateAfterReplication(
+    item: T,
+    commit: Committed,
+    acknowledgement: Acknowledgement,
+  ): FinalState | State<'contested'> {
+    const isRepeatable = commit.write.kind === 'found' || this.#repeatRiskOf(item) !== 'applied-twice';
+    // This is an error if a lease is over, or if too few replicas have the write and the caller accepts no lower level.
+    const result = withAcks(this.#attempt, commit.result, acknowledgement, isRepeatable);
+    if ('error' in result) return { kind: 'failed', commit, error: result.error };
+
+    const { winners, reached } = acknowledgement;
+    // A write that was degraded to ONE promises no order.
+    if (winners === undefined || winners.size === 0 || reached === 'one')
+      return { kind: 'acknowledged', commit, result };
+    return { kind: 'contested', commit, result, winners };
+  }
+
+  /** Step 5. Asks the replicas whether the tries of the unverified items have won or lost (lost-writes.ts). */
+  async #verifyTries(): Promise<void> {
     const { router, request } = this.#attempt;
-    const blind = { id: request.id, deletes };
-    const { carried, again, final } = await judge(
-      router.replicas,
-      this.#attempt,
-      [...this.#contested.values()],
-      blind,
+    const unverified = this.#itemsIn('unverified');
+    const tries = unverified.flatMap(({ item: { id, shard }, state }) =>
+      state.tries.map((dot) => ({ id, shard, dot })),
     );
-    for (const { id } of carried) this.#needsRecord(id);
-    if (again.length === 0) return false;
-    const first = new Map(again.map((write) => [write.id, write]));
-    /** By id: a winning version that the second write has found on its node, and that already fulfils the request. */
-    const winners = new Map<string, Pick<CommittedWrite, 'dots' | 'coordinator'>>();
-    const kind = kindOf((node) => ({
-      first: new Map(again.map(({ id, dots }) => [id, dots[0]!])),
-      isDone: (id, current) => {
-        winners.delete(id);
-        if (current !== undefined && fulfils(current, first.get(id)!, blind))
-          winners.set(id, { dots: [current.dot], coordinator: node.name });
-        return winners.has(id) || final.has(id);
-      },
-    }));
-    // `bodyHash: null` skips the lookup of earlier tries, which would only return the first write again.
-    const second = new Coordination({ ...this.#attempt, request: { id: request.id, bodyHash: null } }, kind);
-    await second.#commit(items.filter(({ id }) => first.has(id)));
-    const replicated = [...second.committed.values()];
-    for (const { id, shard } of again) {
-      const result = second.results.get(id)!;
-      if (!('error' in result)) continue;
-      if (isNotFound(result) && winners.has(id)) {
-        // The key needs no second write. Instead, its winning version must reach enough replicas.
-        replicated.push({
-          result: this.results.get(id) as Written,
-          write: { id, shard, fresh: false, ...winners.get(id)! },
-        });
-      } else if (final.get(id) !== null) this.#fail(id, final.get(id) ?? notWrittenAgain(result.error));
+    // A request must not fail because it has lost against a try of its own. Its id lets the nodes report such a try.
+    const failsOnLoss = unverified.some(({ state }) => state.commit.onLoss.kind === 'fail');
+    const outcomes = await earlierOutcomes(router.replicas, this.#attempt, tries, {
+      request: failsOnLoss ? request.id : undefined,
+    });
+
+    for (const { item, state } of unverified) {
+      const outcomesOfItem = outcomes.splice(0, state.tries.length);
+      if (outcomesOfItem.every((outcome) => outcome === 'lost')) this.#discardLostTries(item, state);
+      else this.#states.set(item.id, this.#stateAfterVerification(item, state, outcomesOfItem));
     }
+  }
+
+  #discardLostTries({ id }: T, { commit: { onLoss }, tries }: State<'unverified'>): void {
+    for (const dot of tries) this.#lostTries.add(writeName(id, dot));
+    if (onLoss.kind === 'fail') this.#states.set(id, { kind: 'failed', error: onLoss.error });
+    else this.#states.set(id, { kind: 'unwritten' });
+  }
+
+  #stateAfterVerification(
+    item: T,
+    { commit, acknowledgement }: State<'unverified'>,
+    outcomes: readonly EarlierOutcome[],
+  ): ItemState {
+    if (outcomes.includes('won')) {
+      const result = commit.resultOf?.(outcomes.map((outcome) => outcome === 'won')) ?? commit.result;
+      return this.#stateAfterReplication(item, { ...commit, result }, acknowledgement);
+    }
+    // Nobody can tell whether a try has won. If the replication has failed too, its error is the one to report.
+    const state = this.#stateAfterReplication(item, commit, acknowledgement);
+    if (state.kind === 'failed') return state;
+    return { kind: 'failed', commit, error: outcomes.find(isPgquorumError)! };
+  }
+
+  /**
+   * Returns null unless the writes need steps 6 and 7.
+   *
+   * A coordinator may lack a write that was acknowledged earlier. If its clock is behind too, the new write loses
+   * against the older one. A write that depends on the row, such as a patch, prevents that: its coordinator first
+   * fetches the key's writes from a majority. A plain upsert or delete saves that round trip, and is checked
+   * afterwards. Any two majorities overlap, so in step 4 some replica reports that another version wins.
+   */
+  #checkAfterCommit(): CheckAfterCommit<T> | null {
+    const { level, collection } = this.#attempt;
+    // ONE promises no order. In a leased collection, the only writer of a shard has all earlier writes.
+    if (level === 'one' || collection.writers !== undefined) return null;
+    return this.#writeKind.checkAfterCommit?.(collection) ?? null;
+  }
+
+  /**
+   * Step 6. Decides which contested writes can be acknowledged as they are (superseded-writes.ts). A winner is rightful
+   * if it fulfils the request: it has seen the write, belongs to the same request, or is a delete like the request.
+   */
+  async #judgeContested({ deletes }: CheckAfterCommit<T>): Promise<void> {
+    const { router, request } = this.#attempt;
+    const contested = this.#itemsIn('contested');
+    const writes = contested.map(({ state }) => ({ write: state.commit.write, winners: state.winners }));
+    const { carried, remedies } = await judge(router.replicas, this.#attempt, writes, {
+      id: request.id,
+      deletes,
+    });
+
+    for (const { item, state } of contested) {
+      const { result } = state;
+      const commit = carried.has(item.id) ? withRequestRecord(state.commit) : state.commit;
+      const remedy = remedies.get(item.id);
+      if (remedy === undefined) this.#states.set(item.id, { kind: 'acknowledged', commit, result });
+      else this.#states.set(item.id, { kind: 'superseded', commit, result, remedy });
+    }
+  }
+
+  /**
+   * Step 7. Takes the superseded items through steps 3 and 4 again, in a coordination of their own. This time the
+   * coordinator first fetches the key's writes from a majority, so there is never a third time. If it then has a
+   * rightful winner, it writes nothing, and that winner is replicated instead. Returns whether anything was written.
+   */
+  async #rewriteSuperseded({ deletes, secondWriteKind }: CheckAfterCommit<T>): Promise<boolean> {
+    const superseded = this.#itemsIn('superseded');
+    if (superseded.length === 0) return false;
+    const { request } = this.#attempt;
+    const guard = new SecondWriteGuard(
+      { id: request.id, deletes },
+      superseded.map(({ state }) => state),
+    );
+    const second = new Coordination(
+      // `bodyHash: null` skips the lookup of earlier tries, which would only return the first write again.
+      { ...this.#attempt, request: { id: request.id, bodyHash: null } },
+      secondWriteKind((node) => guard.onNode(node)),
+      superseded.map(({ item }) => item),
+    );
+    await second.#commitItems();
+    const rewritten = new Set(second.#commits().map(({ write }) => write.id));
+
+    for (const { item, state } of superseded) {
+      const secondState = second.#stateOf(item.id);
+      if (secondState.kind !== 'failed') continue;
+      const winner = guard.rightfulWinners.get(item.id);
+      // If the guard has prevented the write, the key is reported as not found. The winner then takes its place.
+      if (winner !== undefined && isNotFound(secondState)) {
+        const commit: Committed = { write: winner, result: state.result, onLoss: { kind: 'accept' } };
+        second.#states.set(item.id, { kind: 'committed', commit });
+      } else {
+        this.#states.set(item.id, this.#stateWithoutSecondWrite(state, secondState.error));
+      }
+    }
+
+    // The replicas must remember the idempotency key with these writes too.
     second.#attempt = { ...second.#attempt, request };
-    await second.#replicate(replicated);
-    for (const { write } of replicated) {
-      const [result, written] = [second.results.get(write.id)!, second.committed.get(write.id)];
-      this.results.set(write.id, result);
-      if (written !== undefined) this.committed.set(write.id, written);
-      else if (!('error' in result) && result.reached !== 'one') this.#needsRecord(write.id);
+    await second.#replicateAndVerify();
+    for (const { item, state } of this.#itemsIn('superseded')) {
+      const secondState = second.#finalStateOf(item.id);
+      if (rewritten.has(item.id)) this.#states.set(item.id, secondState);
+      else this.#states.set(item.id, stateAfterReplicatingWinner(state.commit, secondState));
     }
-    return second.committed.size > 0;
+    return rewritten.size > 0;
   }
 
-  #needsRecord(id: string): void {
-    const one = this.committed.get(id)!;
-    const { origin, counter } = one.write.dots[0]!;
-    this.committed.set(id, { ...one, record: { id, origin, counter: String(counter) } });
+  /** The end of a superseded item for which there is neither a second write nor a rightful winner. */
+  #stateWithoutSecondWrite(
+    { commit, result, remedy }: State<'superseded'>,
+    cause: PgquorumError,
+  ): FinalState {
+    // The first write is committed, but may lose against an older one. That is all that ONE promises.
+    const failOrDegrade = (error: PgquorumError): FinalState =>
+      this.#attempt.onTimeout === 'degrade' && error.entry.retry
+        ? { kind: 'acknowledged', commit, result: { ...result, reached: 'one' } }
+        : { kind: 'failed', commit, error };
+    switch (remedy.kind) {
+      case 'write-again':
+        return failOrDegrade(notWrittenAgain(cause));
+      case 'acknowledge':
+        // An earlier try has taken effect.
+        return { kind: 'acknowledged', commit, result };
+      case 'fail':
+        // Too few replicas have answered to tell whether an earlier try has taken effect.
+        return failOrDegrade(remedy.error);
+    }
   }
 
-  /** Reports a write that is committed but may still lose: as an error, or as having reached only ONE. */
-  #fail(id: string, error: PgquorumError): void {
-    const degrades = this.#attempt.onTimeout === 'degrade' && error.entry.retry;
-    this.results.set(id, degrades ? { ...(this.results.get(id) as Written), reached: 'one' } : { id, error });
+  #makeToken(): Promise<Token | null> {
+    const writes = this.#commits().map(({ write }) => write);
+    return tokenOfWrites(this.#attempt, writes, this.#attempt.router.replicas);
+  }
+
+  #collectResults(token: Token | null): Coordinated {
+    const results = new Map<string, ItemResult>();
+    const records = new Map<string, UnchangedKey>();
+    for (const { id } of this.#items) {
+      const state = this.#finalStateOf(id);
+      results.set(id, state.kind === 'acknowledged' ? state.result : { id, error: state.error });
+      if (state.commit?.record !== undefined) records.set(id, state.commit.record);
+    }
+    return { results, token, records };
+  }
+
+  #stateOf(id: string): ItemState {
+    return this.#states.get(id)!;
+  }
+
+  #finalStateOf(id: string): FinalState {
+    const state = this.#stateOf(id);
+    switch (state.kind) {
+      case 'acknowledged':
+      case 'failed':
+        return state;
+      case 'unwritten':
+      case 'in-doubt':
+      case 'committed':
+      case 'unverified':
+      case 'contested':
+      case 'superseded':
+        throw new PgquorumError('internal', `a write has ended in the state ${state.kind}`);
+    }
+  }
+
+  #itemsIn<K extends ItemState['kind']>(kind: K): { readonly item: T; readonly state: State<K> }[] {
+    return this.#items
+      .filter(({ id }) => this.#stateOf(id).kind === kind)
+      .map((item) => ({ item, state: this.#stateOf(item.id) as State<K> }));
+  }
+
+  /** Those of the items that still need a node to commit them. */
+  #uncommitted(items: readonly T[]): T[] {
+    return items.filter(({ id }) => {
+      const { kind } = this.#stateOf(id);
+      return kind === 'unwritten' || kind === 'in-doubt';
+    });
+  }
+
+  #commits(): Committed[] {
+    return [...this.#states.values()].map(commitOf).filter((commit) => commit !== undefined);
+  }
+
+  #repeatRiskOf(item: T): RepeatRisk {
+    return this.#writeKind.repeatRisk?.(item) ?? 'none';
   }
 }
+
+/** Keeps step 7 from making a request take effect twice. It is asked about each key while the transaction is open. */
+class SecondWriteGuard {
+  /** The current versions that have made a second write needless, by id. */
+  readonly rightfulWinners = new Map<string, CommittedWrite>();
+  readonly #request: BlindRequest;
+  readonly #superseded: ReadonlyMap<string, State<'superseded'>>;
+
+  constructor(request: BlindRequest, superseded: readonly State<'superseded'>[]) {
+    this.#request = request;
+    this.#superseded = new Map(superseded.map((state) => [state.commit.write.id, state]));
+  }
+
+  onNode(node: RoutedNode): SecondWrite {
+    return {
+      first: new Map([...this.#superseded].map(([id, { commit }]) => [id, commit.write.dots[0]!])),
+      isDone: (id, current) => {
+        const { commit, remedy } = this.#superseded.get(id)!;
+        if (current !== undefined && fulfils(current, commit.write, this.#request)) {
+          const { shard } = commit.write;
+          this.rightfulWinners.set(id, {
+            kind: 'found',
+            id,
+            shard,
+            dots: [current.dot],
+            coordinator: node.name,
+          });
+          return true;
+        }
+        // A transaction that has failed since may have seen another version.
+        this.rightfulWinners.delete(id);
+        // If an earlier try may have been acknowledged, a second write could undo the writes that followed it.
+        return remedy.kind !== 'write-again';
+      },
+    };
+  }
+}
+
+/** The item keeps its first write, and succeeds or fails with the replication of the rightful winner. */
+function stateAfterReplicatingWinner(firstCommit: Committed, winnerState: FinalState): FinalState {
+  const isOnMajority = winnerState.kind === 'acknowledged' && winnerState.result.reached !== 'one';
+  return { ...winnerState, commit: isOnMajority ? withRequestRecord(firstCommit) : firstCommit };
+}
+
+/** Another write has fulfilled the request. It may be replaced before a retry comes, so a record must say so. */
+function withRequestRecord(commit: Committed): Committed {
+  const { id, dots } = commit.write;
+  const { origin, counter } = dots[0]!;
+  return { ...commit, record: { id, origin, counter: String(counter) } };
+}
+
+/** The commit of an item, if one is known. A failed item may have one too. */
+function commitOf(state: ItemState): Committed | undefined {
+  switch (state.kind) {
+    case 'unwritten':
+    case 'in-doubt':
+      return undefined;
+    case 'committed':
+    case 'unverified':
+    case 'contested':
+    case 'superseded':
+    case 'acknowledged':
+    case 'failed':
+      return state.commit;
+  }
+}
+
+const hasIdempotencyKey = ({ request }: Attempt): boolean => request.bodyHash !== null;
 
 const outcomeUnknown = (cause: unknown): PgquorumError =>
   hasCode(cause, 'write_outcome_unknown')

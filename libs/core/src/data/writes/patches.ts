@@ -72,11 +72,12 @@ export const patching: WriteKind<PatchItem> = {
     const found = attempt.collection.writers === undefined ? undefined : foundInstead(cause);
     return found === undefined || attempt.level === 'one' ? null : doubtRefusal(attempt, item!, node!, found);
   },
-  // A second write would do harm in two cases. An increment could count twice, because a restored node may not yet know
-  // an increment that was folded into the counter's total (model/crdt/fold.ts). A repeat with If-Match could get 412
-  // because of its own earlier write.
-  isDelicate: ({ operations, ifMatch }) => operations !== null || ifMatch !== null,
-  countsTwice: ({ operations }) => operations !== null,
+  repeatRisk({ operations, ifMatch }) {
+    // Even with an idempotency key: a restored node may not yet know an increment that was folded into the counter's
+    // total (model/crdt/fold.ts).
+    if (operations !== null) return 'applied-twice';
+    return ifMatch === null ? 'none' : 'refused-wrongly';
+  },
   // If the table is locked on its node, a patch with If-Match waits instead of going to another node. Other gateways
   // may not have seen the lock and still use the first node, so two nodes could accept the same If-Match version.
   waitsForLock: ({ ifMatch }) => ifMatch !== null,
@@ -129,18 +130,19 @@ function written(attempt: NodeAttempt, item: PatchItem, outcome: WrittenPatch): 
   return {
     result: resultOf(attempt, item, { version, operation, coordinator: node.name }),
     write: {
+      kind: 'new',
       id: item.id,
       shard: item.shard,
       dots: dots.map(dotOf),
       coordinator: node.name,
-      fresh: true,
       generation: generationOf(collection, item),
       isConfirmed: dots.every(({ origin }) => origin === confirmed),
       unchanged,
     },
     isOperation: !patchesRow(item),
-    countsTwice: item.operations !== null,
-    mayBeRedone: item.operations === null && !mustHaveWon(attempt, item),
+    onLoss: {
+      kind: item.operations === null && !mustHaveWon(attempt, item) ? 'redo-after-outage' : 'accept',
+    },
   };
 }
 
@@ -148,6 +150,7 @@ function earlier(attempt: Attempt, item: PatchItem, records: readonly PatchRecor
   const { id, shard, ifMatch, operations } = item;
   const result = recordedResult(attempt, item, records);
   const rows = records.filter(({ operation }) => !operation);
+  const tries = rows.map(dotOf);
   // If an earlier try with If-Match has lost, the patch fails. In a leased collection a patch without CRDT operations
   // is sent again instead, because the writer may know of another try.
   const isFinal = ifMatch !== null && (attempt.collection.writers === undefined || operations !== null);
@@ -156,16 +159,17 @@ function earlier(attempt: Attempt, item: PatchItem, records: readonly PatchRecor
     (operations === null ? '' : '; only its operations on CRDT fields count');
   return {
     result,
-    write: { id, shard, dots: records.map(dotOf), coordinator: result.coordinator, fresh: false },
+    write: { kind: 'found', id, shard, dots: records.map(dotOf), coordinator: result.coordinator },
     isOperation: rows.length === 0,
-    tries: rows.map(dotOf),
+    onLoss: isFinal
+      ? { kind: 'fail', tries, error: new PgquorumError('version_mismatch', lostText) }
+      : { kind: 'redo-if-leased', tries },
     resultOf: (won) =>
       recordedResult(
         attempt,
         item,
         records.filter((record) => won[rows.indexOf(record)] ?? true),
       ),
-    ifLost: isFinal ? new PgquorumError('version_mismatch', lostText) : undefined,
   };
 }
 
@@ -241,9 +245,17 @@ async function doubtRefusal(
         'request may have been committed there',
     );
   const generation = generationOf(collection, { shard });
-  const found = { id, shard, dots: [dotOf(version)], coordinator: node.name, fresh: false, generation };
+  const write = {
+    kind: 'found',
+    id,
+    shard,
+    dots: [dotOf(version)],
+    coordinator: node.name,
+    generation,
+  } as const;
   const confirming = { ...attempt, level: 'quorum', onTimeout: 'fail', fence: undefined } as const;
-  const { met, refusal } = (await replicator.replicate(confirming, [found])).get(id)!;
+  const { kind, refusal } = (await replicator.replicate(confirming, [write])).get(id)!;
+  const met = kind !== 'not-met';
   if (met && refusal === undefined) return null;
   return new PgquorumError(
     met ? 'writer_elsewhere' : 'replicas_unavailable',

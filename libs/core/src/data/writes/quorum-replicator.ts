@@ -1,79 +1,85 @@
 /**
- * The second half of a write at QUORUM or ALL. One node, the coordinator, has committed the write. The change log is
- * bringing it to the other replicas of its shard, and this class waits until enough of them have it. If the log is slow
- * or stands still, this class sends the state of the key directly, without the values that a patch has left unchanged.
+ * The second half of a write at QUORUM or ALL: one node, the coordinator, has committed the write, and the gateway
+ * waits here until enough replicas of its shard have it. QUORUM needs a majority of them, the coordinator included.
+ * While a shard moves, it has two sets of replicas, and the level must be met in both. coordination.ts calls
+ * `replicate`, transactions call `awaitLog`, and reads that repair replicas call `replicateFrom`.
  *
- * A replica counts towards the level on two conditions. First, it expects the same set of replicas as the gateway,
- * which it checks in its own transaction. Second, its state of the key includes the write, and is on disk. Nothing here
- * undoes a write: a write is valid from its first commit. If too few replicas answer in time, the change log still
- * brings it to the others.
+ * A replica that counts towards the level is a "holder". Invariant: a holder's state of the key includes the write and
+ * is on disk, and the holder has checked in its own transaction that it expects the same replicas as the gateway. (The
+ * state of a key is its row, its version and its conflicts. Merging a state twice does no harm.)
+ *
+ * There are three ways in which another replica becomes a holder:
+ *
+ *   by the log               The change log brings every write to every replica anyway. If it has been fast lately, the
+ *                            gateway only waits a short time for the nearest replicas. This is the usual way.
+ *   by the committed state   If the log is known to be slow, the commit of an upsert or delete returns the key's
+ *                            state, and the gateway sends that to the replicas at once.
+ *   by a state read later    If neither has met the level, or the write is from an earlier try, the gateway reads the
+ *                            state from the coordinator or from another replica, and sends it. Only this is retried.
+ *
+ * Then the leases of the write are confirmed, if it has any. Nothing here undoes a write. If there are too few holders
+ * at the deadline, the acknowledgement says so, and the change log still brings the write to the other replicas.
  */
 import type { RoutedNode } from '../../cluster/nodes/index.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import { shardLease } from '../../collections/writers.ts';
-import { keyText, type WriteChange } from '../../model/changes/change.ts';
-import { covers } from '../../model/clocks/clock.ts';
-import { dotText, sameDot } from '../../model/clocks/dot.ts';
+import { keyText } from '../../model/changes/change.ts';
 import { isMet, everyReplica, requiredOf, type ReplicaLists } from '../../model/consistency.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
 import type { Consistency } from '../../platform/config/choices.ts';
-import { hasCode, PgquorumError } from '../../platform/errors/error.ts';
+import { PgquorumError } from '../../platform/errors/error.ts';
 import { until } from '../../platform/loops.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import { monotonicMs } from '../../platform/runtime.ts';
-import { isKind, isNodeFailure } from '../../postgres/classify.ts';
 import { isOver, remainingMs, within, type Deadline } from '../../postgres/deadline.ts';
-import { staleMapTries, expectHolders, replicaLists } from '../../replica/expected-topology.ts';
+import { staleMapTries, replicaLists } from '../../replica/expected-topology.ts';
 import type { LogLatency } from '../../replica/log-latency.ts';
-import type { Winner, Arrived } from '../../replica/port.ts';
-import { keyOf, type Unchanged } from '../../replica/writes.ts';
-import { classifyFailure, RowsNeeded } from '../../replication/index.ts';
-import { enough, type Router } from '../routing/router.ts';
+import type { Router } from '../routing/router.ts';
 import {
-  acknowledgedBy,
+  acknowledgementOf,
+  addHolder,
+  keysBelowLevel,
   type Acknowledgement,
   type CommittedWrite,
   type LevelContext,
+  type Obstacle,
   type PendingKey,
 } from './acknowledgement.ts';
 import { awaitLog } from './await-log.ts';
 import type { Fencing } from './fencing.ts';
+import { StateTransfer, type StateSource, type TransferContext } from './state-transfer.ts';
 
-/** Sends the states of keys to a node, in one transaction. */
-type Send = (node: RoutedNode, keys: readonly PendingKey[]) => Promise<Arrived>;
+/** The pause before a write is sent again to a replica that was unavailable. */
+const resendPauseMs = 100;
+const doubtPollMs = 10;
 
-type Sending = Omit<LevelContext, 'onTimeout'>;
-
-/** A node to read the states from. */
-interface Source {
-  readonly node: RoutedNode;
-  /** True if this node committed the writes of this request. That commit has already checked the topology. */
-  readonly hasCommitted?: boolean;
-  /** States that were already read from this node after it committed the writes. */
-  readonly known?: ReadonlyMap<string, WriteChange> | undefined;
-  readonly unchanged?: Unchanged | undefined;
+interface ReplicateOptions {
+  /** Whether the holders must report it if another version of the key wins against the write. */
+  readonly wantsWinners?: boolean;
+  /** A request id that the holders must remember, so that a retry finds the write on any majority. */
+  readonly request?: string | undefined;
 }
 
-/** Records that a node has the write. If another write wins on that node, also records that winner. */
-function addHolder(key: PendingKey, { name }: RoutedNode, winner: Winner | null | undefined): void {
-  key.holders.add(name);
-  key.locks?.delete(name);
-  if (winner != null) key.winners?.set(name, winner);
+/** The way that is tried first for the writes of one coordinator. See the top of this file. */
+type Way =
+  | { readonly kind: 'log'; readonly coordinator: RoutedNode }
+  | { readonly kind: 'committed-state'; readonly source: StateSource }
+  | { readonly kind: 'state-read-later' };
+
+interface SendPlan {
+  /** The sources that a round tries, the best one first. */
+  readonly sourcesOf: (pending: readonly PendingKey[], round: number) => readonly StateSource[];
+  readonly ifUnavailable: 'retry' | 'give-up';
 }
 
-/** Whether the state contains the request id, so that a node that merges the state can recognize a retry. */
-const namesRequest = ({ version, losers, requests }: WriteChange, request: string | undefined): boolean =>
-  request === undefined ||
-  [version, ...losers.map(({ loser }) => loser), ...requests].some((one) => one.request === request);
-
-const lacking = (level: Consistency, keys: readonly PendingKey[]): PendingKey[] =>
-  keys.filter(({ sets, holders }) => !isMet(level, sets, holders));
-
-/** Records on the key whether the failure is worth a retry: a failed node, a locked table, or an outdated shard map. */
-function recordFailure(key: PendingKey, node: RoutedNode, cause: unknown): void {
-  key.isLost ||= isNodeFailure(cause) || hasCode(cause, 'table_busy');
-  key.isRefused ||= isKind(cause, 'stale-map');
-  if (hasCode(cause, 'table_busy')) (key.locks ??= new Map()).set(node.name, cause);
+/** What one round of sending leaves to the next. */
+interface SendProgress {
+  /** The keys that have too few holders. */
+  pending: readonly PendingKey[];
+  /** Has the newest shard map that was read. */
+  context: TransferContext;
+  /** How many rounds in a row have ended because a node refused the shard map. */
+  staleMaps: number;
 }
 
 export class QuorumReplicator {
@@ -87,138 +93,80 @@ export class QuorumReplicator {
     this.#logger = parts.logger;
   }
 
-  /**
-   * Called before anything is written. Throws `fenced` if a majority of the nodes says that the lease of the request is
-   * over.
-   */
+  // Before the commit.
+
+  /** Throws `fenced` if a majority of the nodes says that the lease that the request names is over. */
   async checkFence({ fence, level }: Pick<LevelContext, 'fence' | 'level'>): Promise<void> {
     if (fence !== undefined && level !== 'one') await this.#fencing.before(fence);
   }
 
   /**
-   * Called before anything is written. Returns why the level cannot be reached, or null if enough replicas are up. If a
-   * needed node was marked as down only a moment ago, waits until it is clear whether that node is really down.
+   * Returns why the level cannot be reached, or null if enough replicas are up. If a needed node was marked as down
+   * only a moment ago, waits until it is clear whether that node is really down.
    */
-  async unreachable(
+  async whyUnreachable(
     { collection, level, deadline }: LevelContext,
     shard: ShardNumber,
   ): Promise<PgquorumError | null> {
     if (level === 'one') return null;
-    const { nodes } = this.#router;
-    const sets = (): ReplicaLists => replicaLists(collection, shard, nodes);
-    const replicas = (): RoutedNode[] => everyReplica(sets()).flatMap((name) => nodes.byName(name) ?? []);
-    const areUp = (): boolean =>
-      isMet(
-        level,
-        sets(),
-        new Set(replicas().flatMap(({ takesWrites, name }) => (takesWrites ? [name] : []))),
-      );
-    const isKnown = (): boolean => areUp() || !replicas().some(({ isInDoubt }) => isInDoubt);
-    if (!isKnown())
-      await until(isKnown, {
-        everyMs: doubtPollMs,
-        withinMs: remainingMs(deadline),
-        signal: deadline.signal,
-      }).catch(() => undefined); // the caller is gone
-    if (areUp()) return null;
+    const currentSets = (): ReplicaLists => replicaLists(collection, shard, this.#router.nodes);
+    const areEnoughUp = (): boolean => {
+      const sets = currentSets();
+      const writable = this.#nodesOf(sets).filter((node) => node.takesWrites);
+      return isMet(level, sets, new Set(writable.map((node) => node.name)));
+    };
+    const isClear = (): boolean =>
+      areEnoughUp() || !this.#nodesOf(currentSets()).some((node) => node.isInDoubt);
+    if (!isClear()) {
+      const patience = { everyMs: doubtPollMs, withinMs: remainingMs(deadline), signal: deadline.signal };
+      await until(isClear, patience).catch(() => undefined); // the caller is gone
+    }
+    if (areEnoughUp()) return null;
+    const required = requiredOf(level, currentSets());
     return new PgquorumError(
       'replicas_unavailable',
-      `fewer replicas of the shard are available than the ${requiredOf(level, sets())} that consistency=${level} ` +
+      `fewer replicas of the shard are available than the ${required} that consistency=${level} ` +
         'needs; nothing was written',
     );
   }
 
-  /** Whether the gateway will have to send a new write of this node to the replicas, because the change log is slow. */
-  sendsState({ collection, level }: LevelContext, node: RoutedNode, shard: ShardNumber): boolean {
+  /** Whether a commit on this node should return the states of its keys, because the change log is slow. */
+  needsCommittedState({ collection, level }: LevelContext, node: RoutedNode, shard: ShardNumber): boolean {
     if (level === 'one') return false;
-    const key = { sets: replicaLists(collection, shard, this.#router.nodes), holders: new Set([node.name]) };
-    return !isMet(level, key.sets, key.holders) && this.#deliveredByLog(node, key, level).length === 0;
+    const sets = replicaLists(collection, shard, this.#router.nodes);
+    const holders = new Set([node.name]);
+    return !isMet(level, sets, holders) && this.#replicasToAwait(node, { sets, holders }, level).length === 0;
   }
 
-  /**
-   * Returns the nearest replicas to which the change log will soon deliver the writes of `source`, as many as the
-   * consistency level needs. Returns none if too few replicas get the log fast enough. The lag of the log differs
-   * between replicas.
-   */
-  #deliveredByLog(
-    source: RoutedNode,
-    { sets, holders }: Pick<PendingKey, 'sets' | 'holders'>,
-    level: Consistency,
-  ): RoutedNode[] {
-    const latencyOf = (node: RoutedNode): LogLatency => this.#router.replicas.of(node).latencyFrom(source);
-    const coming = everyReplica(sets)
-      .filter((name) => !holders.has(name))
-      .flatMap((name) => this.#router.nodes.byName(name) ?? [])
-      .filter((node) => node.isUp && latencyOf(node).isFast(monotonicMs()));
-    const chosen: RoutedNode[] = [];
-    const had = new Set(holders);
-    for (const node of coming.toSorted((a, b) => latencyOf(a).usualMs - latencyOf(b).usualMs)) {
-      if (isMet(level, sets, had)) break;
-      chosen.push(node);
-      had.add(node.name);
-    }
-    return isMet(level, sets, had) ? chosen : [];
-  }
+  // After the commit.
 
-  /** Waits for the change log to deliver writes to other replicas, and adds those replicas to the holders. */
-  async #waitForLog(
-    source: RoutedNode,
-    keys: readonly PendingKey[],
-    { collection, deadline, level, isConfirmed }: LevelContext & { readonly isConfirmed: boolean },
-  ): Promise<void> {
-    const waits = keys.flatMap((key) =>
-      this.#deliveredByLog(source, key, level).map((node) => ({ node, key })),
-    );
-    if (waits.length === 0) return;
-    const confirmed = isConfirmed ? undefined : this.#router.replicas.of(source).confirmedNumber(deadline);
-    const arriving = [...Map.groupBy(waits, ({ node }) => node)].map(async ([node, ofNode]) => {
-      const some = ofNode.map(({ key }) => key);
-      const [number, arrived] = await Promise.all([
-        confirmed,
-        this.#router.replicas.of(node).awaitWrites(source, { collection, keys: some }),
-      ]);
-      for (const key of some)
-        if (arrived.has(key) && (isConfirmed || key.dots.every(({ origin }) => origin === number)))
-          addHolder(key, node, arrived.get(key));
-    });
-    await within(deadline, Promise.all(arriving)).catch(() => undefined); // the result is in `key.holders`
-  }
-
-  /** Replicates writes from their coordinators to the other replicas. Returns the nodes that have each write. */
+  /** Brings writes to as many replicas as the level needs. Returns how far each write has come, by id. */
   async replicate(
     context: LevelContext,
     writes: readonly CommittedWrite[],
-    { wantsWinners, request }: Pick<PendingKey, 'request'> & { wantsWinners?: boolean } = {},
+    { wantsWinners, request }: ReplicateOptions = {},
   ): Promise<Map<string, Acknowledgement>> {
     const { collection, level } = context;
-    const spreading = new Map(
-      writes.map((write): [string, PendingKey] => {
-        const { id, shard, dots, coordinator, fresh } = write;
-        // For a repeated write beyond ONE, ask the nodes which of them have it. At ONE, one node's record is enough.
-        const holders = new Set(fresh || level === 'one' ? [coordinator] : []);
-        const sets = replicaLists(collection, shard, this.#router.nodes);
-        return [
-          id,
-          { id, shard, dots, request, holders, sets, winners: wantsWinners ? new Map() : undefined },
-        ];
-      }),
-    );
-    if (level !== 'one') {
-      // Repeated writes are grouped by shard, because their shards may have moved since, each to different nodes.
-      const together = Map.groupBy(writes, ({ coordinator, fresh, shard }) =>
-        fresh ? coordinator : `${coordinator} ${shard}`,
-      );
-      await Promise.all(
-        [...together.values()].map((group) =>
-          this.#replicateAll(
-            context,
-            group,
-            group.map(({ id }) => spreading.get(id)!),
-          ),
-        ),
-      );
+    const keys = new Map<string, PendingKey>();
+    for (const { kind, id, shard, dots, coordinator } of writes) {
+      // The coordinator of a write that was only found may no longer have it. Beyond ONE, it is asked like any replica.
+      const holders = new Set(kind === 'new' || level === 'one' ? [coordinator] : []);
+      const sets = replicaLists(collection, shard, this.#router.nodes);
+      keys.set(id, {
+        id,
+        shard,
+        dots,
+        request,
+        holders,
+        sets,
+        winners: wantsWinners ? new Map() : undefined,
+      });
     }
-    return this.#confirmLeases(context, writes, spreading);
+    if (level !== 'one') {
+      const groups = [...Map.groupBy(writes, groupNameOf).values()];
+      await Promise.all(groups.map((group) => this.#replicateGroup(context, group, keys)));
+    }
+    return this.#acknowledgeUnderLeases(context, writes, keys);
   }
 
   /**
@@ -230,59 +178,9 @@ export class QuorumReplicator {
     writes: readonly CommittedWrite[],
     { checksLeases }: { readonly checksLeases: boolean },
   ): Promise<Map<string, Acknowledgement>> {
-    const spreading = await awaitLog(this.#router, context, writes);
-    if (checksLeases) return this.#confirmLeases(context, writes, spreading);
-    return acknowledgements(context, writes, spreading);
-  }
-
-  async #confirmLeases(
-    context: LevelContext,
-    writes: readonly CommittedWrite[],
-    spreading: ReadonlyMap<string, PendingKey>,
-  ): Promise<Map<string, Acknowledgement>> {
-    const { collection, level } = context;
-    const acknowledged = acknowledgements(context, writes, spreading);
-    if (level === 'one' || (context.fence === undefined && collection.writers === undefined))
-      return acknowledged;
-    const newer = (): Promise<CollectionRow> => this.#newerThan(collection, context.deadline);
-    const isOn = async (name: string, { id }: CommittedWrite): Promise<boolean> => {
-      const [node, key] = [this.#router.nodes.byName(name), spreading.get(id)!];
-      if (node?.isUp === true) await this.replicateFrom(node, [key], context);
-      return key.holders.has(name);
-    };
-    return confirmLeases({ ...context, fencing: this.#fencing, newer, isOn }, writes, acknowledged);
-  }
-
-  /** Replicates the writes of one coordinator. If a replica is unreachable, retries until the deadline. */
-  async #replicateAll(
-    context: LevelContext,
-    writes: readonly CommittedWrite[],
-    spreading: readonly PendingKey[],
-  ): Promise<void> {
-    const { level, deadline } = context;
-    const { nodes } = this.#router;
-    const { coordinator, fresh, unchanged } = writes[0]!;
-    const first = nodes.byName(coordinator);
-    const states = writes.flatMap(({ state }) => state ?? []);
-    const known =
-      states.length === 0 ? undefined : new Map(states.map((state) => [keyText(state.key), state]));
-    const isConfirmed = writes.every((write) => write.isConfirmed === true);
-    if (first !== undefined && fresh && known === undefined)
-      await this.#waitForLog(first, spreading, { ...context, isConfirmed });
-    const left = lacking(level, spreading);
-    if (left.length === 0 || isOver(deadline)) return;
-    // If the coordinator is gone, another replica may have the states.
-    const sourcesOf = ([key]: readonly PendingKey[], round: number): Source[] => {
-      const committed = fresh
-        ? { hasCommitted: true, known: round === 0 ? known : undefined, unchanged }
-        : {};
-      const others = nodes.inOrder(everyReplica(key!.sets).filter((name) => name !== coordinator));
-      return [
-        ...(first === undefined ? [] : [{ node: first, ...committed }]),
-        ...others.filter(({ isUp }) => isUp).map((node) => ({ node })),
-      ];
-    };
-    await this.#sendInRounds(left, context, { sourcesOf, waitsForLost: true });
+    const keys = await awaitLog(this.#router, context, writes);
+    if (checksLeases) return this.#acknowledgeUnderLeases(context, writes, keys);
+    return acknowledgementsOf(context, writes, keys);
   }
 
   /**
@@ -290,242 +188,281 @@ export class QuorumReplicator {
    * more replicas can be reached, or at the deadline. `holders` of each key then names the nodes that have it. Never
    * rejects.
    */
-  replicateFrom(node: RoutedNode, keys: readonly PendingKey[], sending: Sending): Promise<void> {
-    return this.#sendInRounds(keys, sending, { sourcesOf: () => [{ node }], waitsForLost: false });
+  replicateFrom(node: RoutedNode, keys: readonly PendingKey[], context: TransferContext): Promise<void> {
+    return this.#sendInRounds(context, keys, {
+      sourcesOf: () => [{ kind: 'replica', node }],
+      ifUnavailable: 'give-up',
+    });
+  }
+
+  /** Replicates writes that have the same coordinator. */
+  async #replicateGroup(
+    context: LevelContext,
+    writes: readonly CommittedWrite[],
+    keysById: ReadonlyMap<string, PendingKey>,
+  ): Promise<void> {
+    const keys = writes.map(({ id }) => keysById.get(id)!);
+    const way = this.#chooseFirstWay(writes);
+    switch (way.kind) {
+      case 'log':
+        await this.#waitForLog(context, way.coordinator, writes, keys);
+        return this.#sendStates(context, writes[0]!, keys);
+      case 'committed-state':
+        return this.#sendStates(context, writes[0]!, keys, way.source);
+      case 'state-read-later':
+        return this.#sendStates(context, writes[0]!, keys);
+    }
+  }
+
+  #chooseFirstWay(writes: readonly CommittedWrite[]): Way {
+    const { kind, coordinator, unchanged } = writes[0]!;
+    const node = this.#router.nodes.byName(coordinator);
+    if (kind === 'found' || node === undefined) return { kind: 'state-read-later' };
+    const returned = writes.flatMap(({ state }) => state ?? []);
+    if (returned.length === 0) return { kind: 'log', coordinator: node };
+    const states = new Map(returned.map((state) => [keyText(state.key), state]));
+    return { kind: 'committed-state', source: { kind: 'commit', node, unchanged, states } };
+  }
+
+  // By the log.
+
+  /** Waits a short time for the change log, and adds the replicas that it has reached to the holders. */
+  async #waitForLog(
+    { collection, deadline, level }: LevelContext,
+    coordinator: RoutedNode,
+    writes: readonly CommittedWrite[],
+    keys: readonly PendingKey[],
+  ): Promise<void> {
+    const { replicas } = this.#router;
+    const waits = keys.flatMap((key) =>
+      this.#replicasToAwait(coordinator, key, level).map((node) => ({ node, key })),
+    );
+    if (waits.length === 0) return;
+
+    // A replica recognizes a write by its dot: the coordinator's node number and a counter. A node that was restored
+    // from a backup may use a dot twice. So an arrival counts only if the coordinator's number is confirmed.
+    const isConfirmedByCommit = writes.every((write) => write.isConfirmed === true);
+    const confirming = isConfirmedByCommit ? undefined : replicas.of(coordinator).confirmedNumber(deadline);
+    const arrivals = [...Map.groupBy(waits, ({ node }) => node)].map(async ([node, waitsOfNode]) => {
+      const awaited = waitsOfNode.map(({ key }) => key);
+      const [confirmedNumber, arrived] = await Promise.all([
+        confirming,
+        replicas.of(node).awaitWrites(coordinator, { collection, keys: awaited }),
+      ]);
+      for (const key of awaited) {
+        const isConfirmed = isConfirmedByCommit || key.dots.every(({ origin }) => origin === confirmedNumber);
+        if (arrived.has(key) && isConfirmed) addHolder(key, node.name, arrived.get(key));
+      }
+    });
+    await within(deadline, Promise.all(arrivals)).catch(() => undefined); // the result is in `key.holders`
   }
 
   /**
-   * Sends states in rounds. A round tries one source node after the other. The next round begins at once if a node has
-   * a newer shard map, and after a pause if a node could not be reached.
+   * Returns the replicas that the coordinator's change log reaches soonest, as many as the level needs. Returns none if
+   * too few replicas get the log fast enough.
    */
-  async #sendInRounds(
+  #replicasToAwait(
+    coordinator: RoutedNode,
+    { sets, holders }: Pick<PendingKey, 'sets' | 'holders'>,
+    level: Consistency,
+  ): RoutedNode[] {
+    const latencyOf = (node: RoutedNode): LogLatency =>
+      this.#router.replicas.of(node).latencyFrom(coordinator);
+    const candidates = this.#nodesOf(sets)
+      .filter((node) => !holders.has(node.name) && node.isUp && latencyOf(node).isFast(monotonicMs()))
+      .toSorted((a, b) => latencyOf(a).usualMs - latencyOf(b).usualMs);
+    const chosen: RoutedNode[] = [];
+    const expectedHolders = new Set(holders);
+    for (const node of candidates) {
+      if (isMet(level, sets, expectedHolders)) break;
+      chosen.push(node);
+      expectedHolders.add(node.name);
+    }
+    return isMet(level, sets, expectedHolders) ? chosen : [];
+  }
+
+  // By the committed state, and by a state read later. They differ only in the source of the state.
+
+  /** Sends the states of those keys of a group that still have too few holders. `write` is any write of the group. */
+  async #sendStates(
+    context: LevelContext,
+    write: CommittedWrite,
     keys: readonly PendingKey[],
-    sending: Sending,
-    {
-      sourcesOf,
-      waitsForLost,
-    }: {
-      readonly sourcesOf: (left: readonly PendingKey[], round: number) => readonly Source[];
-      readonly waitsForLost: boolean;
-    },
+    committedState?: StateSource,
   ): Promise<void> {
-    const { level, deadline } = sending;
-    let [left, collection, refusals] = [keys, sending.collection, 0];
-    const isDone = async (round: number): Promise<boolean> => {
-      for (const key of left) key.isLost = key.isRefused = false;
-      for (const source of sourcesOf(left, round)) {
-        await this.#sendFrom(source, left, { ...sending, collection });
-        left = lacking(level, left);
-        if (left.length === 0 || isOver(deadline)) return true;
-        if (refusals < staleMapTries && left.some(({ isRefused }) => isRefused)) {
-          refusals += 1;
-          collection = await this.#newerThan(collection, deadline);
+    const belowLevel = keysBelowLevel(context.level, keys);
+    if (belowLevel.length === 0 || isOver(context.deadline)) return;
+    const coordinator = this.#coordinatorAsSource(write);
+    await this.#sendInRounds(context, belowLevel, {
+      sourcesOf: (pending, round) => {
+        const best = round === 0 ? (committedState ?? coordinator) : coordinator;
+        // If the coordinator has failed, its log may have brought the write to another replica before.
+        const peers = this.#peersAsSources(write, pending[0]!.sets);
+        return best === null ? peers : [best, ...peers];
+      },
+      ifUnavailable: 'retry',
+    });
+  }
+
+  /** Returns null if the coordinator has left the cluster. */
+  #coordinatorAsSource({ kind, coordinator, unchanged }: CommittedWrite): StateSource | null {
+    const node = this.#router.nodes.byName(coordinator);
+    if (node === undefined) return null;
+    return kind === 'new' ? { kind: 'coordinator', node, unchanged } : { kind: 'replica', node };
+  }
+
+  #peersAsSources({ coordinator }: CommittedWrite, sets: ReplicaLists): StateSource[] {
+    const peers = this.#router.nodes.inOrder(everyReplica(sets).filter((name) => name !== coordinator));
+    return peers.filter((node) => node.isUp).map((node) => ({ kind: 'replica', node }));
+  }
+
+  /** Repeats rounds until the deadline: at once with a newer shard map, and after a pause if a node was unavailable. */
+  async #sendInRounds(context: TransferContext, keys: readonly PendingKey[], plan: SendPlan): Promise<void> {
+    const { deadline } = context;
+    const progress: SendProgress = { pending: keys, context, staleMaps: 0 };
+    const runRound = async (round: number): Promise<boolean> => {
+      const end = await this.#trySources(plan.sourcesOf(progress.pending, round), progress);
+      switch (end) {
+        case 'finished':
+          return true;
+        case 'stale-map': {
+          const collection = await this.#reloadCollection(progress.context.collection, deadline);
+          progress.context = { ...context, collection };
+          progress.staleMaps += 1;
           return false;
         }
-      }
-      refusals = 0;
-      return !waitsForLost || !left.some(({ isLost }) => isLost);
-    };
-    await until(isDone, { everyMs: () => (refusals > 0 ? 0 : lostPauseMs), deadline });
-  }
-
-  /** Reads the states from the source, and sends them once. */
-  async #sendFrom(source: Source, keys: readonly PendingKey[], sending: Sending): Promise<void> {
-    const { collection, deadline } = sending;
-    const states = await this.#statesOf(source, keys, sending);
-    for (const [key, { version, seen }] of states) {
-      const isOther = key.winners !== undefined && !sameDot(version.dot, key.dots[0]!);
-      addHolder(key, source.node, isOther ? { version, seen: seen ?? version.clock } : null);
-    }
-    let whole: Promise<typeof states> | undefined;
-    // The states may leave out unchanged values. A replica that needs the whole rows gets them in a second call of its
-    // own, so that it need not wait for another replica that does not answer.
-    const send: Send = async (node, some) => {
-      const sendFrom = (from: typeof states): Promise<Arrived> =>
-        this.#router.replicas.of(node).mergeStates(
-          collection,
-          some.map((key) => from.get(key)!),
-          deadline,
-          some.filter(({ winners }) => winners !== undefined),
-        );
-      try {
-        return await sendFrom(states);
-      } catch (cause) {
-        if (!(cause instanceof RowsNeeded)) throw cause;
-        const found = await (whole ??= this.#statesOf({ ...source, unchanged: undefined }, keys, sending));
-        if (!some.every((key) => found.has(key))) throw cause;
-        return sendFrom(found);
+        case 'unavailable':
+          progress.staleMaps = 0;
+          return plan.ifUnavailable === 'give-up';
       }
     };
-    // Errors are ignored, because `holders` of each key shows which nodes have it.
-    await within(deadline, this.#send([...states.keys()], send, sending)).catch(() => undefined);
-  }
-
-  /** Returns the states of the keys on the source node. Leaves out a key if the source lacks its write. */
-  async #statesOf(
-    source: Source,
-    keys: readonly PendingKey[],
-    sending: Sending,
-  ): Promise<ReadonlyMap<PendingKey, WriteChange>> {
-    const { known, node } = source;
-    const { collection } = sending;
-    const textOf = ({ id }: PendingKey): string => keyText(keyOf(collection, id));
-    const isKnown = (key: PendingKey): boolean =>
-      known?.has(textOf(key)) === true && namesRequest(known.get(textOf(key))!, key.request);
-    const states = keys.every(isKnown) ? known! : await this.#read(source, keys, sending);
-    const found = new Map<PendingKey, WriteChange>();
-    for (const key of keys) {
-      const state = states.get(textOf(key));
-      const seen = state?.seen ?? state?.version.clock;
-      if (seen === undefined || !key.dots.every((dot) => covers(seen, dot))) continue;
-      // The state must name the request, unless it comes from the coordinator. If the coordinator does not remember the
-      // request, a trigger has skipped the write, and no node remembers it.
-      const isCoordinator = key.dots.some(({ origin }) => this.#router.nodes.nameOf(origin) === node.name);
-      if (isCoordinator || namesRequest(state!, key.request)) found.set(key, state!);
-    }
-    return found;
-  }
-
-  /** Returns an empty map if the states cannot be read. */
-  async #read(
-    { node, hasCommitted = false, unchanged }: Source,
-    keys: readonly PendingKey[],
-    { collection, deadline }: Sending,
-  ): Promise<ReadonlyMap<string, WriteChange>> {
-    try {
-      return await this.#router.replicas.of(node).readStates({
-        table: collection.table,
-        keys: keys.map(({ id }) => keyOf(collection, id)),
-        // Only the node that committed the writes is known to have them on disk. Another node may have applied them
-        // without having flushed yet.
-        durable: new Set(hasCommitted ? keys.flatMap(({ dots }) => dots.map(dotText)) : []),
-        deadline,
-        expected: hasCommitted ? null : expectHolders(collection, keys, this.#router.nodes),
-        unchanged,
-        request: keys[0]?.request,
-      });
-    } catch (cause) {
-      for (const key of keys) {
-        recordFailure(key, node, cause);
-        key.wasStranded ||= hasCommitted;
-      }
-      this.#logger.debug({ err: cause, node: node.name }, 'a write could not be read for its replication');
-      return new Map();
-    }
-  }
-
-  /** Sends states to the replicas that lack them. Each node gets its states in one transaction. */
-  async #send(keys: readonly PendingKey[], send: Send, { collection, level }: Sending): Promise<void> {
-    const { nodes } = this.#router;
-    const due = keys.flatMap((key) => {
-      key.sets = replicaLists(collection, key.shard, nodes);
-      const names = everyReplica(key.sets).filter((name) => !key.holders.has(name));
-      const up = names.flatMap((name) => nodes.byName(name) ?? []).filter((node) => node.takesWrites);
-      key.isLost ||= up.length < names.length;
-      return up.map((node) => ({ node, key }));
-    });
-    const deliver = async (node: RoutedNode, some: readonly PendingKey[]): Promise<unknown> => {
-      try {
-        const arrived = await send(node, some);
-        for (const key of some) addHolder(key, node, arrived.get(key));
-      } catch (cause) {
-        // Send the keys one by one, so that a row that the node can never accept does not block the others. Applying
-        // the change log does the same.
-        if (some.length > 1 && classifyFailure(cause).kind === 'poison')
-          return Promise.all(some.map((key) => deliver(node, [key])));
-        for (const key of some) recordFailure(key, node, cause);
-        const about = { err: cause, node: node.name, collection: collection.name };
-        this.#logger.debug(about, 'a replica did not accept a write');
-      }
-      return undefined;
-    };
-    const sent = [...Map.groupBy(due, ({ node }) => node)]
-      .map(([node, ofNode]) => ({ node, some: ofNode.map(({ key }) => key) }))
-      .filter(({ some }) => lacking(level, some).length > 0)
-      .map(({ node, some }) => deliver(node, some));
-    await enough(sent, () => lacking(level, keys).length === 0);
+    await until(runRound, { everyMs: () => (progress.staleMaps > 0 ? 0 : resendPauseMs), deadline });
   }
 
   /**
-   * Reloads the collection with its shard map. If no node can be asked, returns the given collection, and the caller
-   * retries with it.
+   * One round. A transfer takes the states from one source, and sends them in parallel to all replicas that are up and
+   * are not holders yet. The source, if it has the write, and each replica that merges the state become holders.
+   *
+   * Returns `finished` if another round cannot help: the level is met, the time is over, or the refusals are final.
    */
-  #newerThan(collection: CollectionRow, deadline: Deadline): Promise<CollectionRow> {
+  async #trySources(sources: readonly StateSource[], progress: SendProgress): Promise<'finished' | Obstacle> {
+    const { context } = progress;
+    const parts = { router: this.#router, logger: this.#logger };
+    const isBlockedBy = (obstacle: Obstacle): boolean =>
+      progress.pending.some((key) => key.obstacles?.has(obstacle));
+    for (const key of progress.pending) key.obstacles?.clear();
+
+    for (const source of sources) {
+      await new StateTransfer(parts, context, source, progress.pending).run();
+      progress.pending = keysBelowLevel(context.level, progress.pending);
+      if (progress.pending.length === 0 || isOver(context.deadline)) return 'finished';
+      if (isBlockedBy('stale-map') && progress.staleMaps < staleMapTries) return 'stale-map';
+    }
+    return isBlockedBy('unavailable') ? 'unavailable' : 'finished';
+  }
+
+  // After the replication.
+
+  /**
+   * Makes the acknowledgements, with a refusal for each write whose lease is over. There may be two leases: one that
+   * the request names, and in a leased collection that of the shard's only writer. The coordinator has checked them,
+   * but may not have heard of a successor. So a majority is asked now, after the replication: whoever gets the lease
+   * later will find the write (fencing.ts).
+   */
+  async #acknowledgeUnderLeases(
+    context: LevelContext,
+    writes: readonly CommittedWrite[],
+    keys: ReadonlyMap<string, PendingKey>,
+  ): Promise<Map<string, Acknowledgement>> {
+    const { collection, level, fence, onTimeout, deadline } = context;
+    const acknowledgements = acknowledgementsOf(context, writes, keys);
+    const isLeased = collection.writers !== undefined;
+    if (level === 'one' || (fence === undefined && !isLeased)) return acknowledgements;
+    const successful = writes.filter(
+      ({ id }) => acknowledgements.get(id)!.kind !== 'not-met' || onTimeout === 'degrade',
+    );
+    if (successful.length === 0) return acknowledgements;
+
+    let refusals = await this.#findRefusals(context, successful, acknowledgements);
+    if (isLeased && refusals.size > 0) {
+      // A refusal may be needless for two reasons. The collection may no longer be leased. And a write that was found
+      // counts if the current writer has it, but the level may have been met without asking that node.
+      const current = await this.#reloadCollection(collection, deadline);
+      const foundWrites = successful.filter(({ id, kind }) => kind === 'found' && refusals.has(id));
+      await Promise.all(
+        foundWrites.map(async ({ id, shard }) => {
+          const writer = current.writers?.byShard[shard]?.node;
+          if (writer === undefined) return;
+          acknowledgements.set(
+            id,
+            await this.#askWriter(context, writer, keys.get(id)!, acknowledgements.get(id)!),
+          );
+        }),
+      );
+      if (current.writers === undefined || foundWrites.length > 0)
+        refusals = await this.#findRefusals(
+          { ...context, collection: current },
+          successful,
+          acknowledgements,
+        );
+    }
+    for (const [id, refusal] of refusals) acknowledgements.set(id, { ...acknowledgements.get(id)!, refusal });
+    return acknowledgements;
+  }
+
+  /** Reads the leases from a majority. Returns the errors of the writes that must not be acknowledged, by id. */
+  async #findRefusals(
+    { collection, fence }: LevelContext,
+    writes: readonly CommittedWrite[],
+    acknowledgements: ReadonlyMap<string, Acknowledgement>,
+  ): Promise<Map<string, PgquorumError>> {
+    const isLeased = collection.writers !== undefined;
+    const fencedWrites = writes.map(({ id, shard, generation }) => ({
+      acks: acknowledgements.get(id)!.acks,
+      writer: isLeased ? { resource: shardLease(collection, shard), generation } : undefined,
+    }));
+    const errors = await this.#fencing.after(fence, fencedWrites);
+    const refusals = new Map<string, PgquorumError>();
+    for (const [index, error] of errors.entries()) {
+      if (error !== null) refusals.set(writes[index]!.id, error);
+    }
+    return refusals;
+  }
+
+  /** Adds the shard's writer to the acknowledgement, if it has the write on disk. */
+  async #askWriter(
+    context: LevelContext,
+    writer: string,
+    key: PendingKey,
+    acknowledgement: Acknowledgement,
+  ): Promise<Acknowledgement> {
+    const { acks } = acknowledgement;
+    if (acks.includes(writer)) return acknowledgement;
+    const node = this.#router.nodes.byName(writer);
+    if (node?.isUp === true) await this.replicateFrom(node, [key], context);
+    return key.holders.has(writer) ? { ...acknowledgement, acks: [...acks, writer] } : acknowledgement;
+  }
+
+  /** Reads the collection and its shard map again. If no node can be asked, the caller goes on with the old one. */
+  #reloadCollection(collection: CollectionRow, deadline: Deadline): Promise<CollectionRow> {
     return this.#router.directory.newerThan(collection, deadline).catch(() => collection);
   }
+
+  #nodesOf(sets: ReplicaLists): RoutedNode[] {
+    return everyReplica(sets).flatMap((name) => this.#router.nodes.byName(name) ?? []);
+  }
 }
 
-const acknowledgements = (
+/** Writes that were found are also grouped by shard, because their shards may have moved since, to different nodes. */
+const groupNameOf = ({ kind, coordinator, shard }: CommittedWrite): string =>
+  kind === 'new' ? coordinator : `${coordinator} ${shard}`;
+
+function acknowledgementsOf(
   { level }: LevelContext,
   writes: readonly CommittedWrite[],
-  spreading: ReadonlyMap<string, PendingKey>,
-): Map<string, Acknowledgement> =>
-  new Map(
-    writes.map(({ id, coordinator }) => {
-      const { holders, sets, locks, winners, wasStranded } = spreading.get(id)!;
-      return [id, { ...acknowledgedBy(holders, { level, sets, coordinator, locks }), winners, wasStranded }];
-    }),
+  keys: ReadonlyMap<string, PendingKey>,
+): Map<string, Acknowledgement> {
+  return new Map(
+    writes.map(({ id, coordinator }) => [id, acknowledgementOf(keys.get(id)!, level, coordinator)]),
   );
-
-/** The pause before a write is sent again to a replica that could not be reached. */
-const lostPauseMs = 100;
-const doubtPollMs = 10;
-
-/*
- * The last step of a write beyond ONE: confirms the caller's lease, and the lease of the shard's writer (fencing.ts).
- */
-
-export interface Confirming extends LevelContext {
-  readonly fencing: Fencing;
-  /** Reads the collection again. */
-  readonly newer: () => Promise<CollectionRow>;
-  /** Whether this node has the write on disk. */
-  readonly isOn: (node: string, write: CommittedWrite) => Promise<boolean>;
-}
-
-/** Adds a refusal to the acknowledgements of writes whose lease is over. */
-async function confirmLeases(
-  confirming: Confirming,
-  writes: readonly CommittedWrite[],
-  acknowledged: Map<string, Acknowledgement>,
-): Promise<Map<string, Acknowledgement>> {
-  const { collection, fence, onTimeout, fencing, newer } = confirming;
-  const done = writes.filter(({ id }) => acknowledged.get(id)!.met || onTimeout === 'degrade');
-  if (done.length === 0) return acknowledged;
-  const refusalsIn = ({ writers }: CollectionRow) =>
-    fencing.after(
-      fence,
-      done.map(({ id, shard, generation }) => ({
-        acks: acknowledged.get(id)!.acks,
-        writer: writers === undefined ? undefined : { resource: shardLease(collection, shard), generation },
-      })),
-    );
-  let refusals = await refusalsIn(collection);
-  if (collection.writers !== undefined && refusals.some((refusal) => refusal !== null)) {
-    // Read the collection again: the writers' leases may have ended because the collection is no longer leased.
-    const now = await newer();
-    const repeated = done.filter(({ fresh }, at) => !fresh && refusals[at] !== null);
-    await Promise.all(
-      repeated.map((write) => askWriter({ ...confirming, collection: now }, write, acknowledged)),
-    );
-    if (now.writers === undefined || repeated.length > 0) refusals = await refusalsIn(now);
-  }
-  for (const [at, { id }] of done.entries())
-    if (refusals[at] !== null) acknowledged.set(id, { ...acknowledged.get(id)!, refusal: refusals[at]! });
-  return acknowledged;
-}
-
-/**
- * Adds the shard's writer to the acknowledgements if it has the write. A repeated write counts only if the writer has
- * it, but the quorum may have been reached without the writer.
- */
-async function askWriter(
-  { collection, isOn }: Confirming,
-  write: CommittedWrite,
-  acknowledged: Map<string, Acknowledgement>,
-): Promise<void> {
-  const writer = collection.writers?.byShard[write.shard]?.node;
-  const before = acknowledged.get(write.id)!;
-  if (writer !== undefined && !before.acks.includes(writer) && (await isOn(writer, write)))
-    acknowledged.set(write.id, { ...before, acks: [...before.acks, writer] });
 }

@@ -49,15 +49,16 @@ export const isNotFound = (result: object | { readonly error: PgquorumError }): 
 
 /**
  * Whether all nodes are asked about the idempotency key before anything is written. If the caller does not say whether
- * the request is a retry, it counts as one in three cases: the process has no zone, the collection is leased, or
- * `isDelicate` is set (see `WriteKind.isDelicate`). In the last two cases, a second write would break a guarantee.
+ * the request is a retry, it counts as one in three cases: the process has no zone, the collection is leased, or a
+ * repeat is harmful (see `RepeatRisk`). In the last two cases, a second write would break a guarantee.
  */
 export const countsAsRetry = (
   { keyed, collection }: WriteContext,
   nodes: RoutedNodes,
-  isDelicate = false,
+  isRepeatHarmful: boolean,
 ): boolean =>
-  keyed !== null && (keyed.isRetry ?? (!nodes.hasZone || collection.writers !== undefined || isDelicate));
+  keyed !== null &&
+  (keyed.isRetry ?? (!nodes.hasZone || collection.writers !== undefined || isRepeatHarmful));
 
 /** The context for another try of the same request. */
 export const asRetry = (context: WriteContext): WriteContext => ({

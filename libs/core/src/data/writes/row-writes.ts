@@ -22,7 +22,7 @@ import {
   type Attempt,
   type NodeAttempt,
   type Outcome,
-  type BlindKind,
+  type CheckAfterCommit,
   type WriteKind,
 } from './write-kind.ts';
 
@@ -43,7 +43,7 @@ export const rowKind = <T extends KeyItem>(
       attempt,
       write,
       items,
-      replicator.sendsState(attempt, node, items[0]!.shard),
+      replicator.needsCommittedState(attempt, node, items[0]!.shard),
     );
     return new Map(items.map((item) => [item.id, outcomeOf(attempt, item, outcome)]));
   },
@@ -69,16 +69,19 @@ function blindKind<T extends KeyItem>(
   write: RowWrite<T>,
   { deletes, readsRows }: { deletes: boolean; readsRows: (collection: CollectionRow) => boolean },
 ): WriteKind<T> {
-  const blind: BlindKind<T> = {
+  const check: CheckAfterCommit<T> = {
     deletes,
     // The second write gets a new `GroupWrite` object, so that it shares its transaction with no other request.
-    again: (second) =>
+    secondWriteKind: (second) =>
       rowKind({
         ...write,
         commitOn: (replica, group) => write.commitOn(replica, { ...group, again: second(replica.node) }),
       }),
   };
-  return { ...rowKind(write, readsRows), blindIn: (collection) => (readsRows(collection) ? null : blind) };
+  return {
+    ...rowKind(write, readsRows),
+    checkAfterCommit: (collection) => (readsRows(collection) ? null : check),
+  };
 }
 
 /**
@@ -133,17 +136,18 @@ function outcomeOf(
   return {
     result: { id, shard, version, coordinator: node.name, acks: [node.name] },
     write: {
+      kind: 'new',
       id,
       shard,
       dots: dotsOf(row),
       coordinator: node.name,
-      fresh: true,
       generation: generationOf(collection, item),
       clock: row.clock,
       isConfirmed: row.confirmed === true,
       state: states?.get(keyText(keyOf(collection, id))),
     },
     record: row.own ? undefined : { id, origin: row.origin, counter: row.counter },
+    onLoss: { kind: 'accept' },
   };
 }
 
@@ -153,8 +157,8 @@ function earlier({ router }: Attempt, { id, shard }: KeyItem, found: RecordedKey
   const { origin } = version;
   return {
     result: { id, shard, version, coordinator: origin, acks: [origin] },
-    write: { id, shard, dots: dotsOf(found), coordinator: origin, fresh: false },
+    write: { kind: 'found', id, shard, dots: dotsOf(found), coordinator: origin },
     record: found.isUnchanged ? { id, origin: found.origin, counter: found.counter } : undefined,
-    tries: [dotOf(found)],
+    onLoss: { kind: 'redo-if-leased', tries: [dotOf(found)] },
   };
 }

@@ -77,37 +77,40 @@ function verdictOf(
   return isMet('quorum', replicaLists(collection, write.shard, nodes), holders) ? 'carried' : 'followed';
 }
 
+/** What to do about a write that may lose against an older one, unless a winner turns out to fulfil the request. */
+export type Remedy =
+  | { readonly kind: 'write-again' }
+  /** An earlier try has taken effect, so a second write is not allowed. */
+  | { readonly kind: 'acknowledge' }
+  /** An earlier try may have taken effect, so a second write is not allowed. */
+  | { readonly kind: 'fail'; readonly error: PgquorumError };
+
 export interface Judgement {
   /**
-   * Writes that can be acknowledged because a later winner fulfils the request. A request record must store that fact,
-   * so that a repeat does not write again.
+   * The ids of the writes for which a later winner fulfils the request. A request record must store that fact, so that
+   * a repeat does not write again.
    */
-  readonly carried: CommittedWrite[];
-  /** Writes to do again. But if the winner on a majority fulfils the request, that winner is replicated instead. */
-  readonly again: CommittedWrite[];
-  /**
-   * The writes in `again` for which a second write is not allowed, by id. The value is the error to report if no winner
-   * fulfils the request, or null if the write counts as done anyway.
-   */
-  readonly final: Map<string, PgquorumError | null>;
+  readonly carried: Set<string>;
+  /** The writes that cannot be acknowledged yet, by id. */
+  readonly remedies: Map<string, Remedy>;
 }
 
 const fatesWithinMs = 2000;
 
-/** Decides what to do with each contested write. Writes that are in no list of the result can be acknowledged. */
+/** Decides what to do with each contested write. Writes that get no remedy can be acknowledged. */
 export async function judge(
   replicas: Replicas,
   context: LevelContext,
   contested: readonly Contested[],
   request: BlindRequest,
 ): Promise<Judgement> {
-  const judgement: Judgement = { carried: [], again: [], final: new Map() };
+  const judgement: Judgement = { carried: new Set(), remedies: new Map() };
   const repeated: { readonly write: CommittedWrite; readonly verdict: Verdict }[] = [];
   for (const one of contested) {
     const [{ write }, verdict] = [one, verdictOf(replicas, context, one, request)];
-    if (verdict === 'carried') judgement.carried.push(write);
+    if (verdict === 'carried') judgement.carried.add(write.id);
     else if (verdict !== 'unopposed') {
-      if (write.fresh) judgement.again.push(write);
+      if (write.kind === 'new') judgement.remedies.set(write.id, { kind: 'write-again' });
       else repeated.push({ write, verdict });
     }
   }
@@ -125,10 +128,11 @@ export async function judge(
       new Map([...answers].map(([name, fates]) => [name, fates[at]!])),
     );
     const isDone = past === 'won' || past === 'carried';
-    if (past === 'carried') judgement.carried.push(write);
+    if (past === 'carried') judgement.carried.add(write.id);
     if (isDone && verdict === 'superseded') continue;
-    judgement.again.push(write);
-    if (past !== 'lost') judgement.final.set(write.id, isDone ? null : past);
+    if (past === 'lost') judgement.remedies.set(write.id, { kind: 'write-again' });
+    else if (isDone) judgement.remedies.set(write.id, { kind: 'acknowledge' });
+    else judgement.remedies.set(write.id, { kind: 'fail', error: past });
   }
   return judgement;
 }

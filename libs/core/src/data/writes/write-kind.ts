@@ -53,20 +53,27 @@ export interface Committed {
    * remember the request separately.
    */
   readonly isOperation?: boolean;
-  /** True if a repeat without an idempotency key would take effect a second time. */
-  readonly countsTwice?: boolean;
-  /**
-   * Writes of earlier tries. In a leased collection, and with `ifLost`, one of them must have won against concurrent
-   * writes (lost-writes.ts). If all have lost, the item is written again.
-   */
-  readonly tries?: readonly Dot[];
-  /** If true, the item is written again if this write loses a conflict while only its failed coordinator has it. */
-  readonly mayBeRedone?: boolean;
-  /** The answer, given which of the `tries` have won. */
+  readonly onLoss: LossRule;
+  /** The answer, given which of the tries in `onLoss` have won. */
   readonly resultOf?: (won: readonly boolean[]) => Written;
-  /** The error to report if all `tries` have lost. If it is set, the item is not written again. */
-  readonly ifLost?: PgquorumError | undefined;
 }
+
+/** What becomes of an item whose write has lost against a concurrent write (lost-writes.ts). */
+export type LossRule =
+  /** It is acknowledged, and leaves a conflict. The other rules do the same where their condition does not hold. */
+  | { readonly kind: 'accept' }
+  /** It is written again if its coordinator failed after the commit. */
+  | { readonly kind: 'redo-after-outage' }
+  /** It is written again if the collection is leased, and all these earlier tries have lost. */
+  | { readonly kind: 'redo-if-leased'; readonly tries: readonly Dot[] }
+  /** It fails if all these earlier tries have lost. */
+  | { readonly kind: 'fail'; readonly tries: readonly Dot[]; readonly error: PgquorumError };
+
+/**
+ * The harm of executing an item a second time. An increment would be `applied-twice`. A patch with If-Match would be
+ * `refused-wrongly`, because its own earlier write has replaced the expected version.
+ */
+export type RepeatRisk = 'none' | 'applied-twice' | 'refused-wrongly';
 
 export interface Refused {
   readonly error: PgquorumError;
@@ -91,12 +98,10 @@ export interface WriteKind<T extends KeyItem> {
     node: RoutedNode | null,
   ): Promise<PgquorumError | null>;
   /**
-   * Whether a second write of the item would do harm. If so, the nodes are asked for an earlier try, unless the caller
-   * says that this is the first try.
+   * Default: `none`. If there is a risk, the nodes are asked for an earlier try, unless the caller says that this is
+   * the first try.
    */
-  isDelicate?(item: T): boolean;
-  /** Whether a repeat without an idempotency key would take effect a second time. */
-  countsTwice?(item: T): boolean;
+  repeatRisk?(item: T): RepeatRisk;
   /** The nodes in the order in which they are tried. Default: `writeOrder`. */
   readonly order?: typeof writeOrder;
   /** Whether the item must wait if the table is locked on its node, instead of going to another node. */
@@ -105,13 +110,13 @@ export interface WriteKind<T extends KeyItem> {
    * Returns null if the write depends on the current row. Other writes are "blind": they are checked after the commit,
    * and may be done a second time (superseded-writes.ts).
    */
-  blindIn?(collection: Attempt['collection']): BlindKind<T> | null;
+  checkAfterCommit?(collection: Attempt['collection']): CheckAfterCommit<T> | null;
 }
 
-export interface BlindKind<T extends KeyItem> {
+export interface CheckAfterCommit<T extends KeyItem> {
   readonly deletes: boolean;
   /** Returns the kind of write to use if the key must be written a second time. */
-  readonly again: (second: (node: RoutedNode) => SecondWrite) => WriteKind<T>;
+  readonly secondWriteKind: (second: (node: RoutedNode) => SecondWrite) => WriteKind<T>;
 }
 
 /** Commits the items in a transaction that other requests may share. */

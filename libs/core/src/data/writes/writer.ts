@@ -110,12 +110,11 @@ export class Writer {
     item: T,
     kind: WriteKind<T>,
   ): Promise<Written & { readonly token: string }> {
-    const coordination = new Coordination(this.#attempt(context), kind);
-    // The token of a single key always names its versions.
-    const token = (await coordination.run([item]))!;
-    const result = coordination.results.get(item.id)!;
+    const { results, token } = await new Coordination(this.#attempt(context), kind, [item]).run();
+    const result = results.get(item.id)!;
     if ('error' in result) throw result.error;
-    return { ...result, token: encodeToken(token) };
+    // The token of a single key always names its versions.
+    return { ...result, token: encodeToken(token!) };
   }
 
   #attempt(context: WriteContext): Attempt {
@@ -132,15 +131,13 @@ export class Writer {
     const answered = this.#parts.router.nodes.all.some(({ isUp, isFar }) => isUp && isFar)
       ? undefined
       : promise;
-    const coordination = new Coordination({ ...attempt, answered }, kind);
-    const token = await coordination
-      .run(parsed.flatMap((one) => (one.ok ? [one.item] : [])))
-      .finally(resolve);
-    const { results, committed } = coordination;
+    const items = parsed.flatMap((entry) => (entry.ok ? [entry.item] : []));
+    const coordination = new Coordination({ ...attempt, answered }, kind, items);
+    const { results, token, records } = await coordination.run().finally(resolve);
     return {
       results: parsed.map((one) => (one.ok ? results.get(one.item.id)! : { id: one.id, error: one.error })),
       token,
-      records: new Map([...committed].flatMap(([id, { record }]) => (record ? [[id, record]] : []))),
+      records,
     };
   }
 
