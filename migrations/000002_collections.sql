@@ -109,7 +109,7 @@ comment on function pgquorum.require_rights(pgquorum.collection, boolean) is
 
 create function pgquorum.version_key_name(name text) returns text
   language sql immutable
-  return case when name in ('rank', 'epoch', 'hlc', 'origin', 'counter', 'clock', 'seen', 'deleted', 'applied', 'shard',
+  return case when name in ('epoch', 'hlc', 'origin', 'counter', 'clock', 'seen', 'deleted', 'applied', 'shard',
     'request', 'crdt', 'unopposed') then '__key_' || name else name end;
 comment on function pgquorum.version_key_name(text) is
   'The name of a key column in the version table, which also has columns of its own'

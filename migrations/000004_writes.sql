@@ -3,19 +3,6 @@
 -- Reasons to refuse a write
 -- ---------------------------------------------------------------------------------------------------------------------
 
-create function pgquorum.refuse_model(key text, named smallint, present smallint) returns smallint
-  language plpgsql set search_path = pg_catalog, pg_temp as $$
-begin
-  raise exception 'the row with key % has an embedding of model %, which comes after model % of this write',
-    key, present, named
-    using errcode = 'PQ011',
-    hint = 'The numbers are positions in conflicts.models. Embed with the later model, or use another key.';
-end
-$$;
-comment on function pgquorum.refuse_model(text, smallint, smallint) is
-  'A write names an embedding model that is older than the model of the row. The ranks are the positions in'
-  ' conflicts.models of the collection.';
-
 create function pgquorum.refuse_read_only(collection text) returns void
   language plpgsql set search_path = pg_catalog, pg_temp as $$
 begin

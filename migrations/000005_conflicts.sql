@@ -8,7 +8,6 @@ create table pgquorum.conflict (
   key_texts jsonb not null,
   shard integer not null,
   kind text collate "C" not null,
-  loser_rank smallint not null,
   loser_epoch bigint not null,
   loser_hlc bigint not null,
   loser_origin smallint not null,
@@ -34,7 +33,7 @@ create table pgquorum.conflict (
   constraint conflict_state check (state in ('open', 'superseded', 'resolved', 'restored')),
   constraint conflict_kind check (kind in (
     'update-update', 'update-delete', 'delete-update', 'delete-delete', 'insert-insert',
-    'model-guard', 'returned', 'replaced', 'clash'
+    'returned', 'replaced', 'clash'
   ))
 );
 create index conflict_by_key on pgquorum.conflict (collection, key);
@@ -50,7 +49,7 @@ comment on table pgquorum.conflict is
   'The writes that lost against a concurrent write, with their rows. Records are replicated: there is one for each'
   ' losing write, and its state only advances.';
 comment on column pgquorum.conflict.kind is
-  'What the winner and the loser did. model-guard: their embedding models differ in rank. returned: a write from'
+  'What the winner and the loser did. returned: a write from'
   ' before the purge horizon. replaced: the row that a restore has overwritten. clash: the row was deleted'
   ' or changed to resolve a clash of unique values.';
 comment on column pgquorum.conflict.loser_row is

@@ -23,8 +23,6 @@ export interface PgquorumStoreOptions {
   readonly textField?: string;
   /** The level of writes. */
   readonly consistency?: Api.Consistency;
-  /** The name of the model, for a collection that lists its models. */
-  readonly model?: string;
 }
 
 type Filter = Readonly<Record<string, unknown>>;
@@ -209,8 +207,8 @@ export class PgquorumVectorStore extends VectorStore {
   }
 
   async #search(request: Api.SearchRequest): Promise<readonly Api.Match[]> {
-    const { client, collection, model } = this.#options;
-    const usual = { include: ['metadata'], model } as const;
+    const { client, collection } = this.#options;
+    const usual = { include: ['metadata'] } as const;
     const answer = await this.#read((token) =>
       client.vectors.search(collection, { ...usual, ...request, token }),
     );
@@ -242,12 +240,12 @@ export class PgquorumVectorStore extends VectorStore {
     rows: readonly (Api.VectorItem & { id: string })[],
     vectors?: readonly number[][],
   ): Promise<string[]> {
-    const { create, model } = this.#options;
+    const { create } = this.#options;
     if (vectors !== undefined && vectors.length !== rows.length)
       throw invalidRequest(`there are ${rows.length} documents, but ${vectors.length} vectors`);
     const withVectors = rows.map((row, at) => ({
       ...row,
-      ...(vectors && { embedding: Float32Array.from(vectors[at]!), model }),
+      ...(vectors && { embedding: Float32Array.from(vectors[at]!) }),
     }));
     // If an id comes twice, the last one wins.
     const items = [...new Map(withVectors.map((row) => [row.id, row])).values()];

@@ -71,21 +71,16 @@ export interface ItemMessage {
   readonly id?: string;
   readonly embedding?: EmbeddingMessage | null;
   readonly metadataJson?: SentJson;
-  readonly model?: string;
   readonly crdtJson?: SentJson;
 }
 
 /** Converts an item to the JSON form that HTTP requests have. In errors, `path` is put before the names of fields. */
-export const readItem = (
-  { id = '', embedding, metadataJson, model, crdtJson }: ItemMessage,
-  path = '',
-): object =>
+export const readItem = ({ id = '', embedding, metadataJson, crdtJson }: ItemMessage, path = ''): object =>
   given({
     id: id === '' ? null : id,
     embedding: readEmbedding(embedding),
     metadata: readJson(`${path}metadata_json`, metadataJson),
     crdt: readJson(`${path}crdt_json`, crdtJson),
-    model,
   });
 
 interface CrdtOperationMessage {
@@ -102,13 +97,12 @@ export interface PatchMessage {
   readonly metadataJson?: SentJson;
   readonly embedding?: EmbeddingMessage | null;
   readonly clearEmbedding?: boolean;
-  readonly model?: string;
   readonly crdt?: Readonly<Record<string, CrdtOperationMessage>> | null;
   readonly ifMatch?: string;
 }
 
 export function readPatch(message: PatchMessage): object {
-  const { metadataJson, embedding, clearEmbedding = false, model = '', crdt } = message;
+  const { metadataJson, embedding, clearEmbedding = false, crdt } = message;
   const isGiven = embedding !== undefined && embedding !== null;
   if (isGiven && clearEmbedding) throw invalid('clear_embedding: cannot be set together with an embedding');
   const metadata = readJson('metadata_json', metadataJson);
@@ -118,7 +112,6 @@ export function readPatch(message: PatchMessage): object {
     ...(metadata === undefined ? {} : { metadata }),
     ...(isGiven ? { embedding: readEmbedding(embedding) } : {}),
     ...(clearEmbedding ? { embedding: null } : {}),
-    ...(model === '' ? {} : { model }),
     ...(operations.length === 0
       ? {}
       : {

@@ -33,7 +33,6 @@ export interface CollectionDefinition {
     readonly strategy: 'lww' | 'vector-clock' | 'crdt' | 'custom';
     readonly crdt?: Readonly<Record<string, CrdtType>>;
     readonly resolver?: string;
-    readonly models?: readonly string[];
     readonly cosineTolerance?: number;
     readonly clashes?: 'delete' | 'merge';
     readonly lostWrites?: 'accept';
@@ -208,8 +207,6 @@ export interface ConflictRules {
   readonly crdt?: Readonly<Record<string, CrdtType>>;
   /** `sql:<schema>.<function>`, or `module:<file>` for a file in the folder of resolvers. */
   readonly resolver?: string;
-  /** Embedding models, oldest first. Only append models: the position of a model is the rank of its versions. */
-  readonly models?: readonly string[];
   /**
    * If the vector of a losing row is within this cosine distance of the current vector, the conflict is shown
    * as noise.
@@ -535,7 +532,6 @@ export interface VectorItem {
   /** Leave it out if the collection has an embedder, which makes it from the text in the metadata. */
   readonly embedding?: EmbeddingInput | null;
   readonly metadata?: Metadata;
-  readonly model?: string;
 }
 
 export type Metadata = Readonly<Record<string, unknown>>;
@@ -602,7 +598,6 @@ export interface StoredVector {
   readonly version: Version | null;
   readonly node: string;
   readonly crdt?: unknown;
-  readonly model?: string | null;
   readonly siblings?: readonly Sibling[];
 }
 
@@ -618,7 +613,6 @@ export interface VectorPatch {
   /** A JSON merge patch. */
   readonly metadata?: Metadata;
   readonly embedding?: EmbeddingInput | null;
-  readonly model?: string;
   readonly crdt?: Readonly<Record<string, CrdtOperation>>;
 }
 
@@ -669,8 +663,6 @@ export interface ListedVector {
   /** The columns that `fields` names. Without it, a match has the column of the embedder. */
   readonly columns?: unknown;
   readonly crdt?: unknown;
-  /** With the embedding, if the collection lists models. */
-  readonly model?: string | null;
   readonly version?: Version | null;
 }
 
@@ -729,8 +721,6 @@ export type SearchRequest = {
   /** Returns the best matches of the best groups. `k` and `offset` then count groups. */
   readonly groupBy?: GroupBy;
   readonly filter?: Readonly<Record<string, unknown>> | null;
-  /** The model of the vector, if the collection lists models. Only its rows are searched. */
-  readonly model?: string;
   readonly exact?: boolean;
   readonly efSearch?: number;
   readonly probes?: number;
@@ -828,7 +818,6 @@ export interface ImportItem {
   /** Leave it out if the collection has an embedder, which makes it from the text in the metadata. */
   readonly embedding?: EmbeddingInput | null;
   readonly metadata?: Metadata;
-  readonly model?: string;
   /** New values for CRDT fields. Other fields do not change. */
   readonly crdt?: Readonly<Record<string, unknown>>;
   /** Ignored, because an import creates new versions. */
@@ -863,7 +852,6 @@ export interface ExportedVector {
   readonly id: string;
   readonly embedding: Embedding | null;
   readonly metadata?: Metadata;
-  readonly model?: string;
   readonly crdt?: Readonly<Record<string, unknown>>;
   readonly version?: Version;
 }
@@ -902,7 +890,6 @@ export interface OperationFields {
   /** A JSON merge patch. */
   readonly metadata?: Metadata;
   readonly embedding?: EmbeddingInput | null;
-  readonly model?: string;
   readonly crdt?: Readonly<Record<string, CrdtOperation>>;
   /** For patch and check: the version that the row must have. */
   readonly ifMatch?: string;
@@ -931,7 +918,6 @@ export interface TransactionVector {
   readonly version: Version | null;
   readonly node: string;
   readonly crdt?: unknown;
-  readonly model?: string | null;
 }
 
 export interface CommittedTransaction {
@@ -1021,7 +1007,6 @@ export type ConflictKind =
   | 'delete-update'
   | 'delete-delete'
   | 'insert-insert'
-  | 'model-guard'
   | 'returned'
   | 'replaced'
   | 'clash';
@@ -1114,8 +1099,6 @@ export interface RestoredConflict {
 export interface Resolution {
   readonly metadata?: Metadata;
   readonly embedding?: EmbeddingInput | null;
-  /** The model of the embedding, if the collection lists models. */
-  readonly model?: string;
   /** Deletes the key. Then the other fields must be left out. */
   readonly deleted?: boolean;
 }

@@ -298,15 +298,15 @@ function withText(values: Values, metadata: Values, { column, field }: NonNullab
 }
 
 /**
- * If the row has pgquorum's own import format, separates `model`, `crdt` and `version` from it: they are not metadata.
+ * If the row has pgquorum's own import format, separates `crdt` and `version` from it: they are not metadata.
  */
 function ownFields(values: ReadRow['values']): { own: object; columns: ReadRow['values'] } {
-  const { model, crdt, version, ...columns } = values;
+  const { crdt, version, ...columns } = values;
   const isOwn =
     [columns['metadata'], crdt, version].some(isObject) &&
     (version === undefined || isObject(version)) &&
     Object.keys(columns).every((name) => name === 'id' || name === 'embedding' || name === 'metadata');
-  return isOwn ? { own: { model, crdt }, columns } : { own: {}, columns: values };
+  return isOwn ? { own: { crdt }, columns } : { own: {}, columns: values };
 }
 
 function idOf({ values, written }: ReadRow, column: string): string {

@@ -30,7 +30,6 @@ export interface VectorRow {
 export interface ChangeVersion {
   /** The value for `If-Match`. */
   readonly text: string;
-  readonly rank: number;
   readonly epoch: string;
   readonly hlc: string;
   readonly originNumber: number;
@@ -184,10 +183,10 @@ function decode(message: ReceivedMessage): Message {
     throw new Error('its value does not match its headers');
   if (content.op === 'gap') return gapIn(message, 'marked', content.reason, content.collection);
   if (content.op === 'conflict') return content;
-  const { rank, epoch, hlc, originNumber, counter } = content.version;
+  const { epoch, hlc, originNumber, counter } = content.version;
   if ((content.op === 'upsert') !== Boolean(content.row))
     throw new Error('its row does not match its operation');
-  return { ...content, order: versionOrder([rank, epoch, hlc, originNumber, counter]) };
+  return { ...content, order: versionOrder([epoch, hlc, originNumber, counter]) };
 }
 
 type Content =
@@ -224,7 +223,7 @@ interface Envelope {
   readonly ts_ms: number;
   readonly source: Pick<AboutRow, 'id' | 'key' | 'shard' | 'origin'> &
     Record<'epoch' | 'hlc' | 'counter', number | bigint> &
-    Record<'rank' | 'origin_number' | 'tx_index', number> & {
+    Record<'origin_number' | 'tx_index', number> & {
       readonly table: string;
       readonly tx_last: boolean;
       readonly row_by_row: NonNullable<TransactionPlace['rowByRow']> | null;
@@ -235,7 +234,7 @@ interface Envelope {
 /** Converts a Debezium message. The column values stay as Debezium encodes them. */
 function fromDebezium(json: Envelope | { payload: Envelope }, message: ReceivedMessage): Content {
   const { op, after, ts_ms: timeMs, source } = 'payload' in json ? json.payload : json;
-  const { id, key, shard, origin, rank, origin_number: originNumber, row_by_row: rowByRow } = source;
+  const { id, key, shard, origin, origin_number: originNumber, row_by_row: rowByRow } = source;
   const [epoch, hlc, counter] = [String(source.epoch), String(source.hlc), String(source.counter)];
   return {
     id,
@@ -247,7 +246,7 @@ function fromDebezium(json: Envelope | { payload: Envelope }, message: ReceivedM
     committedAt: new Date(timeMs).toISOString(),
     lsn: headerOf(message, header.lsn) ?? '',
     transaction: { index: source.tx_index, last: source.tx_last, ...(rowByRow === null ? {} : { rowByRow }) },
-    version: { text: `${originNumber}.${counter}`, rank, epoch, hlc, originNumber, counter },
+    version: { text: `${originNumber}.${counter}`, epoch, hlc, originNumber, counter },
     ...(source.later_columns === null ? {} : { laterColumns: source.later_columns }),
   };
 }

@@ -40,7 +40,6 @@ export const writeChanges = fc
     collection: text,
     key: fc.array(text, { maxLength: 3 }),
     shard: fc.nat(),
-    rank: fc.integer({ min: -32_768, max: 32_767 }),
     epoch: fc.oneof(fc.constant(0n), signed64),
     hlc: fc.oneof(fc.constant(0n), fc.bigInt({ min: 0n, max: 2n ** 40n }), signed64),
     origin: fc.nat({ max: 32_767 }),
@@ -57,7 +56,6 @@ export const writeChanges = fc
     key: one.key,
     shard: one.shard as ShardNumber,
     version: {
-      rank: one.rank,
       epoch: one.epoch as Epoch,
       hlc: one.hlc as HlcValue,
       dot: { origin: one.origin as NodeNumber, counter: one.counter },

@@ -44,8 +44,7 @@ const items: ProblemCase[] = [
     /array of numbers/,
   ],
   ['bits where numbers are kept', 'POST', vectors, one({ id: 'a', embedding: '101' }), 400, 'invalid_vector'],
-  ['a model', 'POST', vectors, one({ ...good, model: 'm' }), 400, 'model_unknown', /lists no models/],
-  ['a model that is no text', 'POST', vectors, one({ ...good, model: 1 }), 400, 'invalid_request', /model/],
+  ['a model', 'POST', vectors, one({ ...good, model: 'm' }), 400, 'unknown_field', /model/],
   [
     'vectors that are no array',
     'POST',

@@ -256,15 +256,6 @@ const collections: ProblemCase[] = [
     /conflicts\.resolver/,
   ],
   [
-    'a model named twice',
-    'PUT',
-    '/v1/collections/x',
-    { body: { dimension: 3, conflicts: { models: ['m', 'm'] } } },
-    400,
-    'invalid_request',
-    /conflicts\.models/,
-  ],
-  [
     'a tolerance that is no distance',
     'PUT',
     '/v1/collections/x',

@@ -87,7 +87,6 @@ export class ApplyScene implements AsyncDisposable {
     const before = this.#winners.get(key);
     const counter = (this.#counter += 1);
     const version: Version = {
-      rank: 0,
       epoch: 0n as Epoch,
       hlc: ((hlcFromMs(Date.now()) as bigint) + BigInt(counter)) as HlcValue,
       dot: { origin: originNumber, counter },

@@ -71,9 +71,9 @@ const trigger = `create trigger users before update on $rows for each row
 const openConflict = (
   key: string,
 ) => `insert into pgquorum.conflict (id, collection, key, key_texts, shard, kind,
-    loser_rank, loser_epoch, loser_hlc, loser_origin, loser_counter, loser_clock, loser_deleted, winner_hlc,
+    loser_epoch, loser_hlc, loser_origin, loser_counter, loser_clock, loser_deleted, winner_hlc,
     winner_origin, winner_counter, state, state_hlc, state_origin, decided_by, reason, applied)
-  values (gen_random_uuid(), $name, '${key}', '["${key}"]', 0, 'update-delete', 0, 0, 1, 8, 1, '{"8": 1}', true,
+  values (gen_random_uuid(), $name, '${key}', '["${key}"]', 0, 'update-delete', 0, 1, 8, 1, '{"8": 1}', true,
     2, 7, 1, 'open', 2, 7, 'lww', '', true)`;
 const horizon = `insert into pgquorum.horizon values ($name, 0, 0, '{"${originNumber}": 7}')`;
 

@@ -247,8 +247,8 @@ function stored(history: History, { winner, seen, losers }: KeyState<Row>) {
 }
 
 const storeSql = `with version as (
-    insert into $versions (id, rank, hlc, origin, counter, clock, seen, deleted, applied, shard)
-    select $1, 0, s.hlc, s.origin, s.counter, s.clock, s.seen, s.deleted, true, 0
+    insert into $versions (id, hlc, origin, counter, clock, seen, deleted, applied, shard)
+    select $1, s.hlc, s.origin, s.counter, s.clock, s.seen, s.deleted, true, 0
     from jsonb_populate_recordset(null::$versions, $2) s)
   insert into $rows select $1, array[s.vector, 0, 0]::vector, jsonb_build_object('note', s.note)
   from jsonb_to_recordset($2) s(vector int, note text) where s.vector is not null`;

@@ -258,15 +258,15 @@ test('a node that is down converges, and its own write of a restored row is kept
   );
 });
 
-test('columns that have changed and later models are reported, and the rest is restored', async () => {
+test('columns that have changed are reported, and the rest is restored', async () => {
   await using cluster = await startCluster({ count: 1, started: 'nodes' });
   using taking = new Taking(cluster);
-  await cluster.create('docs', { conflicts: { strategy: 'lww', models: ['old', 'new'] } });
+  await cluster.create('docs');
   await cluster.query(
     0,
-    `alter table docs add column gone text, add column size integer; set local pgquorum.model = 'old';
+    `alter table docs add column gone text, add column size integer;
      insert into docs select id, '[1,1,1]', '{}', 'x', 1 from unnest(array['a', 'b', 'purged']) id;
-     set local pgquorum.model = 'new'; insert into docs values ('c', '[3,3,3]')`,
+     insert into docs values ('c', '[3,3,3]')`,
   );
   await taking.backUp();
   await cluster.query(
@@ -274,15 +274,22 @@ test('columns that have changed and later models are reported, and the rest is r
     `alter table docs drop column gone, alter column size type bigint, add column added text default 'default';
      update docs set size = 2, added = 'kept'; delete from docs where id = 'purged';
      delete from pgquorum.version_docs where deleted;
-     set local pgquorum.model = 'new'; update docs set embedding = '[2,2,2]' where id in ('b', 'c')`,
+     update docs set embedding = '[2,2,2]' where id in ('b', 'c')`,
   );
   const { warnings } = await restoreInto(cluster, taking);
-  expect(warnings.join('\n')).toMatch(
-    /no column added.*\n.*column gone.*\n.*size was integer.*\n.*1 rows are not restored/,
-  );
+  expect(warnings.join('\n')).toMatch(/no column added.*\n.*column gone.*\n.*size was integer/);
   expect(
-    await lines(cluster, 0, 'select id, size, added, rank from docs join pgquorum.version_docs using (id)'),
-  ).toEqual(['(a,1,kept,1)', '(b,2,kept,2)', '(c,,kept,2)', '(purged,1,default,1)']);
+    await lines(
+      cluster,
+      0,
+      'select id, size, added, embedding from docs join pgquorum.version_docs using (id)',
+    ),
+  ).toEqual([
+    '(a,1,kept,"[1,1,1]")',
+    '(b,1,kept,"[1,1,1]")',
+    '(c,,kept,"[3,3,3]")',
+    '(purged,1,default,"[1,1,1]")',
+  ]);
 });
 
 test('a bad backup changes nothing, and its SQL has only the rights of pgquorum', async () => {

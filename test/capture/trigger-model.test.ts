@@ -47,7 +47,6 @@ const steps: fc.Arbitrary<Step> = fc.oneof(
       kind: fc.constant('arrival'),
       key: fc.constantFrom(...keys),
       origin: fc.integer({ min: 2, max: 4 }),
-      rank: fc.integer({ min: 0, max: 2 }),
       epoch: fc.integer({ min: 0, max: 2 }),
       aheadMs: fc.constantFrom(-60_000, 60_000, 3_600_000),
       ownAhead: fc.constantFrom(0, 0, 0, 50),

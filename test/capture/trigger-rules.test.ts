@@ -1,6 +1,6 @@
 /**
- * How the rules of a collection affect its triggers: incarnations of CRDT fields, ranks of embedding models, and
- * siblings that stay. Also tests the counters that writes draw.
+ * How the rules of a collection affect its triggers: incarnations of CRDT fields, and siblings that stay. Also tests
+ * the counters that writes draw.
  */
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import type { ConflictRules } from '#core/collections/conflict-rules.ts';
@@ -10,7 +10,6 @@ import { startCluster, type Cluster } from '../harness/cluster.ts';
 interface Row extends Record<string, unknown> {
   id: string;
   dot: string;
-  rank: number;
   deleted: boolean;
   seen: Record<string, number> | null;
   clock: Record<string, number>;
@@ -33,7 +32,7 @@ describe.each([18, 16] as const)('rules on Postgres %i', (major) => {
     const versions = () =>
       cluster.query<Row>(
         0,
-        `select id, origin || '.' || counter as dot, rank, deleted, seen, clock, crdt
+        `select id, origin || '.' || counter as dot, deleted, seen, clock, crdt
           from pgquorum.version_${name} order by id`,
       );
     const version = async (id: string) => (await versions()).find((row) => row.id === id)!;
@@ -130,8 +129,8 @@ describe.each([18, 16] as const)('rules on Postgres %i', (major) => {
   test('a sequence that went back names a new incarnation after the dot that is drawn anew', async () => {
     const { sql, version } = await collection(counted);
     await sql(
-      `insert into pgquorum.version_docs (id, rank, epoch, hlc, origin, counter, clock, deleted, applied, shard,
-        crdt) values ('a', 0, 0, 1, 1, 1000000, '{"1":1000000}', true, true, 0, '{"1.9":{}}')`,
+      `insert into pgquorum.version_docs (id, epoch, hlc, origin, counter, clock, deleted, applied, shard,
+        crdt) values ('a', 0, 1, 1, 1000000, '{"1":1000000}', true, true, 0, '{"1.9":{}}')`,
     );
     await sql(`insert into docs values ('a', '[1,2,3]'), ('fresh', '[1,2,3]')`);
     for (const id of ['a', 'fresh']) {
@@ -141,56 +140,13 @@ describe.each([18, 16] as const)('rules on Postgres %i', (major) => {
     }
   });
 
-  test('a version has the model rank of its write; the next write inherits it, and none may lower it', async () => {
-    const { name, sql, version } = await collection({ strategy: 'lww', models: ['small', 'large'] });
-    const client = await cluster.session(0);
-    const withModel = async (model: string, statement: string) => {
-      await client.query('begin');
-      await client.query(`select set_config('pgquorum.model', $1, true)`, [model]);
-      try {
-        await client.query(statement.replaceAll('docs', name));
-        await client.query('commit');
-      } catch (cause) {
-        await client.query('rollback');
-        throw cause;
-      }
-    };
-    const upsert = `insert into docs values ('a', '[1,2,3]') on conflict (id) do update
-      set embedding = excluded.embedding`;
-    await sql(upsert);
-    expect((await version('a')).rank).toBe(0);
-    await withModel('large', upsert);
-    expect((await version('a')).rank).toBe(2);
-    const before = await version('a');
-    await expect(withModel('small', upsert)).rejects.toMatchObject({ code: 'PQ011' });
-    await expect(
-      withModel(
-        'small',
-        `insert into docs values ('b', '[1,2,3]'), ('a', '[1,2,3]') on conflict (id) do update
-          set embedding = excluded.embedding`,
-      ),
-    ).rejects.toMatchObject({ code: 'PQ011' });
-    await expect(withModel('tiny', upsert)).rejects.toMatchObject({ code: 'PQ010' });
-    expect(await version('a')).toEqual(before);
-    await sql(`update docs set metadata = '{"n":1}'`);
-    expect((await version('a')).rank).toBe(2);
-    await withModel('small', `delete from docs where id = 'a'`);
-    expect(await version('a')).toMatchObject({ rank: 2, deleted: true });
-    await expect(withModel('small', upsert)).rejects.toMatchObject({ code: 'PQ011' });
-    await expect(sql(upsert)).rejects.toMatchObject({ code: 'PQ016' });
-    await sql(`insert into docs (id) values ('a')`);
-    expect(await version('a')).toMatchObject({ rank: 2, deleted: false });
-    await withModel('small', `insert into docs values ('c', '[1,2,3]'), ('d', '[1,2,3]')`);
-    for (const id of ['c', 'd']) expect((await version(id)).rank).toBe(1);
-  });
-
   test('a change of the rules takes hold of the triggers with its commit', async () => {
     const { name, sql, version } = await collection({ strategy: 'lww' });
     await sql(`insert into docs values ('a', '[1,2,3]')`);
     await changeCollection({
       nodes: cluster.numbered.map((node) => node.address),
       name,
-      change: (before) => ({ ...before, conflicts: { ...counted, models: ['small', 'large'] } }),
+      change: (before) => ({ ...before, conflicts: counted }),
     });
     await sql(`insert into docs values ('b', '[1,2,3]')`);
     expect((await version('a')).crdt).toBeNull();

@@ -260,11 +260,10 @@ describe.each([18, 16] as const)('triggers on Postgres %i', (major) => {
     const hlc = BigInt(Date.now() + 60_000) << 16n;
     await sql(
       `update pgquorum.version_docs
-        set rank = 0, hlc = ${hlc}, origin = 3, counter = 9, clock = '{"1": 2, "3": 9}',
+        set hlc = ${hlc}, origin = 3, counter = 9, clock = '{"1": 2, "3": 9}',
         seen = '{"1": 4, "2": 6, "3": 9}', applied = true`,
     );
     const old: Version = {
-      rank: 0,
       epoch: 0n as Epoch,
       hlc: hlc as HlcValue,
       dot: { origin: 3 as NodeNumber, counter: 9 },
@@ -379,10 +378,10 @@ describe.each([18, 16] as const)('triggers on Postgres %i', (major) => {
     await sql(`insert into docs values ('a', '[1,2,3]'), ('b', '[1,2,3]')`);
     const record = async (key: string, counter: number) => {
       await sql(
-        `insert into pgquorum.conflict (id, collection, key, key_texts, shard, kind, loser_rank, loser_epoch,
+        `insert into pgquorum.conflict (id, collection, key, key_texts, shard, kind, loser_epoch,
           loser_hlc, loser_origin, loser_counter, loser_clock, loser_deleted, winner_hlc, winner_origin,
           winner_counter, state, state_hlc, state_origin, decided_by, reason, applied)
-         values (gen_random_uuid(), $1, $2, jsonb_build_array($2::text), 0, 'update-update', 0, 0, 1, 2, $3,
+         values (gen_random_uuid(), $1, $2, jsonb_build_array($2::text), 0, 'update-update', 0, 1, 2, $3,
          '{}', false, 2, 1, 1, 'open', 2, 1, 'lww', 'test', true)`,
         [name, key, counter],
       );

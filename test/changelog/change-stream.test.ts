@@ -94,7 +94,6 @@ test('changes by SQL and by HTTP on all nodes are sent with row and version, for
         counter: expect.any(String),
         hlc: expect.any(String),
         clock: { 1: expect.any(String) },
-        rank: 0,
         epoch: '0',
       },
       row: { id: 'a1', embedding: [1, 0.5, -2], metadata: { n: expect.any(Number) } },

@@ -63,7 +63,6 @@ export class BatchSource {
       ? null
       : { table, values: [Buffer.from(key), Buffer.alloc(size, counter % 256)] };
     const version = {
-      rank: 0,
       epoch: 0n as Epoch,
       hlc: hlcFromMs(firstCommitMs + counter),
       dot: { origin: this.origin, counter },

@@ -59,9 +59,6 @@ test.each([
     409,
     'change_refused',
   ],
-  ['models in another order', { models: ['a', 'b'] }, { models: ['b', 'a'] }, 409, 'change_refused'],
-  ['fewer models', { models: ['a', 'b'] }, { models: ['a'] }, 409, 'change_refused'],
-  ['a model before the others', { models: ['a'] }, { models: ['z', 'a'] }, 409, 'change_refused'],
   ['an unknown rule', {}, { luck: 1 }, 400, 'unknown_field'],
 ])('%s is refused and nothing changes on any node', async (what, before, wanted, status, code) => {
   const name = what.replaceAll(/[^a-z]/g, '_');
@@ -74,16 +71,14 @@ test.each([
 });
 
 test('what is not named stays, and all nodes have what is', async () => {
-  await create('grows', { strategy: 'crdt', crdt: { n: 'g-counter' }, models: ['a'] });
+  await create('grows', { strategy: 'crdt', crdt: { n: 'g-counter' } });
   const answer = await change('grows', {
     crdt: { tags: 'or-set' },
-    models: ['a', 'b'],
     cosineTolerance: 0.1,
   });
   const after = {
     strategy: 'crdt',
     crdt: { n: 'g-counter', tags: 'or-set' },
-    models: ['a', 'b'],
     cosineTolerance: 0.1,
   };
   expect(answer).toMatchObject({ status: 200, body: { name: 'grows', definition: { conflicts: after } } });
@@ -172,7 +167,7 @@ test('the triggers of every node follow the strategy', async () => {
 });
 
 test('triggers that an earlier state of the code made are made anew at a start, by one of many starters', async () => {
-  await create('earlier', { models: ['a'] });
+  await create('earlier', { strategy: 'vector-clock' });
   const wanted = await rules('earlier');
   await gateway.sql(
     1,

@@ -21,11 +21,11 @@ export async function addRecord(gateway: TestGateway, loser: Loser): Promise<str
   for (const node of gateway.nodes.keys()) {
     await gateway.sql(
       node,
-      `insert into pgquorum.conflict (id, collection, key, key_texts, shard, kind, loser_rank, loser_epoch,
+      `insert into pgquorum.conflict (id, collection, key, key_texts, shard, kind, loser_epoch,
         loser_hlc, loser_origin, loser_counter, loser_clock, loser_deleted, loser_row,
          winner_hlc, winner_origin, winner_counter, state, state_hlc, state_origin, decided_by, reason,
          applied, found_at)
-       values ($1, $2, $3, jsonb_build_array($3::text), pgquorum.key_hash($3) % 64, $4, 0, 0, 5, $5::int, $6,
+       values ($1, $2, $3, jsonb_build_array($3::text), pgquorum.key_hash($3) % 64, $4, 0, 5, $5::int, $6,
        jsonb_build_object($5::int::text, $6::bigint), $7::jsonb is null, $7, 6, 1, 7, $8, 6, 1, 'lww', 'older',
        true, coalesce($9::timestamptz, clock_timestamp()))`,
       [

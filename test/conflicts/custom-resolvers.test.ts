@@ -152,20 +152,6 @@ describe('a resolver that does not exist', () => {
   });
 });
 
-test('a resolver may merge embeddings of one model, but not of two', async () => {
-  await createResolved(cluster, 'ranked', 'module:merge.ts');
-  await cluster.gateway.send('PATCH', '/v1/collections/ranked', {
-    body: { conflicts: { models: ['old', 'new'] } },
-  });
-  await race(cluster, 'ranked', 'same', ['a', 'b'], ['new', 'new']);
-  await race(cluster, 'ranked', 'mixed', ['a', 'b'], ['old', 'new']);
-  await seenEverywhere(cluster, 'ranked', 'same', ['a', 'b']);
-  await eventually('the resolver has failed', async () =>
-    JSON.stringify((await conflictsOf(cluster, 'ranked')).items).includes('must name its model'),
-  );
-  await seenEverywhere(cluster, 'ranked', 'mixed', ['b']);
-});
-
 test('another text of the resolver is another version, and records say which one decided', async () => {
   await createResolved(cluster, 'versions', 'sql:public.merge_tags');
   const decidedBy = async (key: string) => {

@@ -23,13 +23,13 @@ afterAll(async () => {
 });
 
 test('a definition carries all rules for conflicts, and they change', async () => {
-  const conflicts = { strategy: 'crdt', crdt: { n: 'g-counter' }, models: ['a'], cosineTolerance: 0.5 };
+  const conflicts = { strategy: 'crdt', crdt: { n: 'g-counter' }, cosineTolerance: 0.5 };
   const put = () =>
     client.call('Collections', 'Put', { name: 'ruled', definition: { dimension: 3, conflicts } });
   expect(await put()).toMatchObject({ created: true, collection: { definition: { conflicts } } });
   expect(await put()).toMatchObject({ created: false });
-  const wanted = { crdt: { tags: 'or-set' }, models: ['a', 'b'] };
-  const after = { ...conflicts, crdt: { n: 'g-counter', tags: 'or-set' }, models: ['a', 'b'] };
+  const wanted = { crdt: { tags: 'or-set' } };
+  const after = { ...conflicts, crdt: { n: 'g-counter', tags: 'or-set' } };
   expect(await client.call('Collections', 'Change', { name: 'ruled', conflicts: wanted })).toMatchObject({
     name: 'ruled',
     definition: { conflicts: after },
@@ -41,8 +41,8 @@ test('a definition carries all rules for conflicts, and they change', async () =
     definition: { conflicts: after },
   });
   await expect(
-    client.call('Collections', 'Change', { name: 'ruled', conflicts: { models: ['b'] } }),
-  ).rejects.toMatchObject({ message: expect.stringContaining('models') });
+    client.call('Collections', 'Change', { name: 'ruled', conflicts: { crdt: { n: 'or-set' } } }),
+  ).rejects.toMatchObject({ message: expect.stringContaining('conflicts.crdt') });
 });
 
 test('conflicts are listed, counted, shown as siblings and resolved', async () => {

@@ -50,7 +50,7 @@ beforeAll(async () => {
   await add({ key: 'far', row: row('far'), foundAt: at(3), state: 'superseded' });
   await add({ key: 'far', row: null, foundAt: at(4), kind: 'update-delete', origin: 3 });
   await add({ key: 'dead', row: null, foundAt: at(5), kind: 'delete-delete', state: 'resolved' });
-  await add({ key: 'dead', row: row('dead'), foundAt: at(6), kind: 'model-guard' });
+  await add({ key: 'dead', row: row('dead'), foundAt: at(6), kind: 'delete-update' });
   const asReplicated = { ...row('same'), flag: 'true', host: '10.0.0.1/32', code: 'x' };
   await add({ collection: 'others', key: 'same', row: asReplicated, foundAt: at(7) });
   await add({ collection: 'others', key: 'near', row: row('near'), foundAt: at(8) });
@@ -78,7 +78,7 @@ test('a list is filtered by collection, key, state, kind, origin and time', asyn
   expect(await keys('collection=docs')).toEqual(['dead', 'dead', 'far', 'far', 'near', 'same']);
   expect(await keys('key=same')).toEqual(['same', 'same']);
   expect(await keys('state=resolved')).toEqual(['dead']);
-  expect(await keys('kind=model-guard')).toEqual(['dead']);
+  expect(await keys('kind=delete-update')).toEqual(['dead']);
   expect(await keys('origin=n3')).toEqual(['far', 'near']);
   expect(await keys('origin=nobody')).toEqual([]);
   expect(await keys('since=2026-01-01T08:00:00Z')).toEqual(['far', 'near']);
@@ -93,7 +93,7 @@ test('noise is what equals the current row, or lies within the tolerance of the 
   const noise = async (query: string) =>
     (await list(query)).map(({ key, kind, noise: is }) => [key, kind, is]);
   expect(await noise('collection=docs')).toEqual([
-    ['dead', 'model-guard', false],
+    ['dead', 'delete-update', false],
     ['dead', 'delete-delete', true],
     ['far', 'update-delete', false],
     ['far', 'update-update', false],
@@ -142,7 +142,7 @@ test('an item tells both versions, the losing row and what the key is now', asyn
     stateHlc: '6',
     stateOrigin: 'n1',
   });
-  expect(await list('collection=docs&kind=model-guard')).toMatchObject([{ current: { deleted: true } }]);
+  expect(await list('collection=docs&kind=delete-update')).toMatchObject([{ current: { deleted: true } }]);
 });
 
 test('counts are by collection, state and kind, with the same filters', async () => {
@@ -153,7 +153,7 @@ test('counts are by collection, state and kind, with the same filters', async ()
   };
   expect(await count('')).toEqual({
     items: [
-      { collection: 'docs', state: 'open', kind: 'model-guard', count: 1 },
+      { collection: 'docs', state: 'open', kind: 'delete-update', count: 1 },
       { collection: 'docs', state: 'open', kind: 'update-delete', count: 1 },
       { collection: 'docs', state: 'open', kind: 'update-update', count: 2 },
       { collection: 'docs', state: 'resolved', kind: 'delete-delete', count: 1 },

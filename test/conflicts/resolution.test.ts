@@ -43,10 +43,10 @@ async function contended(collection: string, key: string, metadata: string | nul
   const losers = [++counter, ++counter];
   for (const loser of losers) {
     await client.query(
-      `insert into pgquorum.conflict (id, collection, key, key_texts, shard, kind, loser_rank, loser_epoch,
+      `insert into pgquorum.conflict (id, collection, key, key_texts, shard, kind, loser_epoch,
         loser_hlc, loser_origin, loser_counter, loser_clock, loser_deleted, loser_row,
          winner_hlc, winner_origin, winner_counter, state, state_hlc, state_origin, decided_by, reason, applied)
-       values ($1, $2, $3, jsonb_build_array($3::text), pgquorum.key_hash($3) % 64, 'update-update', 0, 0, 5, 3,
+       values ($1, $2, $3, jsonb_build_array($3::text), pgquorum.key_hash($3) % 64, 'update-update', 0, 5, 3,
        $4, jsonb_build_object('3', $4::bigint), false,
          jsonb_build_object('id', $3::text, 'embedding', '[7,8,9]', 'metadata', '{"lost": 1}'), 6, 1, 7, 'open',
          6, 1, 'lww', 'older', true)`,

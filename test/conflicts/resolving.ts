@@ -64,14 +64,13 @@ export async function race(
   name: string,
   key: string,
   tags: readonly (string | null)[],
-  models: readonly string[] = [],
 ): Promise<void> {
   if (!racers.has(cluster))
     racers.set(cluster, await Promise.all(places.map((place) => cluster.session(place))));
   const sessions = racers.get(cluster)!.slice(0, tags.length);
   for (const [place, tag] of tags.entries()) {
     const session = sessions[place]!;
-    await session.query(`begin; set local pgquorum.model = '${models[place] ?? ''}'`);
+    await session.query('begin');
     await session.query(...writeSql(place, name, key, tag === null ? null : [tag]));
   }
   await Promise.all(sessions.map((session) => session.query('commit')));

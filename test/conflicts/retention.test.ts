@@ -9,10 +9,10 @@ import { metricsAt, metricsPortIn } from '../support/metric-lines.ts';
 async function addRecords(cluster: Cluster, place: number, agesMs: readonly number[]): Promise<void> {
   await cluster.query(
     place,
-    `insert into pgquorum.conflict (id, collection, key, key_texts, shard, kind, loser_rank, loser_epoch,
+    `insert into pgquorum.conflict (id, collection, key, key_texts, shard, kind, loser_epoch,
       loser_hlc, loser_origin, loser_counter, loser_clock, loser_deleted,
        winner_hlc, winner_origin, winner_counter, state, state_hlc, state_origin, decided_by, reason, applied)
-     select gen_random_uuid(), 'docs', s.state || a.age, '[]', 0, 'update-update', 0, 0, 1, 9,
+     select gen_random_uuid(), 'docs', s.state || a.age, '[]', 0, 'update-update', 0, 1, 9,
      row_number() over (), '{}', true, 2, 1, 1, s.state,
        ((extract(epoch from clock_timestamp()) * 1000)::bigint - a.age) << 16, 1, 'lww', 'older', true
      from unnest($1::bigint[]) a(age), unnest(array['open', 'superseded', 'resolved', 'restored']) s(state)`,

@@ -58,7 +58,7 @@ const agreeMsMax = 300_000;
     cluster.sql<{ id: string }>(
       server,
       `
-      select v.id, v.rank, v.epoch, v.hlc, v.origin, v.counter, v.clock, coalesce(v.seen, v.clock) as seen,
+      select v.id, v.epoch, v.hlc, v.origin, v.counter, v.clock, coalesce(v.seen, v.clock) as seen,
       v.deleted, i.embedding::text, i.metadata
         from pgquorum.version_items v left join public.items i using (id) order by v.id`,
     );

@@ -70,9 +70,7 @@ const keyTypes: Readonly<Record<string, readonly string[]>> = {
   'long text': numbers.map((at) => `public.wide(${1800 + 40 * at}, ${at})`),
 };
 
-const versionColumns = 'rank epoch hlc origin counter clock seen deleted applied shard request crdt'.split(
-  ' ',
-);
+const versionColumns = 'epoch hlc origin counter clock seen deleted applied shard request crdt'.split(' ');
 
 /** The first two actions do not change rows. */
 const foreignKeyActions = ['no action', 'restrict', 'cascade', 'set null', 'set default'];

@@ -149,8 +149,7 @@ describe('text', () => {
   });
 
   test('an export passes unchanged, and a row that cannot be read does not stop the others', async () => {
-    const exported =
-      '{"id":"a","embedding":[1],"metadata":{"n":12345678901234567890},"model":"m","crdt":{"c":1}}';
+    const exported = '{"id":"a","embedding":[1],"metadata":{"n":12345678901234567890},"crdt":{"c":1}}';
     const lines = [
       exported,
       '',

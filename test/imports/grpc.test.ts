@@ -159,7 +159,7 @@ test('what is wrong with a vector is told with its place and a code, and the oth
     [{ id: 'b', embedding: { values: [1] } }, 'dimension_mismatch'],
     [{ id: 'c', metadataJson: '{' }, 'invalid_request'],
     [{ id: 'd', embedding: { values: [1, 2], bits: '1' } }, 'invalid_request'],
-    [{ id: 'e', model: 'none' }, 'model_unknown'],
+    [{ id: 'e', crdtJson: '{"views": 1}' }, 'crdt_unknown_field'],
     [{ id: 'f', metadataJson: `"${'long'.repeat(2_200_000)}"` }, 'request_too_large'],
     [{ id: 'g' }, null],
   ];

@@ -139,7 +139,7 @@ test('what is wrong with a line is told with its number and a code, and the othe
     ['', null],
     [line('c', { ttl: 5 }).trim(), 'unknown_field'],
     [line('d', { embedding: [1] }).trim(), 'dimension_mismatch'],
-    [line('e', { model: 'none' }).trim(), 'model_unknown'],
+    [line('e', { model: 'none' }).trim(), 'unknown_field'],
     ['7', 'invalid_request'],
     [`{"id": "${'long'.repeat(2_200_000)}"}`, 'request_too_large'],
     ['{"export": {"complete": false, "rows": 3, "error": {"code": "overloaded"}}}', 'invalid_request'],

@@ -38,7 +38,6 @@ const table = {
 function write(counter: number, deleted: boolean): WriteChange {
   const key = `doc-${counter % 50}`;
   const version = {
-    rank: 0,
     epoch: 0n as Epoch,
     hlc: (BigInt(1_750_000_000_000 + counter) << 16n) as HlcValue,
     dot: { origin, counter },

@@ -52,7 +52,7 @@ test.each(changeFormats)('%s gives the same change, with every digit of its vers
     committedAt: '2026-01-01T00:00:00.000Z',
     lsn: '0/FF',
     transaction: { index: 2, last: true },
-    version: { text: '1.1', rank: 0, epoch: '0', hlc: String(hlc), originNumber: 1, counter: '1' },
+    version: { text: '1.1', epoch: '0', hlc: String(hlc), originNumber: 1, counter: '1' },
     order: (received(sent(upsert)) as Upsert).order,
     row: { id: 'a', embedding: [1, 0.5, 0], metadata },
   });

@@ -50,7 +50,6 @@ export function writeOf(write: Write, origin = 1, counter = 1): WriteChange {
     key: [key],
     shard: shard as ShardNumber,
     version: {
-      rank: 0,
       epoch: 0n as Epoch,
       hlc: hlc as HlcValue,
       dot: { origin: origin as NodeNumber, counter },

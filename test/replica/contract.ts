@@ -66,7 +66,6 @@ export function replicaContract(subject: () => Subject): void {
   const rowOf = (id: string, metadata: object, collection = subject().docs) => ({
     ...itemOf(id, collection),
     embedding: null,
-    model: null,
     metadata: JSON.stringify(metadata),
   });
   const upsert = async (
@@ -87,7 +86,6 @@ export function replicaContract(subject: () => Subject): void {
       ...itemOf(id, collection),
       metadata: null,
       embedding: undefined,
-      model: null,
       operations: null,
       ifMatch: null,
       ...given,

@@ -40,11 +40,7 @@ function stepsOn(subject: () => TransactionSubject) {
     return transaction;
   };
   const upsert = (transaction: NodeTransaction, id: string, onlyNew = false) =>
-    transaction.upsert(
-      subject().docs,
-      [{ ...itemOf(id), embedding: null, model: null, metadata: '{"n": 1}' }],
-      onlyNew,
-    );
+    transaction.upsert(subject().docs, [{ ...itemOf(id), embedding: null, metadata: '{"n": 1}' }], onlyNew);
   return {
     node,
     itemOf,

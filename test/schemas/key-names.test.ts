@@ -54,7 +54,7 @@ test('a migration creates such tables, and every kind of statement is replicated
   await asApp(
     cluster,
     0,
-    `create table route (origin text, rank int, ${payload}, code int unique, primary key (origin, rank));
+    `create table route (origin text, epoch int, ${payload}, code int unique, primary key (origin, epoch));
      create table tally (counter bigint primary key, ${payload}, note text);
      create table era (epoch text primary key) partition by list (epoch);
      create table era_a partition of era for values in ('a'); create table era_b partition of era default;
@@ -65,7 +65,7 @@ test('a migration creates such tables, and every kind of statement is replicated
   await asApp(
     cluster,
     1,
-    `update route set rank = 3 where rank = 2; delete from route where origin = 'ber';
+    `update route set epoch = 3 where epoch = 2; delete from route where origin = 'ber';
      insert into route values ('ber', 1); truncate tally; insert into tally values (200), (300)`,
   );
   // The long value is TOASTed, so the WAL of the second update omits it.
@@ -110,7 +110,6 @@ const wideKey = async (): Promise<string[]> => [
   ).map(({ name }) => name),
   'version',
   'drawn',
-  'model',
 ];
 
 test('such tables are attached with the rows of several nodes', async () => {
@@ -132,9 +131,8 @@ test('such tables are attached with the rows of several nodes', async () => {
     `insert into own.wide values ${row('a', 'same')}, ${row('b', 'n2')}, ${row('c', 'n2')}`,
   );
   await cluster.query(0, `insert into own.board values ('ann', 'a'), ('bob', 'b')`);
-  const conflicts = { strategy: 'lww', models: ['small'] };
-  await job('/v1/collections/wide/attach', { table: 'own.wide', merge: 'all', conflicts });
-  await job('/v1/collections/board/attach', { table: 'own.board', tenant: { column: 'shard' }, conflicts });
+  await job('/v1/collections/wide/attach', { table: 'own.wide', merge: 'all' });
+  await job('/v1/collections/board/attach', { table: 'own.board', tenant: { column: 'shard' } });
   expect(await equal('wide', 'own.wide')).toHaveLength(3);
   await openConflicts('wide', 1);
 
@@ -144,50 +142,46 @@ test('such tables are attached with the rows of several nodes', async () => {
     `create table own.next (like own.wide including all); insert into own.next table own.wide;
      drop table own.wide; alter table own.next rename to wide; alter index own.next_pkey rename to wide_pkey`,
   );
-  await job('/v1/collections/wide/attach', { table: 'own.wide', merge: 'all', conflicts });
+  await job('/v1/collections/wide/attach', { table: 'own.wide', merge: 'all' });
   await cluster.query(0, `update own.wide set note = 'later' where origin <> 'a'`);
   expect((await equal('wide', 'own.wide')).filter((line) => line.endsWith('later)'))).toHaveLength(2);
 });
 
 test.each([
-  ['route', '["cph","1"]', '["cph","2"]', ''],
-  ['tally', '7', '8', ''],
-  ['board', '["cat","a"]', '["cat","b"]', 'small'],
-] as const)(
-  'the API writes, reads, searches, lists and exports the rows of %s',
-  async (name, a, b, model) => {
-    await known(name);
-    const base = `/v1/collections/${name}`;
-    const one = `${base}/vectors/${encodeURIComponent(a)}?consistency=all`;
-    const named = model === '' ? {} : { model };
-    const vectors = [a, b].map((id, at) => ({ id, embedding: [1, at], ...named }));
-    for (let turn = 0; turn < 2; turn += 1) await ok('POST', `${base}/vectors?consistency=all`, { vectors });
-    await ok('PATCH', one, { metadata: { n: 1 } });
-    await ok('POST', '/v1/transactions/run?consistency=all', {
-      operations: [{ op: 'patch', collection: name, id: a, metadata: { m: 2 } }],
-    });
-    await equal(name, tables[name]);
-    const versioned = { id: a, metadata: { n: 1, m: 2 }, version: expect.objectContaining({}) };
-    expect(await ok('GET', one)).toMatchObject(versioned);
-    const include = ['metadata', 'version'];
-    expect(await ok('POST', `${base}/search`, { embedding: [1, 0], k: 1, include, ...named })).toMatchObject({
-      matches: [versioned],
-    });
-    expect(await ok('POST', `${base}/vectors/list`, { filter: { n: 1 }, include })).toMatchObject({
-      items: [versioned],
-    });
-    const exported = await (await fetch(`${cluster.gateways[0]!.url}${base}/export`)).text();
-    for (const id of [a, b]) expect(exported).toContain(`"id":${JSON.stringify(id)}`);
-    expect(await cluster.query(0, 'select pgquorum.crdt_get($1, $2) as fields', [name, a])).toEqual([
-      { fields: {} },
-    ]);
-    await ok('POST', `${base}/vectors/delete?consistency=all`, { ids: [a, b] });
-    expect(await cluster.gateway.send('GET', one)).toMatchObject({ status: 404 });
-    // The triggers have variables named like `request` and `rank`.
-    const ofApi = `select distinct rank from pgquorum.version_${name} where deleted and request is not null`;
-    expect(await textsOf(0, ofApi)).toEqual([model === '' ? '(0)' : '(1)']);
-  },
-);
+  ['route', '["cph","1"]', '["cph","2"]'],
+  ['tally', '7', '8'],
+  ['board', '["cat","a"]', '["cat","b"]'],
+] as const)('the API writes, reads, searches, lists and exports the rows of %s', async (name, a, b) => {
+  await known(name);
+  const base = `/v1/collections/${name}`;
+  const one = `${base}/vectors/${encodeURIComponent(a)}?consistency=all`;
+  const vectors = [a, b].map((id, at) => ({ id, embedding: [1, at] }));
+  for (let turn = 0; turn < 2; turn += 1) await ok('POST', `${base}/vectors?consistency=all`, { vectors });
+  await ok('PATCH', one, { metadata: { n: 1 } });
+  await ok('POST', '/v1/transactions/run?consistency=all', {
+    operations: [{ op: 'patch', collection: name, id: a, metadata: { m: 2 } }],
+  });
+  await equal(name, tables[name]);
+  const versioned = { id: a, metadata: { n: 1, m: 2 }, version: expect.objectContaining({}) };
+  expect(await ok('GET', one)).toMatchObject(versioned);
+  const include = ['metadata', 'version'];
+  expect(await ok('POST', `${base}/search`, { embedding: [1, 0], k: 1, include })).toMatchObject({
+    matches: [versioned],
+  });
+  expect(await ok('POST', `${base}/vectors/list`, { filter: { n: 1 }, include })).toMatchObject({
+    items: [versioned],
+  });
+  const exported = await (await fetch(`${cluster.gateways[0]!.url}${base}/export`)).text();
+  for (const id of [a, b]) expect(exported).toContain(`"id":${JSON.stringify(id)}`);
+  expect(await cluster.query(0, 'select pgquorum.crdt_get($1, $2) as fields', [name, a])).toEqual([
+    { fields: {} },
+  ]);
+  await ok('POST', `${base}/vectors/delete?consistency=all`, { ids: [a, b] });
+  expect(await cluster.gateway.send('GET', one)).toMatchObject({ status: 404 });
+  // The triggers have a variable named like `request`.
+  const ofApi = `select distinct deleted from pgquorum.version_${name} where deleted and request is not null`;
+  expect(await textsOf(0, ofApi)).toEqual(['(t)']);
+});
 
 test('the loser of a conflict is restored, and a clash is resolved', async () => {
   const mark = (n: number): string => `update route set metadata = '{"n": ${n}}' where origin = 'ber'`;
@@ -199,7 +193,7 @@ test('the loser of a conflict is restored, and a clash is resolved', async () =>
   expect(await equal('route')).not.toEqual(winner);
 
   const claim = (origin: string): string =>
-    `insert into route (origin, rank, code) values ('${origin}', 1, 5)`;
+    `insert into route (origin, epoch, code) values ('${origin}', 1, 5)`;
   await atOnce(cluster, claim('rom'), claim('osl'));
   const { id } = await eventually(
     'the clash is known',
@@ -215,14 +209,14 @@ test('a key column is renamed to such a name, from one to another, and back', as
   let before = 'origin';
   for (const name of ['source', 'hlc', 'origin']) {
     const write = (column: string): string =>
-      `insert into route (${column}, rank) values ('${name} by ${column}', 1), ('${name} by ${column}', 2);
-       delete from route where ${column} = '${name} by ${column}' and rank = 2`;
+      `insert into route (${column}, epoch) values ('${name} by ${column}', 1), ('${name} by ${column}', 2);
+       delete from route where ${column} = '${name} by ${column}' and epoch = 2`;
     const rename = `${write(before)}; alter table route rename ${before} to ${name}; ${write(name)}`;
     await quietly(cluster, () => asApp(cluster, 0, rename));
     await asApp(
       cluster,
       1,
-      `update route set metadata = '{"by": "${name}"}' where rank = 1 and code is null`,
+      `update route set metadata = '{"by": "${name}"}' where epoch = 1 and code is null`,
     );
     await schemasConverged(cluster);
     await equal('route');
@@ -274,7 +268,7 @@ test('a node that joins gets all rows, a resync changes nothing, and verificatio
 test('a backup and its archive restore rows, and a table that was dropped', async () => {
   const backup = await scheduleOn(cluster);
   await asApp(cluster, 0, `delete from tally where counter = 200; insert into tally values (400)`);
-  await asApp(cluster, 1, `update route set rank = 4 where rank = 3`);
+  await asApp(cluster, 1, `update route set epoch = 4 where epoch = 3`);
   const before = await everything();
   const time = new Date().toISOString();
   await archivedKeys(cluster, folder, backup);
@@ -303,7 +297,7 @@ test('tombstones are purged', async () => {
   expect(await everything()).toEqual(before);
 });
 
-test('detach and uninstall keep losers and models under the names of the user', async () => {
+test('detach and uninstall keep losers and rows under the names of the user', async () => {
   // A statement that confuses a version column with a key column may fail unnoticed, because the slow path then takes
   // over. So this checks the log.
   expect(cluster.log).not.toMatch(/operator does not exist|is ambiguous|specified more than once/);
@@ -318,9 +312,5 @@ test('detach and uninstall keep losers and models under the names of the user', 
   expect(await textsOf(2, 'select counter from own.losers')).toEqual(['(400)']);
   await cluster.insist('DELETE', '/v1/schema-changes');
   await uninstall({ cluster: cluster.name, nodes: cluster.addresses(), waitMs: 120_000 });
-  expect(await textsOf(2, 'select origin, crdt, model, __crdt from own.wide_fields')).toEqual([
-    '(a,a,a,{})',
-    '(c,c,c,{})',
-    '(d,c,c,{})',
-  ]);
+  expect(await textsOf(2, 'select origin, crdt from own.wide')).toEqual(['(a,a)', '(c,c)', '(d,c)']);
 });

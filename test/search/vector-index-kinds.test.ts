@@ -345,34 +345,29 @@ test('many equal vectors hide no other row, and each of them is found', async ()
   }
 });
 
-test('tenants, models, texts and groups are searched through the graph', async () => {
+test('tenants, texts and groups are searched through the graph', async () => {
   await cluster.client().collections.put('mixed', {
     dimension: 8,
     tenant: { field: 'org' },
     textSearch: { field: 'title' },
-    conflicts: { models: ['small', 'large'] },
   });
-  for (const [at, model] of ['small', 'large'].entries())
-    await cluster.query(
-      0,
-      `begin; set local pgquorum.model = '${model}';
-       insert into mixed select org || '/${model}' || n, ${dense('1')},
+  await cluster.query(
+    0,
+    `insert into mixed select org || '/' || n, ${dense('1')},
          jsonb_build_object('org', org, 'title', 'word' || n % 50, 'shelf', n % 40)
-       from generate_series(1, ${2400 + at}) n, lateral (select case n % 8 when 0 then 'tiny' else 'huge' end as org) o;
-       commit`,
-    );
+       from generate_series(1, 4800) n, lateral (select case n % 8 when 0 then 'tiny' else 'huge' end as org) o`,
+  );
   await linked('mixed');
   const embedding = [0.1, 0.2, 0.3, 0.1, -0.2, 0.3, 0, 0.1];
   const cases: [string, object, string][] = [
     ['tiny', {}, 'all'],
     ['huge', {}, 'index'],
-    ['huge', { model: 'small' }, 'index'],
     ['huge', { text: 'word7' }, 'index'],
     ['huge', { groupBy: { field: 'shelf' }, k: 5 }, 'index'],
   ];
   for (const [tenant, more, way] of cases) {
     const { vectors } = cluster.client(0, { tenant });
-    const search = { embedding, model: 'large', ...more };
+    const search = { embedding, ...more };
     const { explain, ...found } = await vectors.search('mixed', { ...search, explain: true });
     expect(explain).toContainEqual(
       expect.objectContaining({ way, ...(way === 'index' && { quantization: 'halfvec' }) }),

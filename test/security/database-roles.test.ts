@@ -220,10 +220,10 @@ test('who may write a row cannot leave siblings without end', async () => {
   // Simulates a key with a thousand open conflicts from concurrent writes on two nodes.
   await cluster.query(
     0,
-    `insert into pgquorum.conflict (id, collection, key, key_texts, shard, kind, loser_rank, loser_epoch,
+    `insert into pgquorum.conflict (id, collection, key, key_texts, shard, kind, loser_epoch,
       loser_hlc, loser_origin, loser_counter, loser_clock, loser_deleted, loser_row,
        winner_hlc, winner_origin, winner_counter, state, state_hlc, state_origin, decided_by, reason, applied)
-     select gen_random_uuid(), 'crowded', 'full', '["full"]', 0, 'update-update', 0, 0, n, 2, n,
+     select gen_random_uuid(), 'crowded', 'full', '["full"]', 0, 'update-update', 0, n, 2, n,
      jsonb_build_object(2, n), false, '{"id": "full"}', 2000, 1, 1, 'open', n, 2, 'vector-clock', '', true
      from generate_series(1, 1000) n`,
   );

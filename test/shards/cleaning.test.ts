@@ -97,28 +97,3 @@ test('who follows the changes is told of an update whose row has moved away sinc
     at: 2,
   });
 });
-
-// After a node has deleted the rows of a shard, it no longer knows their versions. Its next write could then have a
-// lower rank than an earlier write that it has seen.
-test('a collection that ranks its models takes writes only where their shard is held', async () => {
-  const { gateway, clients } = cluster;
-  const definition = { dimension: 3, shards: 1, replicationFactor: 1 };
-  const put = (name: string, more: object) =>
-    gateway.send('PUT', `/v1/collections/${name}`, { body: { ...definition, ...more } });
-  const conflicts = { models: ['small', 'large'] };
-  expect(await put('accepting', { conflicts, nonHostWrites: 'accept' })).toMatchObject({
-    status: 400,
-    body: { code: 'not_supported' },
-  });
-  expect((await put('ranked', { conflicts })).status).toBe(201);
-  expect((await put('later', { nonHostWrites: 'accept' })).status).toBe(201);
-  expect((await gateway.send('PATCH', '/v1/collections/later', { body: { conflicts } })).status).toBe(200);
-  for (const name of ['ranked', 'later']) {
-    const [entry] = await cluster.map(name);
-    for (const [at, { name: node }] of cluster.nodes.entries()) {
-      const written = clients[at]!.query(`insert into ${name} values ('k', '[1,2,3]')`);
-      if (entry!.replicas.includes(node)) await written;
-      else await expect(written).rejects.toMatchObject({ code: 'PQ021' });
-    }
-  }
-});

@@ -256,7 +256,7 @@ test('what a node has of a shard that is not its own is neither read nor found',
   await cluster.clients[elsewhere]!.query(
     `begin; set local pgquorum.apply = 'on'; insert into leftovers values ('k0', '[9,9,1]');
      insert into pgquorum.version_leftovers
-     values ('k0', 0, 0, 1, 99, 1, '{"99": 1}', null, false, true, ${shard}, null, null); commit`,
+     values ('k0', 0, 1, 99, 1, '{"99": 1}', null, false, true, ${shard}, null, null); commit`,
   );
   for (let turn = 0; turn < 8; turn += 1) {
     const { body } = await cluster.gateway.send('POST', '/v1/collections/leftovers/search', {

@@ -22,7 +22,7 @@ async function stage() {
     keyed: null,
   } as const;
   const context = () => ({ ...options, deadline: deadlineIn(10_000) });
-  const item = { ...key, embedding: null, model: null, metadata: '{}' };
+  const item = { ...key, embedding: null, metadata: '{}' };
   const patch = (field: string) => {
     const keyed = { principal: 'client', idempotencyKey: field, verb: 'patch', body: '', isRetry: false };
     const metadata = JSON.stringify({ [field]: true });

@@ -54,14 +54,13 @@ function stage() {
         .flatMap(({ log }) => log.flat())
         .filter((one) => one.kind === 'write' && one.version.request === request.id).length,
     upsert: async (isRetry: boolean) => {
-      const row = { ...item, embedding: null, model: null, metadata: '{}' };
+      const row = { ...item, embedding: null, metadata: '{}' };
       return (await gateway.writer.upsert(contextOf(isRetry), [{ ok: true, item: row }])).results[0]!;
     },
     swap: (ifMatch: string) =>
       gateway.writer.patch(contextOf(true), {
         ...item,
         embedding: undefined,
-        model: null,
         metadata: '{}',
         operations: null,
         ifMatch,

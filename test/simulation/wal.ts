@@ -68,7 +68,6 @@ function mistaken(entries: readonly WalEntry[], faults: ReadonlySet<Fault>): rea
 
 const versionColumns = {
   id: 'text',
-  rank: 'int2',
   epoch: 'int8',
   hlc: 'int8',
   origin: 'int2',
@@ -123,7 +122,6 @@ function rowMessage({ key, oldKey, row, keeps }: RowEntry): Buffer {
 function versionMessage({ key, version, seen, before, unopposed: counter }: VersionEntry): Buffer {
   const valuesOf = (of: Version, more: Clock | null, unopposed: number | null): Value[] => [
     key,
-    of.rank,
     of.epoch,
     of.hlc,
     of.dot.origin,

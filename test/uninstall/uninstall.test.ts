@@ -21,13 +21,13 @@ const refused = (reason: string, text: string) => ({
 beforeAll(async () => {
   cluster = await startCluster({ count: 2, started: 'nodes' });
   await cluster.create('shop', {
-    conflicts: { strategy: 'crdt', crdt: { views: 'g-counter' }, models: ['small'] },
+    conflicts: { strategy: 'crdt', crdt: { views: 'g-counter' } },
   });
   await cluster.everywhere('create table orders (id integer primary key, note text)');
   cluster.edges.startAll();
   await attachAll(cluster, 'orders', { table: 'public.orders' });
   await cluster.edges.stop();
-  await cluster.query(0, `set local pgquorum.model = 'small'; insert into shop (id) values ('a')`);
+  await cluster.query(0, `insert into shop (id) values ('a')`);
   await cluster.query(0, `select pgquorum.counter_add('shop', 'a', 'views', 7)`);
   await cluster.query(0, `insert into orders values (1, 'loses')`);
   await cluster.query(1, `insert into orders values (1, 'wins')`);
@@ -121,7 +121,7 @@ test('a dry run changes nothing, and the real one leaves plain tables with all t
       { id: 1, note: 'loses' },
     ]);
     expect(await cluster.query(place, 'select * from shop_fields')).toEqual([
-      { id: 'a', crdt: { views: 7 }, model: 'small' },
+      { id: 'a', crdt: { views: 7 } },
     ]);
     await cluster.query(place, `delete from orders; update shop set metadata = '{}'`);
   }

@@ -18,7 +18,7 @@ import type { ExpectedTopology } from '#core/replica/expected-topology.ts';
 import type { Replica } from '#core/replica/port.ts';
 import { ReplicaStates } from '#core/replica/postgres/replica-states.pg.ts';
 import { PostgresReplica } from '#core/replica/postgres/replica.pg.ts';
-import type { KeyItem, WriteItem, NodeOutcome, RequestIdentity } from '#core/replica/writes.ts';
+import type { KeyItem, NodeOutcome, RequestIdentity } from '#core/replica/writes.ts';
 import { eventually } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 
@@ -31,7 +31,7 @@ const groups = new GroupCommit();
 
 beforeAll(async () => {
   cluster = await startCluster({ count: 1, started: 'nodes' });
-  await cluster.create('docs', { conflicts: { strategy: 'lww', models: ['old', 'new'] } });
+  await cluster.create('docs');
   await cluster.query(
     0,
     `alter table docs add constraint kind check (metadata ->> 'do' is distinct from 'violate')`,
@@ -64,7 +64,6 @@ afterAll(async () => {
 interface Options {
   readonly metadata?: object;
   readonly embedding?: readonly number[];
-  readonly model?: WriteItem['model'];
   readonly timeoutMs?: number;
   readonly signal?: AbortSignal;
   readonly expected?: readonly ExpectedTopology[];
@@ -90,9 +89,9 @@ function send<T extends KeyItem>(
 }
 
 function upsert(id: string, options: Options = {}): Promise<NodeOutcome> {
-  const { embedding = [1, 2, 3], metadata = {}, model = null } = options;
+  const { embedding = [1, 2, 3], metadata = {} } = options;
   const shape = { ...docs.definition, dimension: embedding.length };
-  const item = { embedding: embeddingBytes(embedding, shape), metadata: JSON.stringify(metadata), model };
+  const item = { embedding: embeddingBytes(embedding, shape), metadata: JSON.stringify(metadata) };
   return send(upsertRows, { ...keyItem(id), ...item }, options);
 }
 
@@ -169,10 +168,6 @@ const failures: Readonly<
     options: { expected: [{ kind: 'members', collection: 'docs', names: ['n1', 'unknown'] }] },
     reason: { code: 'PQ020' },
   },
-  'has an outdated model': {
-    options: { model: { name: 'old', rank: 1 } },
-    reason: { code: 'model_outdated' },
-  },
 };
 
 test.each(Object.keys(failures))('a request that %s leaves its neighbours committed', async (name) => {
@@ -180,7 +175,6 @@ test.each(Object.keys(failures))('a request that %s leaves its neighbours commit
   const before = idsOf(`before, ${name}`, 3);
   const after = idsOf(`after, ${name}`, 3);
   const bad = `bad, ${name}`;
-  if (options.model != null) await upsert(bad, { model: { name: 'new', rank: 2 } });
   const holder = await cluster.session(0);
   if (name === 'waits for a locked row') {
     await upsert(bad);
@@ -192,11 +186,7 @@ test.each(Object.keys(failures))('a request that %s leaves its neighbours commit
   const failing = upsert(bad, { ...options, signal: caller.signal });
   neighbours.push(...after.map((id) => upsert(id)));
   if (isCancelled) setImmediate(() => caller.abort()); // when the group has begun
-  const failed = await failing.then(
-    (outcome) => outcome.refused?.get(bad),
-    (cause: unknown) => cause,
-  );
-  expect(failed).toMatchObject(reason);
+  await expect(failing).rejects.toMatchObject(reason);
   const outcomes = await Promise.all(neighbours);
   await holder.query('rollback');
   for (const [at, id] of [...before, ...after].entries()) expect(outcomes[at]!.written.has(id)).toBe(true);

@@ -1,4 +1,4 @@
-/** Patches, CRDT fields and embedding models over gRPC. */
+/** Patches and CRDT fields over gRPC. */
 import grpc from '@grpc/grpc-js';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { freshGateway } from '../harness/cluster.ts';
@@ -14,7 +14,6 @@ beforeAll(async () => {
   const conflicts = {
     strategy: 'crdt',
     crdt: { views: 'g-counter', stock: 'pn-counter', title: 'lww-register', tags: 'or-set' },
-    models: ['small', 'large'],
   };
   const made = await gateway.send('PUT', '/v1/collections/docs', { body: { dimension: 3, conflicts } });
   expect(made.status).toBe(201);
@@ -69,7 +68,6 @@ test('a patch changes row and fields, and reads and searches show them', async (
   const done = (await patch('a', {
     metadataJson: '{"gone":null,"big":12345678901234567891}',
     embedding: { f32le: f32le(3, 2, 1) },
-    model: 'small',
     crdt: {
       views: { increment: '1' },
       stock: { decrement: '9007199254740991' },
@@ -84,7 +82,6 @@ test('a patch changes row and fields, and reads and searches show them', async (
   expect(stored).toMatchObject({
     embedding: { f32le: f32le(3, 2, 1) },
     metadataJson: '{"n": 1, "big": 12345678901234567891}',
-    model: 'small',
     crdtJson,
   });
   expect(JSON.parse(stored.crdtJson)).toEqual({
@@ -97,7 +94,6 @@ test('a patch changes row and fields, and reads and searches show them', async (
     await client.call('Vectors', 'Search', {
       collection: 'docs',
       id: 'a',
-      model: 'small',
       include: ['crdt'],
       filterJson: '{"crdt.tags":{"$contains":"x"}}',
     }),
@@ -131,29 +127,10 @@ test('a repeat under an idempotency key counts once', async () => {
   );
 });
 
-test('items name models, and one of an earlier model fails alone', async () => {
-  await upsert({ id: 'm', model: 'large' });
-  expect(await read('m')).toMatchObject({ model: 'large' });
-  expect(
-    await upsert({ id: 'm', model: 'small' }, { id: 'm2', model: 'small' }, { id: 'm3', model: 'tiny' }),
-  ).toMatchObject({
-    results: [
-      { error: { code: 'model_outdated' } },
-      { id: 'm2', error: null },
-      { error: { code: 'model_unknown' } },
-    ],
-  });
-  expect(await read('m2')).toMatchObject({ model: 'small' });
-  expect(await failure(upsert({ id: 'm', model: 'small' }), 'model_outdated')).toMatchObject({
-    status: 'FAILED_PRECONDITION',
-  });
-});
-
 test('bad patches have the codes that HTTP has, and change nothing', async () => {
   const { results } = (await upsert({
     id: 'bad',
     metadataJson: '{"n":1}',
-    model: 'large',
   })) as unknown as Written;
   const before = await read('bad');
   const row = { metadataJson: '{"n":2}' };
@@ -176,8 +153,6 @@ test('bad patches have the codes that HTTP has, and change nothing', async () =>
       'INVALID_ARGUMENT',
       'invalid_request',
     ],
-    [{ model: 'tiny', ...row }, 'INVALID_ARGUMENT', 'model_unknown'],
-    [{ model: 'small', embedding: { values: [1, 2, 3] }, ...row }, 'FAILED_PRECONDITION', 'model_outdated'],
     [{ ifMatch: 'soon', ...row }, 'INVALID_ARGUMENT', 'invalid_request'],
     [{ options: { consistency: 'most' }, ...row }, 'INVALID_ARGUMENT', 'invalid_request'],
   ];

@@ -98,7 +98,6 @@ test('a collection without fields shows none, and its rows are patched all the s
   const stored = await read('a', plain);
   expect(stored).toMatchObject({ metadata: { n: 1, m: 2 }, embedding: null });
   expect(stored).not.toHaveProperty('crdt');
-  expect(stored).not.toHaveProperty('model');
   await patched('a', { embedding: [1, 2, 3] }, { path: plain });
   expect(await read('a', plain)).toMatchObject({ embedding: [1, 2, 3] });
 });
@@ -231,7 +230,7 @@ test('bad patches have codes of their own and change nothing', async () => {
   const counter = (operation: unknown) => ({ metadata: { n: 2 }, crdt: { views: operation } });
   const big = { metadata: { big: 'x'.repeat(600_000) } };
   const cases: [body: unknown, status: number, code: string, detail: RegExp][] = [
-    [{}, 400, 'invalid_request', /one of metadata, embedding, model, crdt/],
+    [{}, 400, 'invalid_request', /one of metadata, embedding, crdt/],
     [[], 400, 'invalid_request', /object/],
     [{ metadta: {} }, 400, 'unknown_field', /metadta/],
     [{ metadata: null }, 400, 'invalid_metadata', /object/],
@@ -240,7 +239,7 @@ test('bad patches have codes of their own and change nothing', async () => {
     [{ embedding: [1, 2] }, 400, 'dimension_mismatch', /2 dimensions/],
     [{ embedding: [1, 2, 1e39] }, 400, 'invalid_vector', /embedding.2/],
     [{ embedding: { base46: '' } }, 400, 'unknown_field', /embedding.base46/],
-    [{ metadata: { n: 2 }, model: 'm' }, 400, 'model_unknown', /lists no models/],
+    [{ metadata: { n: 2 }, model: 'm' }, 400, 'unknown_field', /model/],
     [{ metadata: { n: 2 }, crdt: {} }, 400, 'crdt_bad_value', /at least one field/],
     [{ metadata: { n: 2 }, crdt: [] }, 400, 'crdt_bad_value', /object/],
     [{ metadata: { n: 2 }, crdt: { likes: { increment: 1 } } }, 400, 'crdt_unknown_field', /crdt.likes/],

@@ -107,16 +107,6 @@ def test_a_read_carries_the_token_of_the_last_write_until_an_alias_is_switched(c
     direct.aliases.delete(name)
 
 
-def test_stores_with_different_models_find_only_their_own_rows(direct, name):
-    create = {"conflicts": {"models": ["old", "new"]}}
-    old = PgquorumVectorStore(Compass(), name, client=direct, create=create, model="old")
-    new = PgquorumVectorStore(Compass(), name, client=direct, model="new")
-    old.add_texts(["north"], ids=["a"])
-    new.add_texts(["north"], ids=["b"])
-    direct.vectors.upload(name, ["c"], [[1, 0]], model="new")
-    assert [ids(store.similarity_search("north")) for store in (old, new)] == ["a", "bc"]
-
-
 def test_mistakes_are_refused(compass, direct):
     for call in [
         lambda: compass.delete(),

@@ -63,7 +63,6 @@ export const definition = shows<CollectionDefinition>()(
         strategy: z.enum(strategies),
         crdt: crdtFieldsSchema.optional(),
         resolver: z.string().optional(),
-        models: z.array(z.string()).optional(),
         cosineTolerance: z.number().optional(),
         clashes: z.enum(['delete', 'merge']).optional(),
         lostWrites: z.literal('accept').optional(),

@@ -164,7 +164,6 @@ export const resolution = z
   .strictObject({
     metadata: checkedByCollection(metadata.optional()),
     embedding: checkedByCollection(embeddingInput.nullable().optional()),
-    model: z.string().optional().describe('The model of the embedding, if the collection lists models.'),
     deleted: z.boolean().optional().describe('Deletes the key. Then the other fields must be left out.'),
   })
   .meta({ id: 'Resolution' });

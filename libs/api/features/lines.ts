@@ -56,7 +56,6 @@ export const exportedVector = z
       .meta({ id: 'ExportedEmbedding' })
       .nullable(),
     metadata: metadata.optional(),
-    model: z.string().optional(),
     crdt: z.record(z.string(), z.unknown()).optional(),
     version: version.optional(),
   })

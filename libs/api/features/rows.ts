@@ -42,7 +42,6 @@ const listedVector = shows<ListedVector>()(
       metadata: z.unknown().optional(),
       columns: chosenColumns,
       crdt: z.unknown().optional(),
-      model: z.string().nullable().optional().describe('With the embedding, if the collection lists models.'),
       version: version.nullable().optional(),
     })
     .meta({ id: 'ListedVector' }),

@@ -76,7 +76,6 @@ const foundVector = shows<TransactionVector>()(
       version: version.nullable(),
       node: z.string(),
       crdt: z.unknown().optional(),
-      model: z.string().nullable().optional(),
     })
     .meta({ id: 'TransactionVector' }),
 );

@@ -133,7 +133,6 @@ export const storedVector = shows<StoredVector>()(
       version: version.nullable(),
       node: z.string(),
       crdt: z.unknown().optional(),
-      model: z.string().nullable().optional(),
       siblings: z.array(sibling).optional(),
     })
     .meta({ id: 'StoredVector' }),
@@ -220,7 +219,6 @@ export const vectorItem = z
         'Leave it out if the collection has an embedder, which makes it from the text in the metadata.',
       ),
     metadata: metadata.optional(),
-    model: z.string().optional(),
   })
   .meta({ id: 'VectorItem' });
 export const upsertRequest = z.strictObject({ vectors: z.array(vectorItem) });
@@ -241,7 +239,6 @@ export const patchRequest = z
   .strictObject({
     metadata: metadata.optional().describe('A JSON merge patch.'),
     embedding: embeddingInput.nullable().optional(),
-    model: z.string().optional(),
     crdt: z.record(z.string(), operation).optional(),
   })
   .meta({ id: 'VectorPatch', minProperties: 1 });
@@ -275,10 +272,6 @@ export const searchRequest = z
       .optional()
       .describe('Returns the best matches of the best groups. `k` and `offset` then count groups.'),
     filter,
-    model: z
-      .string()
-      .optional()
-      .describe('The model of the vector, if the collection lists models. Only its rows are searched.'),
     exact: z.boolean().optional(),
     efSearch: integer(1, efSearchMax).optional(),
     probes: integer(1, listsMax).optional(),

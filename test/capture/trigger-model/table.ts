@@ -35,7 +35,6 @@ export type Step =
       readonly kind: 'arrival';
       readonly key: string;
       readonly origin: number;
-      readonly rank: number;
       readonly epoch: number;
       readonly aheadMs: number;
       readonly ownAhead: number;
@@ -55,7 +54,6 @@ interface Model {
 
 interface VersionRow {
   readonly id: string;
-  readonly rank: number;
   readonly epoch: string;
   readonly hlc: string;
   readonly origin: number;
@@ -159,7 +157,6 @@ export class ModelledTable {
     const counter = ++this.#counter;
     const own = (state.seen[me] ?? 0) + step.ownAhead;
     const version: Version = {
-      rank: step.rank,
       epoch: BigInt(step.epoch) as Epoch,
       hlc: hlcFromMs(Date.now() + step.aheadMs),
       dot: { origin: step.origin as NodeNumber, counter },
@@ -171,18 +168,9 @@ export class ModelledTable {
     const seen: Clock = { ...state.seen, [me]: own, [step.origin]: counter };
     await this.#client.query(
       `update pgquorum.version_${this.#name}
-        set rank = $2, epoch = $3, hlc = $4, origin = $5, counter = $6, clock = $7, seen = $8, applied = true,
+        set epoch = $2, hlc = $3, origin = $4, counter = $5, clock = $6, seen = $7, applied = true,
         request = null where id = $1`,
-      [
-        step.key,
-        version.rank,
-        String(version.epoch),
-        String(version.hlc),
-        step.origin,
-        counter,
-        version.clock,
-        seen,
-      ],
+      [step.key, String(version.epoch), String(version.hlc), step.origin, counter, version.clock, seen],
     );
     this.#setState(step.key, { winner: { version, row: null }, seen, losers: state.losers });
     await this.#compare();
@@ -199,10 +187,10 @@ export class ModelledTable {
       clock: { [origin]: counter },
     };
     await this.#client.query(
-      `insert into pgquorum.conflict (id, collection, key, key_texts, shard, kind, loser_rank, loser_epoch,
+      `insert into pgquorum.conflict (id, collection, key, key_texts, shard, kind, loser_epoch,
         loser_hlc, loser_origin, loser_counter, loser_clock, loser_deleted,
          winner_hlc, winner_origin, winner_counter, state, state_hlc, state_origin, decided_by, reason, applied)
-       values (gen_random_uuid(), $1, $2, jsonb_build_array($2::text), 0, 'update-update', 0, 0, 1, $3, $4, $5,
+       values (gen_random_uuid(), $1, $2, jsonb_build_array($2::text), 0, 'update-update', 0, 1, $3, $4, $5,
        false, 2, 1, 1, 'open', 2, 1, 'lww', 'test', true)`,
       [this.#name, key, origin, counter, version.clock],
     );
@@ -278,7 +266,7 @@ export class ModelledTable {
 
   async #versions(): Promise<Map<string, VersionRow>> {
     const { rows } = await this.#client.query<VersionRow>(
-      `select id, rank, epoch::text, hlc::text, origin, counter::text, clock, seen, deleted, applied, shard,
+      `select id, epoch::text, hlc::text, origin, counter::text, clock, seen, deleted, applied, shard,
         request, crdt from pgquorum.version_${this.#name}`,
     );
     return new Map(rows.map((row) => [row.id, row]));
@@ -295,7 +283,6 @@ function rowOf(key: string, { winner, seen }: State): VersionRow {
   const applied = version.dot.origin !== me;
   return {
     id: key,
-    rank: version.rank,
     epoch: String(version.epoch),
     hlc: String(version.hlc),
     origin: version.dot.origin,

@@ -78,7 +78,6 @@ export class Rows implements Workload {
       const item = {
         ...itemOf(context.collection, id),
         embedding: null,
-        model: null,
         metadata: metadataOf(name),
       };
       const { results, token } = await writer.upsert(context, [{ ok: true, item }]);
@@ -98,7 +97,7 @@ export class Rows implements Workload {
 
   #patch(id: string, given: { metadata?: string; operations?: string; ifMatch?: string }): Send {
     return async ({ writer }, context) => {
-      const empty = { metadata: null, embedding: undefined, model: null, operations: null, ifMatch: null };
+      const empty = { metadata: null, embedding: undefined, operations: null, ifMatch: null };
       const result = await writer.patch(
         { ...context, coordinator: 'primary' },
         { ...itemOf(context.collection, id), ...empty, ...given },

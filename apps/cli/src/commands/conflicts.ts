@@ -8,7 +8,7 @@ import { command, group } from '../command.ts';
 import { exitCodes, usageError } from '../exit.ts';
 import { choice, flag, option, pageOptions, readDuration, text, type Given } from '../options.ts';
 import { agoText, counted, fieldsText, yellow } from '../text.ts';
-import { embedding, metadata, model } from './vectors.ts';
+import { embedding, metadata } from './vectors.ts';
 
 /** An option for a point in time. A duration means "that long ago". Other texts go to the gateway unchanged. */
 const moment = (about: string) =>
@@ -139,7 +139,7 @@ const resolve = command({
   use: 'resolve [id]',
   about: 'Close the conflicts of one row, or all that match',
   details: 'The current row stays, unless you give new values for one conflict.',
-  options: { metadata, embedding, model, delete: flag('Delete the row'), ...selecting },
+  options: { metadata, embedding, delete: flag('Delete the row'), ...selecting },
   destroys: true,
   startsJob: true,
   examples: [
@@ -151,7 +151,6 @@ const resolve = command({
     const resolution = {
       metadata: given.metadata,
       embedding: given.embedding,
-      model: given.model,
       deleted: given.delete || undefined,
     };
     if (selection !== null && Object.values(resolution).some((value) => value !== undefined))

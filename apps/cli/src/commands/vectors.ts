@@ -20,7 +20,6 @@ import { dim, fieldsText, oneLine } from '../text.ts';
 export const embedding = json<EmbeddingInput>('The vector, or @file');
 export const metadata = json<Metadata>('An object, or @file');
 export const fields = names('Only these fields of the metadata, or $columns.<name>');
-export const model = text('name', 'The model that made the vector');
 
 /** The metadata of a row, with the columns that --fields names. */
 export const contentText = (row: Pick<Match, 'metadata' | 'columns'>): string =>
@@ -53,7 +52,7 @@ export const put = command({
   use: 'put <collection> <id>',
   about: 'Write a row, or replace it',
   details: 'A collection with an embedder needs no --embedding. It embeds the text in the metadata.',
-  options: { embedding, metadata, model, consistency },
+  options: { embedding, metadata, consistency },
   examples: [
     `pgquorum put docs a --embedding '[1, 0, 0]' --metadata '{"title": "Apples"}'`,
     `pgquorum put articles a --metadata '{"body": "Apples ripen in autumn."}'`,
@@ -61,7 +60,7 @@ export const put = command({
   run: async (given, cli) => {
     if (given.embedding === undefined && given.metadata === undefined)
       throw usageError('--embedding is missing', 'With an embedder, give the text in --metadata instead.');
-    const item = { id: given.id, embedding: given.embedding, metadata: given.metadata, model: given.model };
+    const item = { id: given.id, embedding: given.embedding, metadata: given.metadata };
     const answer = await cli.client.vectors.upsert(given.collection, [item], {
       consistency: given.consistency,
     });
@@ -76,7 +75,6 @@ export const patch = command({
     metadata: { ...metadata, about: 'The fields to set; null removes one' },
     embedding,
     crdt: json<VectorPatch['crdt']>('Operations on CRDT fields'),
-    model,
     ifMatch: text('version', 'Only if this is the current version'),
     consistency,
   },
@@ -86,7 +84,7 @@ export const patch = command({
   ],
   run: async (given, cli) => {
     const { collection, id, crdt, ifMatch } = given;
-    const request = { crdt, metadata: given.metadata, embedding: given.embedding, model: given.model };
+    const request = { crdt, metadata: given.metadata, embedding: given.embedding };
     const written = await cli.client.vectors.patch(collection, id, request, {
       ifMatch,
       consistency: given.consistency,
@@ -101,7 +99,6 @@ const rowText = (row: StoredVector): string =>
     embedding: embeddingText(row.embedding),
     metadata: JSON.stringify(row.metadata),
     crdt: JSON.stringify(row.crdt),
-    model: row.model,
     version: row.version?.text,
     ...Object.fromEntries(
       (row.siblings ?? []).map((one) => [
@@ -148,7 +145,6 @@ export const search = command({
   about: 'Find the rows nearest to a text, a vector or another row',
   options: {
     embedding,
-    model,
     like: text('id', 'Search near the vector of this row'),
     text: text('words', 'By meaning with an embedder, by words with a text search, or by both'),
     allWords: flag('Rows need all words of --text, which may then have quotes, "or" and "-"'),
@@ -178,7 +174,7 @@ export const search = command({
       throw usageError('give --embedding, --like or --text');
     if (given.groupSize !== undefined && given.groupBy === undefined)
       throw usageError('--group-size needs --group-by');
-    const near = { embedding: given.embedding, id, text: given.text, model: given.model };
+    const near = { embedding: given.embedding, id, text: given.text };
     const request = {
       ...near,
       textMatch: given.allWords ? 'all' : undefined,

@@ -40,7 +40,7 @@ export async function uninstallCluster(given: Given, cli: Cli): Promise<void> {
   ]);
 }
 
-const contents = { losers: 'the losing rows of open conflicts', fields: 'the CRDT fields and models' };
+const contents = { losers: 'the losing rows of open conflicts', fields: 'the CRDT fields' };
 
 const describeSkipped = ({ name, why }: UninstallReport['skipped'][number]): string =>
   `${name}: stays as it is (${why})`;

@@ -76,12 +76,12 @@ export class ConflictsController {
 
   @Serves(api.resolveConflict)
   resolve(input: Input<'resolveConflict'>, call: Call): Promise<Result<'resolveConflict'>> {
-    const { metadata, embedding, model, deleted } = input;
+    const { metadata, embedding, deleted } = input;
     return decided(
       call,
       this.resolver.resolve({
         ...decisionCall(input, call),
-        resolution: { metadata, embedding, model, deleted },
+        resolution: { metadata, embedding, deleted },
       }),
     );
   }

@@ -44,7 +44,6 @@ export const showStored = (found: StoredVector): object => ({
   metadataJson: writeJson(found.metadata),
   version: showVersion(found.version),
   ...(found.crdt === undefined ? {} : { crdtJson: JSON.stringify(found.crdt) }),
-  ...(found.model == null ? {} : { model: found.model }),
   node: found.node,
   ...(found.siblings === undefined ? {} : { siblings: found.siblings.map(showSibling) }),
 });

@@ -17,7 +17,6 @@ class StoreState:
     definition: Mapping[str, Any] | None
     """Arguments of `collections.put`. None if the store must not create its collection."""
     consistency: api.Consistency | None
-    model: str | None
     _written: tuple[str | None, float] = (None, 0)
 
     @property

@@ -294,9 +294,7 @@ class TextRefused(PgquorumError):
 
 
 class ChangeRefused(PgquorumError):
-    """This part of a collection cannot be changed. Add a CRDT field with another name, or append the new model to
-    the old list.
-    """
+    """This part of a collection cannot be changed. Add a CRDT field with another name."""
 
     code = "change_refused"
 
@@ -470,30 +468,6 @@ class IdempotencyKeyReused(PgquorumError):
     """The idempotency key was already used with another body. Use a new key for each new request."""
 
     code = "idempotency_key_reused"
-
-
-class ModelUnknown(PgquorumError):
-    """The collection does not list this embedding model. Append it to conflicts.models of the collection, or
-    correct its spelling.
-    """
-
-    code = "model_unknown"
-
-
-class ModelRequired(PgquorumError):
-    """The request must name the embedding model of its vector. Send `model` with the embedding. The models of the
-    collection are in conflicts.models of its definition.
-    """
-
-    code = "model_required"
-
-
-class ModelOutdated(PgquorumError):
-    """The stored vector has an embedding of a later model. This item was not written. Embed with the later model,
-    or use another id.
-    """
-
-    code = "model_outdated"
 
 
 class CrdtUnknownField(PgquorumError):

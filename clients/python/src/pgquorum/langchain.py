@@ -33,7 +33,6 @@ class PgquorumVectorStore(VectorStore):
         text_search: A language of Postgres, such as `english`. Searches then look for the words of the query too.
         text_field: The field of the metadata that has the text.
         consistency: The level of writes.
-        model: The name of the model, for a collection that lists its models.
     """
 
     def __init__(
@@ -46,9 +45,8 @@ class PgquorumVectorStore(VectorStore):
         text_search: str | None = None,
         text_field: str = "page_content",
         consistency: api.Consistency | None = None,
-        model: str | None = None,
     ) -> None:
-        state = StoreState(collection, definition_of(create, text_field, text_search), consistency, model)
+        state = StoreState(collection, definition_of(create, text_field, text_search), consistency)
         self.client, self._store, self._async_store = stores_of(client, state)
         self._embedding = embedding
         self._text_field = text_field

@@ -44,7 +44,6 @@ class PgquorumVectorStore(BasePydanticVectorStore):
         text_search: A language of Postgres, such as `english`. The modes `hybrid` and `text_search` need it.
         text_field: The field of the metadata that has the text.
         consistency: The level of writes.
-        model: The name of the model, for a collection that lists its models.
     """
 
     stores_text: bool = True
@@ -63,10 +62,9 @@ class PgquorumVectorStore(BasePydanticVectorStore):
         text_search: str | None = None,
         text_field: str = "_node_text",
         consistency: api.Consistency | None = None,
-        model: str | None = None,
     ) -> None:
         super().__init__(stores_text=True)
-        state = StoreState(collection, definition_of(create, text_field, text_search), consistency, model)
+        state = StoreState(collection, definition_of(create, text_field, text_search), consistency)
         self._client, self._store, self._async_store = stores_of(client, state)
         self._text_field = text_field
 

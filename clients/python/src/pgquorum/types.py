@@ -39,7 +39,6 @@ class CollectionDefinitionConflicts(TypedDict):
     strategy: Literal["lww", "vector-clock", "crdt", "custom"]
     crdt: NotRequired[Mapping[str, CrdtType]]
     resolver: NotRequired[str]
-    models: NotRequired[Sequence[str]]
     cosineTolerance: NotRequired[float]
     clashes: NotRequired[Literal["delete", "merge"]]
     lostWrites: NotRequired[Literal["accept"]]
@@ -257,8 +256,6 @@ class ConflictRules(TypedDict):
     """CRDT fields. Concurrent writes to them are merged, instead of one write winning."""
     resolver: NotRequired[str]
     """`sql:<schema>.<function>`, or `module:<file>` for a file in the folder of resolvers."""
-    models: NotRequired[Sequence[str]]
-    """Embedding models, oldest first. Only append models: the position of a model is the rank of its versions."""
     cosineTolerance: NotRequired[float]
     """If the vector of a losing row is within this cosine distance of the current vector, the conflict is shown as
     noise.
@@ -665,7 +662,6 @@ class VectorItem(TypedDict):
     embedding: NotRequired[EmbeddingInput | None]
     """Leave it out if the collection has an embedder, which makes it from the text in the metadata."""
     metadata: NotRequired[Metadata]
-    model: NotRequired[str]
 
 
 @final
@@ -714,20 +710,20 @@ class ItemProblem(TypedDict):
         "node_removed", "discovery_failed", "last_node", "rebalance_running", "membership_busy", "too_few_slots",
         "vector_not_found", "invalid_vector", "dimension_mismatch", "invalid_key", "invalid_metadata",
         "consistency_not_met", "invalid_token", "not_yet_visible", "constraint_violated", "version_mismatch",
-        "idempotency_key_reused", "model_unknown", "model_required", "model_outdated", "crdt_unknown_field",
-        "crdt_wrong_operation", "crdt_bad_value", "crdt_overflow", "shard_elsewhere", "version_missing",
-        "dead_letter_not_found", "replay_failed", "clash_not_found", "conflict_not_found", "position_expired",
-        "not_resolvable", "ddl_refused", "ddl_failed", "job_not_found", "backup_not_found", "pg_dump_missing",
-        "pg_dump_failed", "job_not_cancellable", "job_cancelled", "job_abandoned", "lease_held", "lease_lost",
-        "fenced", "lease_holder_unknown", "lease_ttl_too_short", "lease_unsupported", "writer_elsewhere",
-        "replicas_unavailable", "stale_shard_map", "timeout", "transaction_aborted", "transaction_not_found",
-        "transaction_committed", "transaction_superseded", "transaction_too_large", "too_many_transactions",
-        "condition_failed", "write_outcome_unknown", "overloaded", "not_ready", "shutting_down", "settings_invalid",
-        "program_too_old", "upgrade_unfinished", "migration_changed", "migration_failed", "node_cannot_serve",
-        "node_unreachable", "node_misfit", "preflight_failed", "position_lost", "slot_in_use", "lock_lost",
-        "schema_drift", "backup_target_not_allowed", "backup_target_refused", "backup_target_unreachable",
-        "backup_target_full", "backup_file_missing", "backup_damaged", "backup_key_missing", "postgres_missing",
-        "embedded_failed", "not_embedded", "majority_needed", "already_running", "invariant_broken", "internal"]
+        "idempotency_key_reused", "crdt_unknown_field", "crdt_wrong_operation", "crdt_bad_value", "crdt_overflow",
+        "shard_elsewhere", "version_missing", "dead_letter_not_found", "replay_failed", "clash_not_found",
+        "conflict_not_found", "position_expired", "not_resolvable", "ddl_refused", "ddl_failed", "job_not_found",
+        "backup_not_found", "pg_dump_missing", "pg_dump_failed", "job_not_cancellable", "job_cancelled",
+        "job_abandoned", "lease_held", "lease_lost", "fenced", "lease_holder_unknown", "lease_ttl_too_short",
+        "lease_unsupported", "writer_elsewhere", "replicas_unavailable", "stale_shard_map", "timeout",
+        "transaction_aborted", "transaction_not_found", "transaction_committed", "transaction_superseded",
+        "transaction_too_large", "too_many_transactions", "condition_failed", "write_outcome_unknown", "overloaded",
+        "not_ready", "shutting_down", "settings_invalid", "program_too_old", "upgrade_unfinished",
+        "migration_changed", "migration_failed", "node_cannot_serve", "node_unreachable", "node_misfit",
+        "preflight_failed", "position_lost", "slot_in_use", "lock_lost", "schema_drift",
+        "backup_target_not_allowed", "backup_target_refused", "backup_target_unreachable", "backup_target_full",
+        "backup_file_missing", "backup_damaged", "backup_key_missing", "postgres_missing", "embedded_failed",
+        "not_embedded", "majority_needed", "already_running", "invariant_broken", "internal"]
     )
     detail: str
     hint: str
@@ -784,7 +780,6 @@ class StoredVector(TypedDict):
     version: Version | None
     node: str
     crdt: NotRequired[Any]
-    model: NotRequired[str | None]
     siblings: NotRequired[Sequence[Sibling]]
 
 
@@ -826,7 +821,6 @@ class VectorPatch(TypedDict):
     metadata: NotRequired[Metadata]
     """A JSON merge patch."""
     embedding: NotRequired[EmbeddingInput | None]
-    model: NotRequired[str]
     crdt: NotRequired[Mapping[str, CrdtOperation]]
 
 
@@ -868,8 +862,6 @@ class ListedVector(TypedDict):
     columns: NotRequired[Any]
     """The columns that `fields` names. Without it, a match has the column of the embedder."""
     crdt: NotRequired[Any]
-    model: NotRequired[str | None]
-    """With the embedding, if the collection lists models."""
     version: NotRequired[Version | None]
 
 
@@ -953,8 +945,6 @@ class SearchRequest(TypedDict):
     groupBy: NotRequired[GroupBy]
     """Returns the best matches of the best groups. `k` and `offset` then count groups."""
     filter: NotRequired[Mapping[str, Any] | None]
-    model: NotRequired[str]
-    """The model of the vector, if the collection lists models. Only its rows are searched."""
     exact: NotRequired[bool]
     efSearch: NotRequired[int]
     probes: NotRequired[int]
@@ -1041,7 +1031,6 @@ class ImportItem(TypedDict):
     embedding: NotRequired[EmbeddingInput | None]
     """Leave it out if the collection has an embedder, which makes it from the text in the metadata."""
     metadata: NotRequired[Metadata]
-    model: NotRequired[str]
     crdt: NotRequired[Mapping[str, Any]]
     """New values for CRDT fields. Other fields do not change."""
     version: NotRequired[Any]
@@ -1084,7 +1073,6 @@ class ExportedVector(TypedDict):
     id: str
     embedding: Embedding | None
     metadata: NotRequired[Metadata]
-    model: NotRequired[str]
     crdt: NotRequired[Mapping[str, Any]]
     version: NotRequired[Version]
 
@@ -1132,7 +1120,6 @@ class OperationFields(TypedDict):
     metadata: NotRequired[Metadata]
     """A JSON merge patch."""
     embedding: NotRequired[EmbeddingInput | None]
-    model: NotRequired[str]
     crdt: NotRequired[Mapping[str, CrdtOperation]]
     ifMatch: NotRequired[str]
     """For patch and check: the version that the row must have."""
@@ -1159,7 +1146,6 @@ class TransactionVector(TypedDict):
     version: Version | None
     node: str
     crdt: NotRequired[Any]
-    model: NotRequired[str | None]
 
 
 @final
@@ -1244,8 +1230,8 @@ ConflictState: TypeAlias = Literal["open", "superseded", "resolved", "restored"]
 
 
 ConflictKind: TypeAlias = (
-    Literal["update-update", "update-delete", "delete-update", "delete-delete", "insert-insert", "model-guard",
-    "returned", "replaced", "clash"]
+    Literal["update-update", "update-delete", "delete-update", "delete-delete", "insert-insert", "returned",
+    "replaced", "clash"]
 )
 
 
@@ -1381,8 +1367,6 @@ class RestoredConflict(TypedDict):
 class Resolution(TypedDict):
     metadata: NotRequired[Metadata]
     embedding: NotRequired[EmbeddingInput | None]
-    model: NotRequired[str]
-    """The model of the embedding, if the collection lists models."""
     deleted: NotRequired[bool]
     """Deletes the key. Then the other fields must be left out."""
 

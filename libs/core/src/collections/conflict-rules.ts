@@ -21,7 +21,6 @@ export interface ConflictRules {
   readonly strategy: Strategy;
   readonly crdt?: CrdtFields | undefined;
   readonly resolver?: string | undefined;
-  readonly models?: readonly string[] | undefined;
   readonly cosineTolerance?: number | undefined;
   /** Absent: `report`. */
   readonly clashes?: 'delete' | 'merge' | undefined;
@@ -55,9 +54,6 @@ export function mergeRulesOf(
 const countersMax = 32;
 const columnName = z.string().min(1).max(63);
 
-/** The number of models is limited because a version stores the position of its model as a smallint (`rank`). */
-export const modelsMax = 1000;
-
 const fieldName = /^[A-Za-z][A-Za-z0-9_-]{0,62}$/;
 const resolver = z
   .string()
@@ -77,14 +73,6 @@ export const conflictRulesSchema = z
     resolver: resolver
       .optional()
       .describe('`sql:<schema>.<function>`, or `module:<file>` for a file in the folder of resolvers.'),
-    models: z
-      .array(z.string().min(1).max(200))
-      .min(1)
-      .max(modelsMax)
-      .optional()
-      .describe(
-        'Embedding models, oldest first. Only append models: the position of a model is the rank of its versions.',
-      ),
     cosineTolerance: z
       .number()
       .min(0)
@@ -142,7 +130,6 @@ export function conflictRules(
     strategy = defaultStrategy,
     crdt,
     resolver: named,
-    models,
     cosineTolerance,
     clashes,
     lostWrites,
@@ -154,7 +141,6 @@ export function conflictRules(
     strategy,
     ...(crdt === undefined || Object.keys(crdt).length === 0 ? {} : { crdt }),
     ...(named === undefined ? {} : { resolver: named }),
-    ...(models === undefined ? {} : { models }),
     ...(cosineTolerance === undefined ? {} : { cosineTolerance }),
     ...(clashes === undefined || clashes === 'report' ? {} : { clashes }),
     ...(lostWrites === 'accept' ? { lostWrites } : {}),
@@ -166,7 +152,7 @@ export function conflictRules(
   return rules;
 }
 
-function checkRules({ strategy, crdt, resolver: named, models, merge, together }: ConflictRules): void {
+function checkRules({ strategy, crdt, resolver: named, merge, together }: ConflictRules): void {
   if (together !== undefined && merge === undefined)
     throw invalid('conflicts.together: groups need merge: columns');
   if (Object.keys(crdt ?? {}).length > crdtFieldsMax)
@@ -192,23 +178,14 @@ function checkRules({ strategy, crdt, resolver: named, models, merge, together }
     throw new PgquorumError('resolver_missing', 'the strategy custom needs conflicts.resolver');
   if (strategy !== 'custom' && named !== undefined)
     throw invalid('conflicts.resolver: a resolver needs the strategy custom');
-  if (new Set(models).size !== (models?.length ?? 0))
-    throw invalid('conflicts.models: contains a model twice');
 }
 
 /**
- * The rules after a change. Settings that the change does not name stay as they are. Models may only be appended,
- * because versions store the position of their model in the list. The type of a CRDT field cannot change, because every
- * node has states of that type.
+ * The rules after a change. Settings that the change does not name stay as they are. The type of a CRDT field cannot
+ * change, because every node has states of that type.
  */
 export function changedRules(before: ConflictRules, change: ConflictRulesRequest): ConflictRules {
   const strategy = change.strategy ?? before.strategy;
-  const models = change.models ?? before.models;
-  if (before.models?.some((model, at) => models?.[at] !== model) === true)
-    throw new PgquorumError(
-      'change_refused',
-      `conflicts.models: must begin with the ${before.models.length} models that the collection has`,
-    );
   const crdt = change.crdt ?? (strategy === 'crdt' ? before.crdt : undefined);
   for (const [field, type] of Object.entries(crdt ?? {})) {
     const old = before.crdt?.[field];
@@ -223,7 +200,6 @@ export function changedRules(before: ConflictRules, change: ConflictRulesRequest
       strategy,
       crdt: crdt === undefined ? undefined : { ...before.crdt, ...crdt },
       resolver: change.resolver ?? (strategy === 'custom' ? before.resolver : undefined),
-      models: models === undefined ? undefined : [...models],
       cosineTolerance: change.cosineTolerance ?? before.cosineTolerance,
       clashes: change.clashes ?? before.clashes,
       lostWrites: change.lostWrites ?? before.lostWrites,

@@ -154,7 +154,6 @@ export const createVersionsSql = (
 ): string =>
   `create table ${name} (
   ${widened(inVersions(table)).key.map(keyColumnSql).join(',\n  ')},
-  rank smallint not null,
   epoch bigint not null default ${versionEpoch(epoch)},
   hlc bigint not null,
   origin smallint not null,

@@ -15,12 +15,12 @@ type Keyed = Pick<CollectionTable, 'key'>;
 
 /** The columns of the version table besides the key (install.ts). */
 const ownColumns: ReadonlySet<string> = new Set(
-  'rank epoch hlc origin counter clock seen deleted applied shard request crdt unopposed'.split(' '),
+  'epoch hlc origin counter clock seen deleted applied shard request crdt unopposed'.split(' '),
 );
 
 /**
  * The name of a key column in the version table. pgquorum.version_key_name has the same rule. `__` alone is not enough
- * as a prefix: the triggers have the variables `__rank` and `__request`, and a column would hide them.
+ * as a prefix: the triggers have the variable `__request`, and a column would hide it.
  */
 export const versionKeyName = (name: string): string => (ownColumns.has(name) ? `__key_${name}` : name);
 

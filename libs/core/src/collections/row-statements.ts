@@ -53,7 +53,7 @@ function jsonObject(pairs: readonly string[]): string {
 
 /** Locks the version of a key. $1 the key's texts. */
 export const lockVersionSql = (table: CollectionTable): string =>
-  `select v.rank, v.epoch::text as epoch, v.hlc::text as hlc, v.origin, v.counter::text as counter, v.clock, v.deleted,
+  `select v.epoch::text as epoch, v.hlc::text as hlc, v.origin, v.counter::text as counter, v.clock, v.deleted,
     v.request, v.crdt, v.shard, pgquorum.derived_from(v.request, v.counter) as "derivedFrom"
    from ${versionTable(table)} v where ${hasKey(inVersions(table), 'v')} for update`;
 

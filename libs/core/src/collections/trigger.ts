@@ -38,7 +38,7 @@ import {
   type TableShape,
 } from './column-changes.ts';
 import { mergesColumns, type ConflictRules } from './conflict-rules.ts';
-import { embeddingColumn, type CollectionTable } from './definition.ts';
+import { type CollectionTable } from './definition.ts';
 import { quoteName, quoteTable, quoteText, quoteTextInBody } from '../postgres/identifier.ts';
 import { guardStatements, insertingSetting, refuseChangedKey, refuseRenamed } from './guard-trigger.ts';
 import { appendStatements, type Generation } from './vector-index.ts';
@@ -138,7 +138,7 @@ const identityStatements = (
  * The column `epoch` defaults to the collection's epoch. The triggers set a higher epoch only in a leased collection.
  */
 const versionColumns = ({ isLeased }: CollectionTable): string =>
-  `${isLeased ? 'epoch, ' : ''}rank, hlc, origin, counter, clock, seen, deleted, applied, shard, request, crdt`;
+  `${isLeased ? 'epoch, ' : ''}hlc, origin, counter, clock, seen, deleted, applied, shard, request, crdt`;
 const writerEpoch = (shard: string): string => `(__epochs ->> (${shard})::text)::bigint`;
 const firstEpoch = ({ isLeased }: CollectionTable, shard: string): string =>
   isLeased ? `${writerEpoch(shard)}, ` : '';
@@ -264,8 +264,7 @@ function oneKeyStatement(
     const insert = (
       clock: string,
     ): string => `insert into ${version} (${versionKeys(table)}, ${versionColumns(table)})
-    select ${oneNames(table).join(', ')}, ${firstEpoch(table, hash)}
-    ${rules.models === undefined ? 0 : 'coalesce(__rank, 0)'}, __floor, __me,
+    select ${oneNames(table).join(', ')}, ${firstEpoch(table, hash)}__floor, __me,
     __drawn, ${clock}, null, false, false, ${hash}, __request,
       ${incarnations ? newIncarnationSql('__me', '__drawn') : 'null'}
     from ${keys} t where ${oneMatch(table, 't')} and ${others}
@@ -276,10 +275,8 @@ function oneKeyStatement(
           'end if'
       : first;
   }
-  const ranked = event === 'update' && rules.models !== undefined;
   const row = `${event === 'delete' ? 'not ' : ''}exists (select from ${keys} t where ${oneMatch(table, 't')})`;
   const unchanged =
-    (ranked ? ' and (__rank is null or __rank >= v.rank)' : '') +
     (rules.strategy === 'crdt' || changes !== undefined ? ' and not v.deleted' : '') +
     (changes === undefined ? '' : ' and not exists (select from old_rows offset 1)') +
     (mergesColumns(rules)
@@ -297,7 +294,7 @@ function oneKeyStatement(
   return `update ${version} v set ${setEpoch(table)}hlc = greatest(__floor, v.hlc + ${writeStep}),
       origin = __me, counter = __drawn,
       clock = v.clock || jsonb_build_object(__me, __drawn), deleted = ${event === 'delete'}, applied = false,
-      request = __request${ranked ? ', rank = coalesce(__rank, v.rank)' : ''}${columns}
+      request = __request${columns}
     where ${oneMatch(inVersions(table), 'v')} and v.seen is null
     and coalesce((v.clock ->> __me::text)::bigint, 0) < __drawn${unchanged}
     and ${row} and ${others}`;
@@ -403,7 +400,6 @@ function bulkStatements(
   const deleted =
     event === 'truncate' ? 'true' : deletedSql(table, event, (row) => sameKeySql(table, row, 'k'));
   const distinctKeys = changes === undefined ? distinctKeysSql(table, event) : pairedSql(table, changes);
-  const ranked = rules.models !== undefined && (event === 'insert' || event === 'update');
   const incarnations = rules.strategy === 'crdt';
   const inserts = incarnations && (event === 'insert' || event === 'update');
   const clock = inserts
@@ -416,7 +412,7 @@ function bulkStatements(
     changes !== undefined ? changesAsState : incarnations ? newIncarnationSql('__me', 'k.__counter') : 'null';
   return `  insert into ${version} as v (${versionKeys(table)}, ${versionColumns(table)})
   select ${keyColumnsSql(table, 'k.')},
-  ${firstEpoch(table, shardSql(table, 'k.'))}${ranked ? 'coalesce(__rank, 0)' : 0},
+  ${firstEpoch(table, shardSql(table, 'k.'))}
   __floor, __me, k.__counter, ${clock}, null,
   ${deleted}, false,
     ${shardSql(table, 'k.')}, ${requestOfSql(table, 'k.')}, ${state}
@@ -432,12 +428,6 @@ function bulkStatements(
     seen = case when v.seen is null then null${recordLostWrites(table)}
       when set_config('pgquorum.seen_more', 'on', true) is null then v.seen end,
     deleted = excluded.deleted, applied = false, request = excluded.request${
-      ranked
-        ? `,
-    rank = case when __rank is null then v.rank when __rank >= v.rank then __rank else
-    pgquorum.refuse_model(${keyTextSql(inVersions(table), 'v.')}, __rank, v.rank) end`
-        : ''
-    }${
       // An insert over a tombstone starts a new incarnation of the row. It replaces all incarnations that this node has
       // seen, unless the insert restores the deleted row.
       incarnations
@@ -520,46 +510,6 @@ const rememberRequest = (table: CollectionTable, event: TriggerEvent, rules: Con
     on conflict do nothing;
   end if;
 `;
-
-/** The variables that modelRank sets. */
-const modelVariables = `  __model text := nullif(current_setting('pgquorum.model', true), '');
-  __rank smallint;
-`;
-
-/** A write may name its embedding model. The rank of its version is the position of the model in the list. */
-function modelRank({ models }: ConflictRules): string {
-  if (models === undefined) return '';
-  return `  if __model is not null then
-    __rank := array_position(array[${models.map(quoteTextInBody).join(', ')}], __model);
-    if __rank is null then
-      raise exception 'the collection does not list the model that the write names' using errcode = 'PQ010',
-      hint = 'Append the model to conflicts.models of the collection.';
-    end if;
-  end if;\n`;
-}
-
-/**
- * Refuses a write of an embedding that names no model. The key would keep its rank, so the new embedding would be
- * labeled with the model of the old one. Such a write is allowed only if the collection lists several models, and the
- * key has the first of them or none (replica/models.ts). An update that leaves the embedding as it is needs no model.
- * Restores and resolvers skip the check with `pgquorum.keeps_model`, because they know the ranks.
- */
-function requireModel(table: CollectionTable, event: TriggerEvent, { models }: ConflictRules): string {
-  const column = embeddingColumn(table);
-  if (models === undefined || column === null) return '';
-  // In an attached table the column is read through JSON, because the owner may rename or drop it.
-  const embedding =
-    table.attached === undefined ? `r.${quoteName(column)}` : `to_jsonb(r) ->> ${quoteTextInBody(column)}`;
-  const of = (rows: string): string =>
-    `select ${keyColumnsSql(table, 'r.')}, ${embedding} as __embedding from ${rows} r where ${embedding} is not null`;
-  const isLater = `(select v.rank from ${versionTable(table)} v where ${isVersionOfSql(table, 'v', 'k')}) > 1`;
-  return `  if __rank is null and current_setting('pgquorum.keeps_model', true) is distinct from 'on' and exists (
-    select from (${of('new_rows')}${event === 'update' ? ` except ${of('old_rows')}` : ''}) k
-    where ${models.length === 1 ? 'true' : isLater}) then
-    raise exception 'a write of an embedding must name its model' using errcode = 'PQ016',
-    hint = 'Run "set local pgquorum.model" first. The models are in conflicts.models of the collection.';
-  end if;\n`;
-}
 
 const refuseReadOnly = ({ isReadOnly, collection }: CollectionTable): string =>
   isReadOnly ? `  perform pgquorum.refuse_read_only(${quoteText(collection)});\n` : '';
@@ -651,7 +601,7 @@ ${general}
 
 /**
  * Writes the versions for a derived write, which only adds an embedding (model/versioning/derived.ts). The versions
- * keep their rank and their epoch. In a table with merged columns, the embedding counts as a part of the write that
+ * keep their epoch. In a table with merged columns, the embedding counts as a part of the write that
  * changed the text.
  */
 function derivedStatements(table: CollectionTable, { rules, ownRole }: TriggerOptions): string {
@@ -712,8 +662,6 @@ export function triggerFunction(
         from ${event === 'delete' ? 'old_rows' : 'new_rows'} k;
   if not found then return null; end if;\n`;
   const versions = isMerged ? mergedStatements(table, options) : versionStatements(table, event, options);
-  const models =
-    event === 'insert' || event === 'update' ? modelRank(rules) + requireModel(table, event, rules) : '';
   const checks = event === 'truncate' ? truncateChecks(table) : '';
   return `create or replace function ${triggerFunctionName(table, event)}() returns trigger
 language plpgsql security definer set search_path = pg_catalog, pg_temp
@@ -729,14 +677,14 @@ ${table.key.map(({ type }, at) => `  __key_${at} ${type};\n`).join('')}  __drawn
   __floor bigint;
   __highest bigint;
   __epochs jsonb;
-${unreadable === null ? '' : '  __unreadable boolean;\n'}${models === '' ? '' : modelVariables}\
+${unreadable === null ? '' : '  __unreadable boolean;\n'}\
 ${isMerged ? '  __unconfirmed bigint;\n' : ''}begin
   if current_setting('pgquorum.apply', true) = 'on'
   and session_user = ${quoteText(ownRole)} then${recordTouchedKeys(table, event)}
 ${entries}    return null;
   end if;
 ${refuseRenamed(table)}${refuseChangedKey(table)}
-${refuseReadOnly(table)}${refusePart(table, event)}${models}${checks}${oneKey}\
+${refuseReadOnly(table)}${refusePart(table, event)}${checks}${oneKey}\
 ${requireWriter(table, event)}${identityStatements(table, isMerged ? noteUnconfirmed : '')}
 ${mayDerive ? derivedStatements(table, options) : ''}\
   if session_user = ${quoteText(ownRole)} then${readRequest(table, event)}

@@ -35,8 +35,7 @@ export function unversionedHlcSql({ collection, updatedAt }: StampedTable, alias
   );
 }
 
-const versionColumns =
-  'rank, epoch, hlc, origin, counter, clock, seen, deleted, applied, shard, request, crdt';
+const versionColumns = 'epoch, hlc, origin, counter, clock, seen, deleted, applied, shard, request, crdt';
 
 const epochOf = ({ collection }: CollectionTable): string => versionEpochSql(quoteText(collection));
 
@@ -56,7 +55,7 @@ export const stampCtes = (table: StampedTable, source: string, { more = '', isKe
      where not exists (select from ${versionTable(table)} v where ${isVersionOfSql(table, 'v', 't')})
    ), inserted as (
      insert into ${versionTable(table)} (${versionKeys(table)}, ${versionColumns})
-     select ${keyColumnsSql(table, 'f.')}, 0, ${epochOf(table)}, f.pgquorum_hlc, f.pgquorum_origin, f.pgquorum_counter,
+     select ${keyColumnsSql(table, 'f.')}, ${epochOf(table)}, f.pgquorum_hlc, f.pgquorum_origin, f.pgquorum_counter,
      jsonb_build_object(f.pgquorum_origin, f.pgquorum_counter), null, false, ${isKept},
      ${shardSql(table, 'f.')}, null, null
      from fresh f order by ${keyColumnsSql(table, 'f.')} on conflict do nothing returning ${versionKeys(table)}
@@ -126,7 +125,7 @@ const hasVersionKey = (table: CollectionTable): string => hasJsonKeySql(table, '
  */
 export const agreeSql = (table: CollectionTable, columns: readonly string[]): string =>
   `insert into ${versionTable(table)} (${versionKeys(table)}, ${versionColumns})
-   select ${keyColumnsSql(table, 't.')}, 0, ${epochOf(table)}, (u.version ->> 'hlc')::bigint,
+   select ${keyColumnsSql(table, 't.')}, ${epochOf(table)}, (u.version ->> 'hlc')::bigint,
    (u.version ->> 'origin')::smallint,
    (u.version ->> 'counter')::bigint,
    jsonb_build_object(u.version ->> 'origin', (u.version ->> 'counter')::bigint), null, false, true,
@@ -163,7 +162,7 @@ export function versionsToAdoptSql(
 ): string {
   const place = table.key.map(({ type }, at) => `$${at + 2}::text::${type}`).join(', ');
   return `select ${keyTextsSql(inVersions(table), 'v.')} as key,
-    jsonb_build_object('key', ${keyTextsSql(inVersions(table), 'v.')}, 'rank', v.rank,
+    jsonb_build_object('key', ${keyTextsSql(inVersions(table), 'v.')},
       'epoch', v.epoch::text, 'hlc', v.hlc::text, 'origin', v.origin,
       'counter', v.counter::text, 'clock', v.clock, 'seen', v.seen, 'deleted', v.deleted, 'crdt', v.crdt, 'row',
       ${rowHashSql(columns, 't')},
@@ -208,14 +207,13 @@ export const adoptSql = (table: StampedTable, columns: readonly string[]): strin
    )
    insert into ${versionTable(table)} (${versionKeys(table)}, ${versionColumns})
    select * from (
-     select ${keyColumnsSql(table, 'g.')}, (g.__version ->> 'rank')::smallint, (g.__version ->> 'epoch')::bigint,
+     select ${keyColumnsSql(table, 'g.')}, (g.__version ->> 'epoch')::bigint,
      g.pgquorum_hlc, (g.__version ->> 'origin')::smallint, (g.__version ->> 'counter')::bigint,
        g.__version -> 'clock', nullif(g.__version -> 'seen', 'null'), false, true, g.pgquorum_shard, null::uuid,
        nullif(g.__version -> 'crdt', 'null')
      from given g where g.pgquorum_same and not g.pgquorum_deleted
      union all
-     select ${keyColumnsSql(table, 'd.')},
-     case when d.pgquorum_deleted then (d.__version ->> 'rank')::smallint else 0 end, ${epochOf(table)},
+     select ${keyColumnsSql(table, 'd.')}, ${epochOf(table)},
      case when d.pgquorum_deleted then d.pgquorum_hlc + ${writeStep} else d.pgquorum_own_hlc end,
        d.pgquorum_origin, d.pgquorum_counter,
        d.pgquorum_seen || jsonb_build_object(d.pgquorum_origin, d.pgquorum_counter), null, false, false,

@@ -170,13 +170,6 @@ export const newRequestsStatement = (): NamedStatement =>
      ) or exists (select from pgquorum.request_record r where r.request = any($2::uuid[]))`,
   );
 
-/** The rank of each key's embedding model, also for deleted keys. */
-export const ranksStatement = (table: CollectionTable): NamedStatement =>
-  statement(
-    `select ${idSql(inVersions(table), 'v')} as id, v.rank
-      from ${versionTable(table)} v where ${hasAnyIdSql(inVersions(table), 'v')}`,
-  );
-
 /**
  * Selects what a request has written to these keys on this node, with the version if that is still the current one. In
  * pgquorum.request, a row with hlc 0 stands for an operation on CRDT fields. The keys that the request has left

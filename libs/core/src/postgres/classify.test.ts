@@ -36,7 +36,6 @@ const examples: Record<ErrorKind, readonly unknown[]> = {
   'stale-map': [...withCodes('PQ020 PQ022'), new PgquorumError('stale_shard_map', 'another epoch')],
   'stale-definition': withCodes('42P01 42703 42804 22000 22026 0A000'),
   'stale-leases': withCodes('PQ041 PQ042'),
-  'later-model': withCodes('PQ011 PQ016'),
   other: [
     ...withCodes('23505 22001 57014 PQ021 99999 EPERM'),
     new PgquorumError('timeout', 'timeout expired', { cause: withCode('ECONNRESET') }),

@@ -29,8 +29,6 @@ export type ErrorKind =
   | 'stale-definition'
   /** The node cannot tell whether a lease is held. Another node may know. */
   | 'stale-leases'
-  /** A write names an older embedding model than the model of the row that it would replace. */
-  | 'later-model'
   | 'other';
 
 const kindOfCondition: Partial<Record<Condition, ErrorKind>> = {
@@ -61,8 +59,6 @@ const kindOfCondition: Partial<Record<Condition, ErrorKind>> = {
   datatype_mismatch: 'stale-definition',
   lease_epoch_unknown: 'stale-leases',
   leases_behind: 'stale-leases',
-  model_outdated: 'later-model',
-  model_required: 'later-model',
 };
 
 const kindOfCode: Partial<Record<ErrorCode, ErrorKind>> = {

@@ -54,7 +54,6 @@ const fixedAnswers: Partial<Record<Condition, readonly [code: ErrorCode, detail:
     'table_changed',
     'the table of the collection, or its key, was renamed or changed on this node',
   ],
-  model_unknown: ['model_unknown', 'model: the collection does not list this model'],
   untrusted_trigger: [
     'constraint_violated',
     'the table has a trigger whose function belongs to a role that may not act as the owner of the table: the ' +
@@ -65,8 +64,6 @@ const fixedAnswers: Partial<Record<Condition, readonly [code: ErrorCode, detail:
     'the row has too many open conflicts: resolve them before it is written again',
   ],
   collection_read_only: ['collection_read_only', 'the collection is read-only'],
-  model_required: ['model_required', 'model: is missing'],
-  model_outdated: ['model_outdated', 'the vector has an embedding of a later model'],
 };
 
 const keptChanging = ['overloaded', 'other transactions changed the rows during every attempt'] as const;

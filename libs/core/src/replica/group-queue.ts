@@ -362,7 +362,5 @@ export function classifyGroupFailure(cause: unknown): Failure {
   const sqlstate = sqlStateOf(cause);
   if (sqlstate === null || (isNodeFailure(cause) && !isCondition(sqlstate, ...outOfResources))) return 'all';
   if (isCondition(sqlstate, 'lock_not_available')) return 'locked';
-  return isKind(cause, 'deadlock', 'later-model') || isCondition(sqlstate, 'query_canceled')
-    ? 'again'
-    : 'own';
+  return isKind(cause, 'deadlock') || isCondition(sqlstate, 'query_canceled') ? 'again' : 'own';
 }

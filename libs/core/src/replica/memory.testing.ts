@@ -278,13 +278,7 @@ export class MemoryReplica implements Replica {
         const own = requests.filter((one) => one.request === request && one.hlc > 0n);
         return {
           fields: version
-            ? [
-                version.rank,
-                String(version.epoch),
-                String(version.hlc),
-                version.dot.origin,
-                String(version.dot.counter),
-              ]
+            ? [String(version.epoch), String(version.hlc), version.dot.origin, String(version.dot.counter)]
             : null,
           clock: version?.clock ?? null,
           hasSeen: covers(seen, dot),
@@ -520,7 +514,6 @@ export function rowsOf(
       present: row !== null,
       embedding: null,
       metadata: row,
-      rank: 0,
       crdt,
       seen,
       ...columnsOf(version),

@@ -156,7 +156,6 @@ export interface StoredRow extends Partial<VersionColumns> {
   readonly present: boolean;
   readonly embedding: string | null;
   readonly metadata: string | null;
-  readonly rank: number | null;
   readonly crdt?: unknown;
   readonly siblings?: readonly SiblingJson[];
   /** All writes of the key that the node has merged, if requested. Null if the key has no version. */

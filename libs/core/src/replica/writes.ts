@@ -9,7 +9,6 @@ import type { PgquorumError } from '../platform/errors/error.ts';
 import type { Deadline } from '../postgres/deadline.ts';
 import type { CommitProgress } from '../postgres/transaction.pg.ts';
 import type { ExpectedTopology } from './expected-topology.ts';
-import type { NamedModel } from './models.ts';
 
 export const metadataBytesMax = 1024 * 1024;
 
@@ -29,7 +28,6 @@ export interface WriteItem extends KeyItem {
   readonly text?: string;
   /** JSON text of an object. Null: an existing row keeps its metadata. */
   readonly metadata: string | null;
-  readonly model: NamedModel | null;
   /** JSON text with the values that the CRDT fields shall have. Only set by imports. */
   readonly crdt?: string;
 }
@@ -47,7 +45,6 @@ export interface PatchItem {
   readonly embedding: Buffer | null | undefined;
   /** As in a `WriteItem`. */
   readonly text?: string;
-  readonly model: NamedModel | null;
   /** JSON text of the operations, by field. Null: none. */
   readonly operations: string | null;
   /** `<origin>.<counter>`: the patch applies only if the vector has this version. */
@@ -127,8 +124,6 @@ export type RecordedKey = RecordedWrite | (UnchangedKey & { readonly isUnchanged
 export interface NodeOutcome {
   readonly written: ReadonlyMap<string, WrittenKey>;
   readonly recorded: ReadonlyMap<string, RecordedKey>;
-  /** Items that this node refused, each for its own reason. */
-  readonly refused?: ReadonlyMap<string, PgquorumError>;
   /** The states of the keys that parts with `readsBack` have written, by key text. Keys may be missing. */
   readonly states?: ReadonlyMap<string, WriteChange> | undefined;
 }

@@ -199,7 +199,6 @@ function Definition({ collection: { definition, createdAt } }: { readonly collec
         'Concurrent updates': conflicts.merge && mergeLabels[conflicts.merge],
         'Columns that change as one': groupsText(conflicts.together),
         Resolver: conflicts.resolver,
-        Models: conflicts.models?.join(', '),
         Created: <Ago time={createdAt} />,
       }}
     />

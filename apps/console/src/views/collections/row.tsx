@@ -4,7 +4,7 @@ import { useState } from 'preact/hooks';
 import { PgquorumError, type CallOptions, type Collection, type StoredVector } from '#client/index.ts';
 import { isTaken } from '../../../../../libs/files/import.ts';
 import { CopyButton, Json } from '../../parts/code.tsx';
-import { Button, Field, Select } from '../../parts/controls.tsx';
+import { Button, Field } from '../../parts/controls.tsx';
 import { confirm, Dialog } from '../../parts/dialog.tsx';
 import { Empty, Loaded, Notice } from '../../parts/feedback.tsx';
 import { Facts } from '../../parts/layout.tsx';
@@ -14,7 +14,6 @@ import { client, may } from '../../state/session.ts';
 import { likeHref } from './search.tsx';
 import {
   embeddingText,
-  modelOptions,
   exampleVector,
   fieldsOf,
   hasMetadata,
@@ -83,11 +82,7 @@ export function RowDialog({ collection, id, onClose }: Props & { readonly id: st
   );
 }
 
-function RowFacts({
-  row: { metadata, embedding, crdt, model, version, node },
-}: {
-  readonly row: StoredVector;
-}) {
+function RowFacts({ row: { metadata, embedding, crdt, version, node } }: { readonly row: StoredVector }) {
   const text = embeddingText(embedding);
   const vector = (
     <div class="row vector-text">
@@ -102,7 +97,6 @@ function RowFacts({
         of={{
           Vector: embedding === null ? 'none' : vector,
           'CRDT fields': crdt === undefined ? undefined : <Json label="CRDT fields" value={crdt} />,
-          Model: model,
           Version: version && (
             <>
               <code>{version.text}</code>{' '}
@@ -119,8 +113,6 @@ function RowFacts({
 interface Texts {
   readonly metadata: string;
   readonly embedding: string;
-  /** The embedding model of the row. Undefined if the collection's definition has no `conflicts.models`. */
-  readonly model: string | undefined;
 }
 
 const RowFields = ({
@@ -161,14 +153,6 @@ const RowFields = ({
         onChange={(embedding) => onChange({ ...texts, embedding })}
       />
     )}
-    {texts.model !== undefined && (
-      <Select
-        label="Model"
-        options={modelOptions(definition)}
-        value={texts.model}
-        onChange={(model) => onChange({ ...texts, model })}
-      />
-    )}
   </>
 );
 
@@ -178,14 +162,13 @@ export function AddDialog({ collection, onClose }: Props) {
   const [texts, setTexts] = useState({
     metadata: '',
     embedding: '',
-    model: definition.conflicts.models?.at(-1),
   });
   const run = async (): Promise<void> => {
     const metadata = hasMetadata(definition) ? readObject('The metadata', texts.metadata) : undefined;
     const embedding =
       readEmbedding(texts.embedding, definition) ?? (definition.embedder?.field ? undefined : null);
     if (await isTaken(client, name, id)) throw new Error(`The row ${id} exists. Open it to edit it.`);
-    await client.vectors.upsert(name, [{ id, embedding, metadata, model: texts.model }]);
+    await client.vectors.upsert(name, [{ id, embedding, metadata }]);
     toast('Added 1 row.');
   };
   const hint =
@@ -205,7 +188,6 @@ function EditDialog({ collection, row, onClose }: Props & { readonly row: Stored
   const first = {
     metadata: JSON.stringify(before, null, 2),
     embedding: embeddingText(row.embedding),
-    model: row.model ?? definition.conflicts.models?.[0],
   };
   const [texts, setTexts] = useState(first);
   const [newer, setNewer] = useState<StoredVector>();
@@ -214,14 +196,12 @@ function EditDialog({ collection, row, onClose }: Props & { readonly row: Stored
     const metadata = Object.keys(patch).length === 0 ? undefined : patch;
     const embedding =
       texts.embedding === first.embedding ? undefined : readEmbedding(texts.embedding, definition);
-    if (embedding === undefined && texts.model !== first.model)
-      throw new Error('The model belongs to the embedding. Enter the embedding of the new model too.');
     if (metadata === undefined && embedding === undefined) return true;
     try {
       await client.vectors.patch(
         name,
         row.id,
-        { metadata, embedding, model: embedding === undefined ? undefined : texts.model },
+        { metadata, embedding },
         { ifMatch: (newer ?? row).version!.text },
       );
       toast('Saved the row.');

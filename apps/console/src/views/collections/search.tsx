@@ -15,7 +15,6 @@ import { useDraft } from './form.ts';
 import {
   captionOf,
   exampleVector,
-  modelOptions,
   readEmbedding,
   readFilter,
   markedPieces,
@@ -30,18 +29,12 @@ interface Query {
   readonly q: string;
   readonly k: string;
   readonly filter: string;
-  /** The embedding model to search with. Empty if the collection's definition has no `conflicts.models`. */
-  readonly model: string;
 }
 
 export const likeHref = (collection: string, id: string): string =>
   href(['collections', collection], { tab: 'search', by: 'row', q: id });
 
-async function run(
-  { name, definition }: Collection,
-  { by, q, k, filter, model }: Query,
-  options: CallOptions,
-) {
+async function run({ name, definition }: Collection, { by, q, k, filter }: Query, options: CallOptions) {
   const embedding = by === 'vector' ? (readEmbedding(q, definition) ?? undefined) : undefined;
   const origin = { embedding: embedding as Embedding | undefined, id: by === 'row' ? q : undefined };
   // With an embedder, the gateway always returns the text column, so the request need not name it.
@@ -50,7 +43,6 @@ async function run(
     ...(by === 'row' ? { id: q } : by === 'text' ? { text: q } : { embedding: origin.embedding! }),
     k: Number(k),
     filter: readFilter(filter),
-    model: model || undefined,
     fields: column !== undefined && definition.attached && by === 'text' ? [`$columns.${column}`] : undefined,
   };
   const startedAt = performance.now();
@@ -61,11 +53,10 @@ async function run(
 }
 
 export function Search({ collection }: { readonly collection: Collection }) {
-  const { models } = collection.definition.conflicts;
   const usual = collection.definition.embedder ? 'text' : 'row';
-  const { by = usual, q = '', k = '50', filter = '', model = models?.at(-1) ?? '' } = useRoute().query;
-  const query = { by, q, k, filter, model };
-  const found = useLoad((options) => run(collection, query, options), [by, q, k, filter, model], {
+  const { by = usual, q = '', k = '50', filter = '' } = useRoute().query;
+  const query = { by, q, k, filter };
+  const found = useLoad((options) => run(collection, query, options), [by, q, k, filter], {
     when: q !== '',
   });
   const start = async (): Promise<void> => {
@@ -73,7 +64,7 @@ export function Search({ collection }: { readonly collection: Collection }) {
     const usable = items.filter(({ embedding }) => embedding != null);
     if (usable.length === 0) throw new Error('The first rows have no vectors. Add or import some.');
     const row = usable[Math.floor(Math.random() * usable.length)]!;
-    setQuery({ by: 'row', q: row.id, model: row.model ?? models?.[0] });
+    setQuery({ by: 'row', q: row.id });
   };
   const submit = (next: Query): void =>
     JSON.stringify(next) === JSON.stringify(query) ? found.reload() : setQuery({ ...next });
@@ -105,14 +96,6 @@ const ways = [
   { value: 'text', label: 'Text' },
 ];
 const counts = ['10', '50', '100', '200'].map((value) => ({ value, label: `${value} matches` }));
-
-const ModelChoice = ({
-  definition,
-  ...field
-}: Pick<Collection, 'definition'> & { value: string; onChange: (model: string) => void }) =>
-  definition.conflicts.models ? (
-    <Select label="Model" hideLabel options={modelOptions(definition)} {...field} />
-  ) : null;
 
 interface FormProps {
   readonly collection: Collection;
@@ -153,7 +136,6 @@ function SearchForm({ collection: { definition }, query, onSubmit }: FormProps) 
           value={draft.filter}
           onChange={(filter) => change({ filter })}
         />
-        <ModelChoice definition={definition} value={draft.model} onChange={(model) => change({ model })} />
         <Select
           label="Number of matches"
           hideLabel

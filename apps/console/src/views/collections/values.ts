@@ -168,6 +168,3 @@ export const nameFor = (text: string): string =>
     .replaceAll(/[^a-z0-9]+/g, '_')
     .replaceAll(/^[^a-z]+|_$/g, '')
     .slice(0, 48);
-
-export const modelOptions = ({ conflicts }: CollectionDefinition) =>
-  (conflicts.models ?? []).map((value) => ({ value, label: value }));

@@ -21,7 +21,6 @@ export const kindTexts: Readonly<Record<string, string>> = {
   'update-delete': 'Update beat delete',
   'delete-update': 'Delete beat update',
   'delete-delete': 'Two deletes',
-  'model-guard': 'Newer model won',
   returned: 'Arrived after a purge',
   replaced: 'Replaced by a restore',
   clash: 'Lost a clash of unique values',

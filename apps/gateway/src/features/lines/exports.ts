@@ -1,6 +1,5 @@
 /** Exports of collections. A gateway serves a limited number at once. When it stops, they end with an error. */
 import type { OnModuleDestroy } from '@nestjs/common';
-import type { CollectionRow } from '#core/collections/catalog.pg.ts';
 import type { CollectionDirectory, Exporter, PageRow } from '#core/data/index.pg.ts';
 import {
   defaultTimeoutMs,
@@ -17,7 +16,6 @@ import { endOf, OpenStreams, type StreamCaller } from '../../serving/open-stream
 const exportsMax = 16;
 
 export interface OpenExport {
-  readonly collection: CollectionRow;
   readonly options: ExportOptions;
   /** The pages of rows. The generator throws if it cannot deliver all rows. */
   readonly pages: AsyncGenerator<readonly PageRow[], void>;
@@ -51,7 +49,7 @@ export class ExportOperations implements OnModuleDestroy {
         tenant,
         signal,
       );
-      return { collection, options, pages, signal };
+      return { options, pages, signal };
     });
   }
 

@@ -13,7 +13,6 @@ import { readJson, type SentJson } from '#api/wire.ts';
 import { Nodes } from '#core/cluster/nodes/index.pg.ts';
 import { embeddingOfText, floatBytes, parseItem, type ParseLine } from '#core/data/index.ts';
 import type { PageRow } from '#core/data/index.pg.ts';
-import { modelOfRank } from '#core/replica/models.ts';
 import { versionView, type NameOfNode } from '#core/model/versioning/version-view.ts';
 import { isPgquorumError } from '#core/platform/errors/error.ts';
 import { ValueBudget } from '#core/platform/event-loop/bounded-json.ts';
@@ -144,19 +143,13 @@ function* partsOf(page: readonly PageRow[]): Generator<readonly PageRow[], void>
   if (rows.length > 0) yield rows;
 }
 
-function showRow(
-  row: PageRow,
-  { collection, options }: Pick<OpenExport, 'collection' | 'options'>,
-  nameOf: NameOfNode,
-): object {
-  const { id, embedding, metadata, rank, crdt } = row;
-  const model = modelOfRank(rank, collection.definition.conflicts.models ?? []);
+function showRow(row: PageRow, { options }: Pick<OpenExport, 'options'>, nameOf: NameOfNode): object {
+  const { id, embedding, metadata, crdt } = row;
   return {
     vector: {
       id,
       ...(embedding === null ? {} : { embedding: showExported(embedding) }),
       metadataJson: metadata ?? '',
-      model: model ?? '',
       ...(crdt === undefined ? {} : { crdtJson: JSON.stringify(crdt) }),
     },
     ...(options.version ? { version: showVersion(versionView(row, nameOf)) } : {}),

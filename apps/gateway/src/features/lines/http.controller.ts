@@ -71,7 +71,7 @@ export class LinesHttpController {
   /** Resolves with false if the client no longer reads. */
   async #sendRows(
     answer: LineAnswer,
-    { pages, collection: { definition }, options: { version } }: OpenExport,
+    { pages, options: { version } }: OpenExport,
     request: FastifyRequest,
   ): Promise<boolean> {
     const knowsNodes = identityOf(request).rights.has('topology:read');
@@ -79,7 +79,7 @@ export class LinesHttpController {
     let rows = 0;
     try {
       for await (const page of pages) {
-        const text = page.map((row) => exportLine(row, { definition, version, nameOf })).join('');
+        const text = page.map((row) => exportLine(row, { version, nameOf })).join('');
         if (!(await answer.write(text))) return false;
         rows += page.length;
       }

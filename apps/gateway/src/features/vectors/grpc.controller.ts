@@ -227,7 +227,6 @@ interface SearchMessage {
   readonly maxDistance?: number;
   readonly consistency?: string;
   readonly allowPartial?: boolean;
-  readonly model?: string;
   readonly token?: string;
   readonly text?: string;
   readonly textMatch?: string;

@@ -36,7 +36,6 @@ class AsyncStore:
         # If an id comes twice, the last one wins.
         items: dict[str, Any] = {
             id: {"id": id, "embedding": np.asarray(embedding, np.float32), "metadata": fields}
-            | ({} if state.model is None else {"model": state.model})
             for id, embedding, fields in zip(ids, embeddings, metadata, strict=True)
         }
         if not items:
@@ -99,9 +98,8 @@ class AsyncStore:
         """`options` are arguments of `vectors.search`. With an embedding, each score is that of the vectors alone."""
         vectors, state = self._client.vectors, self._state
         array = None if embedding is None else np.asarray(embedding, np.float32)
-        usual: dict[str, Any] = {} if state.model is None or array is None else {"model": state.model}
         answer = await self._read(
-            lambda token: vectors.search(state.collection, array, **{**usual, "token": token, **options})
+            lambda token: vectors.search(state.collection, array, **{"token": token, **options})
         )
         matches = [] if answer is None else answer["matches"]
         if array is not None and options.get("text"):

@@ -61,7 +61,6 @@ class AsyncVectors(AsyncVectorsCalls):
         embeddings: Sequence[api.EmbeddingInput] | SupportsArray,
         metadata: Sequence[Mapping[str, Any]] | None = None,
         *,
-        model: str | None = None,
         progress: Progress[api.ImportReport] = False,
         from_: int = 0,
         **options: Unpack[WriteOptions],
@@ -75,8 +74,7 @@ class AsyncVectors(AsyncVectorsCalls):
         if len({len(column) for column in columns.values()}) > 1:
             lengths = ", ".join(f"{name} has {len(column)}" for name, column in columns.items())
             raise InvalidRequest(f"the columns differ in length: {lengths}; nothing was sent")
-        items = _Rows(columns, {} if model is None else {"model": model})
-        return await self.import_(collection, items, progress=progress, from_=from_, **options)
+        return await self.import_(collection, _Rows(columns), progress=progress, from_=from_, **options)
 
     async def import_(
         self,
@@ -219,16 +217,15 @@ class AsyncVectors(AsyncVectorsCalls):
 class _Rows:
     """Columns as items, which are made one by one. Their number is the end of the progress bar."""
 
-    def __init__(self, columns: Mapping[str, Any], same: Mapping[str, Any]) -> None:
+    def __init__(self, columns: Mapping[str, Any]) -> None:
         self._columns = columns
-        self._same = same
 
     def __len__(self) -> int:
         return len(self._columns["id"])
 
     def __iter__(self) -> Iterator[api.ImportItem]:
         for values in zip(*self._columns.values()):
-            item = dict(zip(self._columns, values), **self._same)
+            item = dict(zip(self._columns, values))
             if isinstance(item["id"], int | np.integer):
                 item["id"] = str(item["id"])
             yield cast(api.ImportItem, item)

@@ -578,7 +578,6 @@ class VectorsCalls(Calls):
         coordinator: Literal["primary", "nearest"] | None = None,
         metadata: api.Metadata | None = None,
         embedding: api.EmbeddingInput | None | Unset = UNSET,
-        model: str | None = None,
         crdt: Mapping[str, api.CrdtOperation] | None = None,
         lease: Fence | None = None,
         idempotency_key: str | None = None,
@@ -612,7 +611,7 @@ class VectorsCalls(Calls):
                 "Idempotency-Retry": is_retry,
                 "If-Match": if_match,
             },
-            body={"metadata": metadata, "embedding": embedding, "model": model, "crdt": crdt},
+            body={"metadata": metadata, "embedding": embedding, "crdt": crdt},
             nullable=["embedding"],
             sends=["embedding"],
         )
@@ -830,7 +829,6 @@ class VectorsCalls(Calls):
         offset: int | None = None,
         group_by: api.GroupBy | None = None,
         filter: Mapping[str, Any] | None | Unset = UNSET,
-        model: str | None = None,
         exact: bool | None = None,
         ef_search: int | None = None,
         probes: int | None = None,
@@ -852,7 +850,6 @@ class VectorsCalls(Calls):
             timeout_ms: How long the gateway tries before it fails with timeout.
             offset: Leaves out this many of the best matches.
             group_by: Returns the best matches of the best groups. `k` and `offset` then count groups.
-            model: The model of the vector, if the collection lists models. Only its rows are searched.
             candidates: How many rows a quantized index finds, to be ranked by their whole vectors. At least
                 `k`.
             fields: Returns only these fields of the metadata. `$columns.<name>` returns a column of an attached
@@ -879,7 +876,6 @@ class VectorsCalls(Calls):
                 "offset": offset,
                 "groupBy": group_by,
                 "filter": filter,
-                "model": model,
                 "exact": exact,
                 "efSearch": ef_search,
                 "probes": probes,
@@ -958,7 +954,6 @@ class TransactionsCalls(Calls):
         ids: Sequence[api.Id] | None = None,
         metadata: api.Metadata | None = None,
         embedding: api.EmbeddingInput | None | Unset = UNSET,
-        model: str | None = None,
         crdt: Mapping[str, api.CrdtOperation] | None = None,
         if_match: str | None = None,
         filter: Mapping[str, Any] | None | Unset = UNSET,
@@ -992,7 +987,6 @@ class TransactionsCalls(Calls):
                 "ids": ids,
                 "metadata": metadata,
                 "embedding": embedding,
-                "model": model,
                 "crdt": crdt,
                 "ifMatch": if_match,
                 "filter": filter,
@@ -1323,7 +1317,6 @@ class ConflictsCalls(Calls):
         on_timeout: Literal["fail", "degrade"] | None = None,
         metadata: api.Metadata | None = None,
         embedding: api.EmbeddingInput | None | Unset = UNSET,
-        model: str | None = None,
         deleted: bool | None = None,
         if_match: str | None = None,
         lease: Fence | None = None,
@@ -1332,7 +1325,6 @@ class ConflictsCalls(Calls):
 
         Args:
             timeout_ms: How long the gateway tries before it fails with timeout.
-            model: The model of the embedding, if the collection lists models.
             deleted: Deletes the key. Then the other fields must be left out.
             if_match: The version that the vector must have: `<origin>.<counter>`, as in `ETag`.
             lease: The write fails with `fenced` unless this lease is still held.
@@ -1343,7 +1335,7 @@ class ConflictsCalls(Calls):
             params={"id": id},
             query={"consistency": consistency, "timeoutMs": timeout_ms, "onTimeout": on_timeout},
             headers={"If-Match": if_match, "Lease": lease},
-            body={"metadata": metadata, "embedding": embedding, "model": model, "deleted": deleted},
+            body={"metadata": metadata, "embedding": embedding, "deleted": deleted},
             nullable=["embedding"],
             sends=["embedding"],
         )

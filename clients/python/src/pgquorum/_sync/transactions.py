@@ -144,12 +144,11 @@ class Transaction:
         *,
         metadata: api.Metadata | None = None,
         embedding: api.EmbeddingInput | None | Unset = UNSET,
-        model: str | None = None,
         crdt: Mapping[str, api.CrdtOperation] | None = None,
         if_match: str | None = None,
     ) -> api.OperationResult:
         """`metadata` is a JSON merge patch."""
-        patch = {"metadata": metadata, "embedding": embedding, "model": model, "crdt": crdt}
+        patch = {"metadata": metadata, "embedding": embedding, "crdt": crdt}
         return self._execute("patch", collection, id=id, if_match=if_match, **patch)
 
     def delete(self, collection: str, ids: api.Id | Sequence[api.Id]) -> api.OperationResult:

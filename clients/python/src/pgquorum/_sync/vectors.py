@@ -62,7 +62,6 @@ class Vectors(VectorsCalls):
         embeddings: Sequence[api.EmbeddingInput] | SupportsArray,
         metadata: Sequence[Mapping[str, Any]] | None = None,
         *,
-        model: str | None = None,
         progress: Progress[api.ImportReport] = False,
         from_: int = 0,
         **options: Unpack[WriteOptions],
@@ -76,8 +75,7 @@ class Vectors(VectorsCalls):
         if len({len(column) for column in columns.values()}) > 1:
             lengths = ", ".join(f"{name} has {len(column)}" for name, column in columns.items())
             raise InvalidRequest(f"the columns differ in length: {lengths}; nothing was sent")
-        items = _Rows(columns, {} if model is None else {"model": model})
-        return self.import_(collection, items, progress=progress, from_=from_, **options)
+        return self.import_(collection, _Rows(columns), progress=progress, from_=from_, **options)
 
     def import_(
         self,
@@ -220,16 +218,15 @@ class Vectors(VectorsCalls):
 class _Rows:
     """Columns as items, which are made one by one. Their number is the end of the progress bar."""
 
-    def __init__(self, columns: Mapping[str, Any], same: Mapping[str, Any]) -> None:
+    def __init__(self, columns: Mapping[str, Any]) -> None:
         self._columns = columns
-        self._same = same
 
     def __len__(self) -> int:
         return len(self._columns["id"])
 
     def __iter__(self) -> Iterator[api.ImportItem]:
         for values in zip(*self._columns.values()):
-            item = dict(zip(self._columns, values), **self._same)
+            item = dict(zip(self._columns, values))
             if isinstance(item["id"], int | np.integer):
                 item["id"] = str(item["id"])
             yield cast(api.ImportItem, item)

@@ -163,7 +163,6 @@ export const partOf = ({ row, formerKey }: ArchiveRow): { id: string; nodes: str
 
 /** A placeholder. In an archive, the real version of a row follows in a separate message. */
 const noVersion: Version = {
-  rank: 0,
   epoch: 0n as Epoch,
   hlc: 0n as HlcValue,
   dot: { origin: 0 as NodeNumber, counter: 0 },

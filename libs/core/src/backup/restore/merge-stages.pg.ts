@@ -65,7 +65,7 @@ const seenSql = (alias: string): string => `coalesce(${alias}.seen, ${alias}.clo
 const includesSql = (a: string, b: string): string =>
   `(${seenSql(a)} = ${seenSql(b)} or pgquorum.clock_includes(${seenSql(a)}, ${seenSql(b)}))`;
 const orderSql = (alias: string): string =>
-  `(${['rank', 'epoch', 'hlc', 'origin', 'counter'].map((name) => `${alias}.${name}`).join(', ')})`;
+  `(${['epoch', 'hlc', 'origin', 'counter'].map((name) => `${alias}.${name}`).join(', ')})`;
 
 export async function mergeStage(
   client: pg.Client,
@@ -128,9 +128,7 @@ async function mergedRowsSql(
 }
 
 function concurrentSql({ table, dumps }: BackupCollection, { from, into }: Sides): string {
-  const side = (
-    v: string,
-  ): string => `jsonb_build_object('fields', jsonb_build_array(${v}.rank, ${v}.epoch::text,
+  const side = (v: string): string => `jsonb_build_object('fields', jsonb_build_array(${v}.epoch::text,
     ${v}.hlc::text, ${v}.origin, ${v}.counter::text), 'clock', ${v}.clock, 'seen', ${seenSql(v)},
     'deleted', ${v}.deleted, 'request', ${v}.request, 'crdt', ${v}.crdt)`;
   const { columns } = dumps[0]!.rows;

@@ -66,15 +66,15 @@ export async function findDifference(client: pg.Client, overwriting: Overwriting
   await client.query(
     `create table ${keys} as ${differingKeysSql({ ...overwriting, columns })}; analyze ${keys}`,
   );
-  const { rows } = await client.query<Difference['counts'] & { kept: number }>(
-    `select ${['inserted', 'updated', 'deleted', 'kept']
+  const { rows } = await client.query<Difference['counts']>(
+    `select ${['inserted', 'updated', 'deleted']
       .map((step) => `(count(*) filter (where k.__step = '${step}'))::float8 as ${step}`)
       .join(
         ', ',
       )}, (select count(*)::float8 from ${stage.rows} r where ${isWrittenSql(overwriting, 'r')}) as rows
      from ${keys} k`,
   );
-  const { kept, ...counts } = rows[0]!;
+  const counts = rows[0]!;
   const stored = existing.columns.filter(({ generated }) => generated === '').map((column) => column.name);
   const added = stored.filter((column) => !dumped.includes(column));
   const dropped = dumped.filter((column) => !stored.includes(column));
@@ -92,9 +92,6 @@ export async function findDifference(client: pg.Client, overwriting: Overwriting
           `${name}: the column ${column.name} was ${column.stagedType} and is ${column.type} now, so its values are ` +
           'converted and may lose precision. A restore under another name has them as they were',
       ),
-    ...(kept > 0
-      ? [`${name}: ${kept} rows are not restored, because their keys have a later embedding model now`]
-      : []),
   ];
   const staged = [{ name: stage.rows, columns: dumped }];
   const used = counts.inserted > 0 ? await usedNumbers(client, tableNameOf(table), staged) : [];
@@ -186,15 +183,11 @@ const isWrittenSql = ({ live, shards }: Overwriting, alias: string): string =>
 const fieldsSql = ({ live }: Overwriting, state: string): string =>
   `pgquorum.crdt_values(coalesce(${state}, '{}'), ${quoteText(JSON.stringify(live.definition.conflicts.crdt))})`;
 
-/**
- * SQL for the keys that differ. `__step` says what happens to the key, and `__fields` whether its CRDT fields differ. A
- * key that now has a later embedding model is not restored. The reason: the `rank` of a version identifies the model of
- * the row's embedding, and a rank can never decrease.
- */
+/** SQL for the keys that differ. `__step` says what happens to the key, and `__fields` if its CRDT fields differ. */
 function differingKeysSql(overwriting: Overwriting & Pick<Difference, 'columns'>): string {
   const { live, stage, columns } = overwriting;
   const { table, definition } = live;
-  const { crdt, models } = definition.conflicts;
+  const { crdt } = definition.conflicts;
   const first = quoteName(table.key[0]!.name);
   const compared = columns.filter((column) => isSet(overwriting, column));
   // The operator `*<>` compares the stored bytes, so it works for every type, and is exact where `=` is not.
@@ -210,7 +203,7 @@ function differingKeysSql(overwriting: Overwriting & Pick<Difference, 'columns'>
       : `s.crdt is distinct from ${present}
         and ${fieldsSql(overwriting, 's.crdt')} <> ${fieldsSql(overwriting, present)}`;
   const versions =
-    crdt === undefined && models === undefined
+    crdt === undefined
       ? ''
       : `left join ${stage.versions} s on ${isVersionOfSql(table, 's', 'r')}
         left join ${versionTable(table)} v on ${isVersionOfSql(table, 'v', 'r')}`;
@@ -219,7 +212,6 @@ function differingKeysSql(overwriting: Overwriting & Pick<Difference, 'columns'>
     .map((name) => `coalesce(t.${name}, r.${name}) as ${name}`);
   return `select * from (
     select ${keys.join(', ')}, ${fields} as __fields, case when r.${first} is null then 'deleted'
-      ${models === undefined ? '' : `when v.rank > s.rank then 'kept'`}
       when t.${first} is null then 'inserted' else 'updated' end as __step
     from ${stage.rows} r full join ${tableSql(table)} t on ${sameKeySql(table, 't', 'r')} ${versions}
     where r.${first} is null or t.${first} is null or ${differs} or ${fields}
@@ -230,7 +222,7 @@ function differingKeysSql(overwriting: Overwriting & Pick<Difference, 'columns'>
  * The lock timeout is short, because while the restore waits for a lock, it blocks users with the locks it already
  * holds.
  */
-const writeSettings = { lock_timeout: '10s', 'pgquorum.keeps_model': 'on' };
+const writeSettings = { lock_timeout: '10s' };
 
 /** Begins a transaction and writes the differing rows. The caller commits. */
 export async function writeDifferences(client: pg.Client, all: readonly Difference[]): Promise<void> {
@@ -264,7 +256,7 @@ async function write(
         `step_${at} as (${part(at === 0 ? 'true' : `(select count(*) from step_${at - 1}) >= 0`)} returning 1)`,
     );
   await client.query(`with ${parts.join(', ')} select count(*) from step_${parts.length - 1}`);
-  for (const one of differences) await restoreVersionParts(client, one);
+  for (const one of differences) await restoreCrdtFields(client, one);
   if (enabling.length > 0) await runAll(client, ['set constraints all immediate', ...enabling]);
 }
 
@@ -323,21 +315,16 @@ async function disableUsersTriggers(
 }
 
 /**
- * Gives the new versions the embedding model and the CRDT fields of the backup. No operation can lower a g-counter (a
- * grow-only counter). So the fields are first reset to a new incarnation, as after a delete and an insert, and then get
- * the values of the backup.
+ * Gives the new versions the CRDT fields of the backup. No operation can lower a g-counter (a grow-only counter). So
+ * the fields are first reset to a new incarnation, as after a delete and an insert, and then get the backup's values.
  */
-async function restoreVersionParts(client: pg.Client, difference: Difference): Promise<void> {
+async function restoreCrdtFields(client: pg.Client, difference: Difference): Promise<void> {
   const { live, stage, keys } = difference;
   const { name, table, definition } = live;
-  const { crdt, models } = definition.conflicts;
+  if (definition.conflicts.crdt === undefined) return;
   const versions = `${versionTable(table)} v`;
   const staged = `${keys} k join ${stage.versions} s on ${isVersionOfSql(table, 's', 'k')}`;
   const isWritten = `${isVersionOfSql(table, 'v', 'k')} and not v.deleted and v.xmin = pg_current_xact_id()::xid`;
-  if (models !== undefined)
-    await client.query(`update ${versions} set rank = s.rank from ${staged}
-      where ${isWritten} and s.rank > v.rank and s.rank <= ${models.length}`);
-  if (crdt === undefined) return;
   await client.query(`update ${versions} set crdt = jsonb_build_object(v.origin || '.' || v.counter, '{}'::jsonb)
     from ${keys} k where ${isWritten} and k.__fields`);
   await client.query(

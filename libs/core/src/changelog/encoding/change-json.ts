@@ -23,7 +23,7 @@ export const rowJson = ({ table, values }: RowImage): string =>
     table.columns.map(({ name, type }, at) => [name, jsonValue(type, values[at] ?? null, 'plain')] as const),
   );
 
-/** Two writes of a key are ordered by (rank, epoch, hlc, origin, counter), so the JSON has all of these. */
+/** Two writes of a key are ordered by (epoch, hlc, origin, counter), so the JSON has all of these. */
 const orderedVersion = (version: Version, nameOf: NameOfNode): object => ({
   ...versionView(
     {
@@ -34,7 +34,6 @@ const orderedVersion = (version: Version, nameOf: NameOfNode): object => ({
     },
     nameOf,
   ),
-  rank: version.rank,
   epoch: String(version.epoch),
   originNumber: version.dot.origin,
 });

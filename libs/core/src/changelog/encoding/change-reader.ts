@@ -41,15 +41,14 @@ const change = {
   base: tagOf(34, delimited),
 } as const;
 const version = {
-  rank: tagOf(1, varint),
-  epoch: tagOf(2, varint),
-  hlc: tagOf(3, varint),
-  origin: tagOf(4, varint),
-  counter: tagOf(5, varint),
-  clock: tagOf(6, delimited),
-  deleted: tagOf(7, varint),
-  request: tagOf(8, delimited),
-  crdtJson: tagOf(9, delimited),
+  epoch: tagOf(1, varint),
+  hlc: tagOf(2, varint),
+  origin: tagOf(3, varint),
+  counter: tagOf(4, varint),
+  clock: tagOf(5, delimited),
+  deleted: tagOf(6, varint),
+  request: tagOf(7, delimited),
+  crdtJson: tagOf(8, delimited),
 } as const;
 const first = { varint: tagOf(1, varint), delimited: tagOf(1, delimited) } as const;
 const second = { varint: tagOf(2, varint), delimited: tagOf(2, delimited) } as const;
@@ -194,7 +193,6 @@ function readBase(from: ProtoCursor): { readonly base: Base | null } | null {
 
 /** Reads a `Version` message that the cursor has entered, and leaves it. */
 function readVersion(from: ProtoCursor): Version | null {
-  const rank = from.sint32(version.rank);
   const epoch = from.signed(version.epoch) as Epoch;
   const hlc = from.signed(version.hlc) as HlcValue;
   const origin = from.uint32(version.origin) as NodeNumber;
@@ -213,7 +211,6 @@ function readVersion(from: ProtoCursor): Version | null {
   const crdt = from.text(version.crdtJson);
   if (deleted > 1 || crdt !== null || !from.leave()) return null;
   return {
-    rank,
     epoch,
     hlc,
     dot: { origin, counter },

@@ -184,10 +184,6 @@ export class ChangeWriter {
     writeNumber(into, version.dot.origin, tags.origin);
     writeBigint(into, version.hlc, tags.hlc);
     writeBigint(into, version.epoch, tags.epoch);
-    if (version.rank !== 0) {
-      into.zigzag(version.rank);
-      into.varint(tags.rank);
-    }
     into.varint(into.length - before);
     into.varint(change.version);
   }
@@ -268,7 +264,6 @@ function tagsOf(schema: Root) {
     base: { dot: tag(type('Base'), 'dot', 2) },
     dot: { origin: tag(type('Dot'), 'origin', 0), counter: tag(type('Dot'), 'counter', 0) },
     version: {
-      rank: tag(version, 'rank', 0),
       epoch: tag(version, 'epoch', 0),
       hlc: tag(version, 'hlc', 0),
       origin: tag(version, 'origin', 0),

@@ -18,7 +18,6 @@ const commit: Commit = {
 };
 
 const version: Version = {
-  rank: -1,
   epoch: 0n as Epoch,
   hlc: (1_750_000_000_000n << 16n) as HlcValue,
   dot: { origin: 3 as NodeNumber, counter: 12 },
@@ -144,7 +143,6 @@ const hlc = fc.bigInt({ min: 0n, max: 2n ** 63n - 1n }) as fc.Arbitrary<HlcValue
 const node = fc.integer({ min: 1, max: 32_767 }) as fc.Arbitrary<NodeNumber>;
 const dot = fc.record({ origin: node, counter: fc.maxSafeNat() });
 const versions: fc.Arbitrary<Version> = fc.record({
-  rank: fc.integer({ min: -32_768, max: 32_767 }),
   epoch: hlc as unknown as fc.Arbitrary<Epoch>,
   hlc,
   dot,
@@ -316,7 +314,6 @@ describe('what a consumer sees', () => {
       key: ['a'],
       shard: 7,
       version: {
-        rank: -1,
         hlc: String(1_750_000_000_000n << 16n),
         origin: 3,
         counter: '12',

@@ -136,7 +136,7 @@ export class DebeziumEncoder implements ChangeEncoder {
    */
   #source(change: WriteChange, { commit, originName, table, place }: About): string {
     const { version, collection, shard } = change;
-    const { rank, epoch, hlc, dot } = version;
+    const { epoch, hlc, dot } = version;
     const later = laterColumns(change);
     const { name, cluster } = this.#options;
     const id = eventId(change, commit);
@@ -154,12 +154,11 @@ export class DebeziumEncoder implements ChangeEncoder {
       ['key', JSON.stringify(keyText(change.key))],
       ['shard', String(shard)],
       ['origin', JSON.stringify(originName)],
-      ['rank', String(rank)],
       ['epoch', String(epoch)],
       ['hlc', String(hlc)],
       ['origin_number', String(dot.origin)],
       ['counter', String(dot.counter)],
-      ['order', `"${versionOrder([rank, String(epoch), String(hlc), dot.origin, String(dot.counter)])}"`],
+      ['order', `"${versionOrder([String(epoch), String(hlc), dot.origin, String(dot.counter)])}"`],
       ['tx_index', String(place?.index ?? 0)],
       ['tx_last', String(place?.last ?? true)],
       ['row_by_row', JSON.stringify(place?.rowByRow ?? null)],
@@ -296,7 +295,6 @@ const sourceFields = [
   field('key', 'string'),
   field('shard', 'int32'),
   field('origin', 'string'),
-  field('rank', 'int32'),
   field('epoch', 'int64'),
   field('hlc', 'int64'),
   field('origin_number', 'int32'),

@@ -61,7 +61,6 @@ interface ClockMessage {
   counters?: Record<string, Integer>;
 }
 interface VersionMessage {
-  rank: number;
   epoch: Integer;
   hlc: Integer;
   origin: number;
@@ -379,7 +378,6 @@ const placeOf = ({ collection, key, shard }: Place) => ({ collection, key, shard
 
 function versionMessage(version: Version): VersionMessage {
   const message: VersionMessage = {
-    rank: version.rank,
     epoch: int64(version.epoch),
     hlc: int64(version.hlc),
     origin: version.dot.origin,
@@ -395,7 +393,6 @@ function versionMessage(version: Version): VersionMessage {
 function versionOf(message: VersionMessage): Version {
   const crdt = ownText(message, 'crdtJson');
   return {
-    rank: message.rank,
     epoch: bigintOf(message.epoch) as Epoch,
     hlc: bigintOf(message.hlc) as HlcValue,
     dot: { origin: message.origin as NodeNumber, counter: numberOf(message.counter) },

@@ -61,11 +61,6 @@ export class ProtoCursor {
     return this.#low >>> 0;
   }
 
-  sint32(tag: number): number {
-    const value = this.uint32(tag);
-    return (value >>> 1) ^ -(value & 1);
-  }
-
   /** Reads a 64-bit integer that is below 2^53. */
   number(tag: number): number {
     if (!this.#is(tag)) return 0;

@@ -40,7 +40,6 @@ afterEach(async () => {
 
 function append(counter: number, bytes = 0): void {
   const version = {
-    rank: 0,
     epoch: 0n as Epoch,
     hlc: BigInt(counter) as HlcValue,
     dot: { origin, counter },

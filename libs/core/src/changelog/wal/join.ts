@@ -462,7 +462,6 @@ function readVersionEntry(
     hasNoLosers: isUnopposed(at.unopposed, tuple),
     bytes: entryBytes + (crdt?.length ?? 0),
     version: {
-      rank: message.readInt16BE(tuple.startOf(at.rank)),
       epoch: message.readBigInt64BE(tuple.startOf(at.epoch)) as Epoch,
       hlc: message.readBigInt64BE(tuple.startOf(at.hlc)) as HlcValue,
       dot: readDot(at, tuple),

@@ -373,7 +373,7 @@ function statesSql(
   const keyExpression = keyColumns.length === 1 ? names : `pgquorum.key_text(${names})`;
   const table = quoteTable({ schema: source.schema, name: source.table });
   return {
-    fields: `(select ${columnsFingerprintSql(`${quoteText(table)}::regclass`)}), ${wanted.more}, ${names}, v.rank,
+    fields: `(select ${columnsFingerprintSql(`${quoteText(table)}::regclass`)}), ${wanted.more}, ${names},
       v.epoch::text, v.hlc::text, v.origin, v.counter::text, v.clock, v.seen, v.deleted, v.shard, v.request, v.crdt,
       (select jsonb_agg(${conflictJsonSql('c')}) from pgquorum.conflict c where c.collection = ${collection}
       and c.key = ${keyExpression} and c.state = 'open'),
@@ -496,7 +496,7 @@ function toChange(
   const width = source.keyColumns.length;
   const key = row.slice(0, width) as string[];
   const fields = row.slice(width) as StateFields;
-  const [, , , , , clock, seen, deleted, shard, request, crdt, losers, requests, ...columns] = fields;
+  const [, , , , clock, seen, deleted, shard, request, crdt, losers, requests, ...columns] = fields;
   const image: RowImage | null = deleted
     ? null
     : {

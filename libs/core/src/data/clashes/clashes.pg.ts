@@ -223,7 +223,7 @@ async function readSide({ node, client }: Reached, collection: string, key: KeyT
   const target = quoteTable({ schema: table.schema, name: table.table });
   const columns = await describeTable(client, target, ['name']);
   const { rows } = await client.query<{ fields: VersionFields; deleted: boolean; row: RowTexts | null }>(
-    `select json_build_array(v.rank, v.epoch::text, v.hlc::text, v.origin, v.counter::text) as fields, v.deleted,
+    `select json_build_array(v.epoch::text, v.hlc::text, v.origin, v.counter::text) as fields, v.deleted,
       (select ${rowTextsSql(columns, 't')} from ${target} t where ${hasKey(table, 't')}) as row
      from ${versionTable(table)} v where ${hasKey(inVersions(table), 'v')}`,
     [JSON.stringify(key)],
@@ -266,7 +266,7 @@ async function replaceOn(node: ClusterNode, replacement: Replacement): Promise<L
     originName: null,
   });
   // With row-level security, a statement fails instead of missing rows.
-  const settings = { lock_timeout: lockTimeoutMs, row_security: 'off', 'pgquorum.keeps_model': 'on' };
+  const settings = { lock_timeout: lockTimeoutMs, row_security: 'off' };
   const attempt = () => transactionWith(session.client, { settings }, () => replace(session, replacement));
   try {
     return await retry(attempt, {

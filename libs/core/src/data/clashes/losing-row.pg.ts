@@ -332,7 +332,7 @@ const tooMuch = (): PgquorumError =>
   );
 
 const loserSql = (table: CollectionTable, columns: readonly TableColumn[]): string =>
-  `select ${keyTextsSql(table, 't')} as key_texts, v.shard, v.rank as loser_rank, v.epoch::text as loser_epoch,
+  `select ${keyTextsSql(table, 't')} as key_texts, v.shard, v.epoch::text as loser_epoch,
     v.hlc::text as loser_hlc, v.origin as loser_origin, v.counter::text as loser_counter, v.clock as loser_clock,
     false as loser_deleted, v.request as loser_request, v.crdt as loser_crdt, ${rowTextsSql(columns, 't')} as loser_row
    from ${tableOf(table)} t join ${versionTable(table)} v on ${isVersionOfSql(table, 'v', 't')}

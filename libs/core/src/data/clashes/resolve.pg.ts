@@ -153,7 +153,7 @@ class Round {
   async #isOvertaken({ collection, key, version }: WriteChange): Promise<boolean> {
     const table = await this.#session.catalog.table(collection);
     const { rows } = await this.#session.client.query<{ fields: VersionFields }>(
-      `select json_build_array(v.rank, v.epoch::text, v.hlc::text, v.origin, v.counter::text) as fields
+      `select json_build_array(v.epoch::text, v.hlc::text, v.origin, v.counter::text) as fields
        from ${versionTable(table)} v where ${hasKey(inVersions(table), 'v')}`,
       [JSON.stringify(key)],
     );

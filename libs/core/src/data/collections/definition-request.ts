@@ -228,11 +228,6 @@ function heldBy(
   if (replicationFactor === undefined) return {};
   if (hasCrdts) throw notSupported('replicationFactor', crdtsNeedAll);
   if (value.nonHostWrites !== 'accept') return { replicationFactor };
-  if (value.conflicts?.models !== undefined)
-    throw notSupported(
-      'nonHostWrites',
-      'a collection with ranked models must refuse writes on nodes that do not hold the shard',
-    );
   return { replicationFactor, nonHostWrites: 'accept' };
 }
 
@@ -247,12 +242,7 @@ function checkMergeable({ attached, conflicts }: CollectionDefinition): void {
 const crdtsNeedAll =
   'in this version, a collection with CRDT fields is on every node, and has no replication factor';
 
-/**
- * The replication factor and `nonHostWrites` after a change. A collection that ranks its models must refuse writes on
- * nodes that do not hold the shard. A node deletes the versions of a shard that it has given up, and with them the rank
- * of its own earlier writes. A later write on that node would have seen the earlier write, but could have a lower rank.
- * The order of versions requires that a write wins against all writes that it has seen.
- */
+/** The replication factor and `nonHostWrites` after a change. */
 function heldAfter(
   change: ChangeRequest,
   before: CollectionDefinition,
@@ -261,7 +251,7 @@ function heldAfter(
   if (replicationFactor === undefined) return {};
   if (before.attached !== undefined)
     throw notSupported('replicationFactor', 'an attached table is on every node');
-  const accepts = before.nonHostWrites === 'accept' && change.conflicts?.models === undefined;
+  const accepts = before.nonHostWrites === 'accept';
   return { replicationFactor, ...(accepts && { nonHostWrites: 'accept' }) };
 }
 
@@ -363,26 +353,21 @@ function embedderAfter(
 }
 
 function checkEmbeddable(definition: CollectionDefinition): void {
-  const { embedder, nextEmbedder, vectorType, dimension, conflicts } = definition;
+  const { embedder, nextEmbedder, vectorType, dimension } = definition;
   if ((embedder ?? nextEmbedder) === undefined) return;
   if (dimension === 0) throw notSupported('embedder', 'the table has no vector column of a fixed dimension');
   if (vectorType !== 'vector' && vectorType !== 'halfvec')
     throw notSupported('embedder', `a model gives dense vectors, and not ${vectorType}`);
-  if ((conflicts.models?.length ?? 0) > 1)
-    throw notSupported('embedder', 'all rows must be of its model, but conflicts.models lists several');
 }
 
 /** The definition once the collection has switched to this model. Throws if its vectors do not fit. */
 export function switchedTo(next: NextEmbedder, before: CollectionDefinition): CollectionDefinition {
   const { into, dimension, isFilled: _, ...embedder } = next;
-  const { nextEmbedder: __, attached, conflicts, ...kept } = before;
+  const { nextEmbedder: __, attached, ...kept } = before;
   const after = {
     ...kept,
     dimension,
     embedder,
-    // List only the new model. Programs that compute their own vectors then notice the switch, because the old model
-    // name is refused.
-    conflicts: { ...conflicts, ...(conflicts.models && { models: [embedder.model] }) },
     ...(attached === undefined ? { embeddingColumn: into } : { attached: { ...attached, embedding: into } }),
   };
   checkEmbeddable({ ...before, nextEmbedder: next });

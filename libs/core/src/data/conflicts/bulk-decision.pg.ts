@@ -211,7 +211,7 @@ class BulkDecisionRun {
     const beyond = after === null ? '' : ` and c.key > $${values.push(after)}`;
     const { rows } = await node.client.query<{ id: string; key: string }>(
       `select distinct on (c.key) c.id, c.key from pgquorum.conflict c where ${where}${beyond}
-       order by c.key, c.loser_rank desc, c.loser_epoch desc, c.loser_hlc desc, c.loser_origin desc,
+       order by c.key, c.loser_epoch desc, c.loser_hlc desc, c.loser_origin desc,
        c.loser_counter desc limit ${keysPerPage}`,
       values,
     );

@@ -9,7 +9,6 @@
  * overwritten, and the transaction starts again.
  */
 import type pg from 'pg';
-import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import { type CollectionTable, embeddingColumn } from '../../collections/definition.ts';
 import {
   advanceDotSql,
@@ -23,18 +22,14 @@ import {
   type RowTexts,
   type TableColumn,
 } from '../../collections/row-statements.ts';
-import type { ConflictJson } from '../../model/changes/conflict-record.ts';
 import type { VersionColumns } from '../../model/versioning/version-view.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { sqlState } from '../../postgres/sqlstate.ts';
-import { modelOfRank } from '../../replica/models.ts';
-import { nameModel } from '../../replica/postgres/write-rows.pg.ts';
 import { splitNumber } from '../../collections/embedder.ts';
 
 export type { RowTexts };
 
 export interface LockedVersion extends VersionColumns {
-  readonly rank: number;
   readonly epoch: string;
   readonly deleted: boolean;
   readonly request: string | null;
@@ -159,42 +154,4 @@ export class LockedKey {
       throw new PgquorumError('not_resolvable', `the table no longer has a column ${missing}`);
     return this.columns.filter((column) => Object.hasOwn(row, column.name));
   }
-}
-
-/*
- * When a losing row is written again, its embedding keeps its model. A version must never name a model that its
- * embedding does not come from.
- */
-
-/**
- * Declares that the writes in the rest of the transaction have the embedding model of the losing row. Throws
- * `model_outdated` if the key has a later model now.
- */
-export async function nameLoserModel(
-  client: pg.ClientBase,
-  { definition }: CollectionRow,
-  { version }: LockedKey,
-  { loser_rank: lost }: ConflictJson,
-): Promise<void> {
-  const present = version?.rank ?? 0;
-  const { models = [] } = definition.conflicts;
-  if (lost === 0 && present === 0 && models.length !== 1) return;
-  // A vector without a model counts as a vector of the first model.
-  const rank = Math.max(lost, 1);
-  const nameOf = (place: number) => {
-    const name = modelOfRank(place, models);
-    return name === null ? `model ${place}` : JSON.stringify(name);
-  };
-  if (rank < present)
-    throw new PgquorumError(
-      'model_outdated',
-      `the losing embedding belongs to ${nameOf(rank)}, but the key already has an embedding of ${nameOf(present)}`,
-    );
-  const name = modelOfRank(rank, models);
-  if (name === null)
-    throw new PgquorumError(
-      'model_unknown',
-      `on this node, the collection does not list ${nameOf(rank)} yet`,
-    );
-  await nameModel(client, name);
 }

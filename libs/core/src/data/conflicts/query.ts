@@ -9,7 +9,6 @@ export const kinds = [
   'delete-update',
   'delete-delete',
   'insert-insert',
-  'model-guard',
   'returned',
   'replaced',
   'clash',

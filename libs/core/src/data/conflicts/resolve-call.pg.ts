@@ -11,9 +11,7 @@ import { checkVerb } from '../writes/attached.ts';
 import { parseEmbedding, textOfEmbedding } from '../writes/embedding.ts';
 import { metadataText } from '../writes/item.ts';
 import { checkIfMatch, parseIfMatch } from '../../replica/if-match.ts';
-import { namedModel } from '../../replica/models.ts';
-import { nameModel } from '../../replica/postgres/write-rows.pg.ts';
-import { LockedKey, nameLoserModel, type LockedVersion, type RowTexts } from './locked-key.pg.ts';
+import { LockedKey, type LockedVersion, type RowTexts } from './locked-key.pg.ts';
 import type { RecordCall, RecordTransactions, DecisionAnswer, Decided } from './record-transaction.pg.ts';
 import type { ConflictJson } from '../../model/changes/conflict-record.ts';
 import { resolveLocked, type ResolvedRow } from './resolution.pg.ts';
@@ -24,7 +22,6 @@ export interface ResolveCall extends RecordCall {
   readonly resolution: {
     readonly metadata?: unknown;
     readonly embedding?: unknown;
-    readonly model?: string | undefined;
     readonly deleted?: boolean;
   };
   /** `<origin>.<counter>`: resolves only if this is the current version of the key. */
@@ -61,16 +58,14 @@ export class ResolveCalls {
 interface Wanted {
   readonly deleted: boolean;
   readonly embedding?: unknown;
-  readonly model: string | undefined;
   readonly metadata?: unknown;
 }
 
-function wantedOf({ metadata, embedding, model, deleted = false }: ResolveCall['resolution']): Wanted {
+function wantedOf({ metadata, embedding, deleted = false }: ResolveCall['resolution']): Wanted {
   const named = metadata !== undefined ? 'metadata' : embedding !== undefined ? 'embedding' : null;
   if (deleted && named !== null) throw invalid(`${named}: must be left out if deleted is true`);
   if (metadata !== undefined) metadataText(metadata);
-  if (model !== undefined && embedding === undefined) throw invalid('model: needs embedding');
-  return { deleted, embedding, model, metadata };
+  return { deleted, embedding, metadata };
 }
 
 interface ResolveOn {
@@ -85,14 +80,9 @@ async function resolveOn(
 ): Promise<Decided & { record: ConflictJson; version: LockedVersion; resolved: readonly string[] }> {
   const collection = await readCollection(client, record.collection);
   if (collection === null) throw new PgquorumError('collection_not_found', `collection ${record.collection}`);
-  const model = namedModel(wanted.model, collection.definition.conflicts.models);
-  if (model !== null) await nameModel(client, model.name);
   const row = resolvedRow(collection, record, wanted);
   const locked = await LockedKey.lock(client, collection.table, record.key_texts);
   checkIfMatch(ifMatch, locked.version);
-  // The losing embedding is only used if the key is deleted. Only then must its model be named.
-  if (locked.row === null && !wanted.deleted && wanted.embedding === undefined && !record.loser_deleted)
-    await nameLoserModel(client, collection, locked, record);
   const { version, records } = await resolveLocked(locked, {
     table: collection.table,
     key: record.key_texts,

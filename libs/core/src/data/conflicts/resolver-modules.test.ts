@@ -20,7 +20,7 @@ afterAll(async () => {
 
 const side = (n: number): ResolverSide => ({
   row: { n },
-  version: { origin: 1, counter: '1', hlc: '1', clock: { 1: 1 }, rank: 0, deleted: false },
+  version: { origin: 1, counter: '1', hlc: '1', clock: { 1: 1 }, deleted: false },
 });
 const context: ResolverContext = {
   collection: 'docs',

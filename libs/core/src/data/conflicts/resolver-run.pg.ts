@@ -117,7 +117,6 @@ async function fold(
       counter: winner.counter,
       hlc: winner.hlc,
       clock: winner.clock,
-      rank: winner.rank,
       deleted: winner.deleted,
     },
   };
@@ -156,10 +155,6 @@ async function write(options: RunOptions, before: Competing, result: ResolvedRow
   const locked = await LockedKey.lock(client, table, key);
   const now = await readCompeting(options, locked);
   if (now === null || !isSameCompetition(before, now)) return null;
-  // The key keeps its embedding model only if all competing rows have the same model. Otherwise the model of the result
-  // is unknown, and the triggers refuse a new embedding that names no model.
-  if (now.losers.every(({ version }) => Math.max(version.rank, 1) === Math.max(now.winner.rank, 1)))
-    await client.query(`select set_config('pgquorum.keeps_model', 'on', true)`);
   const { records } = await resolveLocked(locked, {
     table,
     key,

@@ -17,7 +17,6 @@ export interface SideVersion {
   readonly counter: string;
   readonly hlc: string;
   readonly clock: Readonly<Record<string, number>>;
-  readonly rank: number;
   readonly deleted: boolean;
 }
 
@@ -75,6 +74,5 @@ export const sideVersion = (version: Version): SideVersion => ({
   counter: String(version.dot.counter),
   hlc: String(version.hlc),
   clock: version.clock,
-  rank: version.rank,
   deleted: version.deleted,
 });

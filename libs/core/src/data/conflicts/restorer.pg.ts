@@ -10,7 +10,7 @@ import { conflictColumns, conflictId, type ConflictJson } from '../../model/chan
 import type { VersionColumns } from '../../model/versioning/version-view.ts';
 import type { NodeNumber } from '../../model/clocks/dot.ts';
 import { checkIfMatch, parseIfMatch } from '../../replica/if-match.ts';
-import { LockedKey, nameLoserModel, type LockedVersion, type RowTexts } from './locked-key.pg.ts';
+import { LockedKey, type LockedVersion, type RowTexts } from './locked-key.pg.ts';
 import {
   readRecord,
   type RecordCall,
@@ -68,10 +68,8 @@ export async function restoreOn(
   checkIfMatch(ifMatch, current);
   const record = (await readRecord(client, id, ' for update')) ?? unlocked;
   const stands = record.loser_deleted && row === null;
-  if (!record.loser_deleted) {
-    await nameLoserModel(client, collection, locked, record);
-    await locked.put(restoredValues(record, row));
-  } else if (!stands) await locked.remove();
+  if (!record.loser_deleted) await locked.put(restoredValues(record, row));
+  else if (!stands) await locked.remove();
   const version = stands ? current : await locked.versionNow();
   if (version === null)
     throw new PgquorumError(
@@ -136,7 +134,6 @@ async function recordReplaced({ client, record, current, row, version }: Replace
     key_texts: record.key_texts,
     shard: current.shard,
     kind: 'replaced',
-    loser_rank: current.rank,
     loser_epoch: current.epoch,
     loser_hlc: current.hlc,
     loser_origin: current.origin,

@@ -31,8 +31,9 @@ export const queueConnection = { application: 'pgquorum embedder', answerWithinM
  * users' triggers if its role may do so.
  */
 export async function prepareSession(client: pg.Client): Promise<void> {
-  await client.query(`set lock_timeout = ${lockWithinMs}; set pgquorum.derives = on; set pgquorum.scope = node;
-    set pgquorum.keeps_model = on`);
+  await client.query(
+    `set lock_timeout = ${lockWithinMs}; set pgquorum.derives = on; set pgquorum.scope = node`,
+  );
   await becomeReplica(client, 'session');
 }
 

@@ -2,7 +2,6 @@
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import { isPgquorumError, type PgquorumError } from '../../platform/errors/error.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
-import { namedModel } from '../../replica/models.ts';
 import type { PatchItem, WriteItem } from '../../replica/writes.ts';
 import type { SearchRequest } from '../search/request.ts';
 import type { ParsedItem } from '../writes/item.ts';
@@ -32,15 +31,14 @@ export async function embedItems<T extends WriteItem | PatchItem>(
   parsed: readonly ParsedItem<T>[],
 ): Promise<readonly ParsedItem<T>[]> {
   const texts = parsed.flatMap((one) => (one.ok ? (one.item.text ?? []) : []));
-  const { embedder, conflicts } = embedding.collection.definition;
+  const { embedder } = embedding.collection.definition;
   if (texts.length === 0 || embedder === undefined) return parsed;
   const next = await embed(embedding, 'passage', texts);
-  const model = namedModel(conflicts.models?.[0], conflicts.models);
   return parsed.map((one) => {
     if (!one.ok || one.item.text === undefined) return one;
     const found = next();
     if (isPgquorumError(found)) return { ok: false, id: one.item.id, error: found };
-    return { ok: true, item: { ...one.item, embedding: found, model } };
+    return { ok: true, item: { ...one.item, embedding: found } };
   });
 }
 

@@ -2,13 +2,11 @@
  * Formats a row of an export as a line that an import accepts. Also makes the last line, which shows whether the export
  * is complete. Pure.
  */
-import type { CollectionDefinition } from '../../collections/definition.ts';
 import { versionView, type NameOfNode } from '../../model/versioning/version-view.ts';
 import { checkFields, invalid, isObject, oneOf } from '../../platform/requests/fields.ts';
 import { parseLossless } from '../../platform/requests/lossless-json.ts';
 import type { PageRow } from '../rows/page.pg.ts';
 import { jsonOfEmbedding } from '../writes/embedding.ts';
-import { modelOfRank } from '../../replica/models.ts';
 import { decodeToken, type Token } from '../../replica/token.ts';
 
 /* What an export includes of each row. */
@@ -58,19 +56,15 @@ function parseFilterText(text: unknown): unknown {
 }
 
 export interface LineContext {
-  readonly definition: CollectionDefinition;
   readonly version: boolean;
   /** Null if the caller may not see the names of nodes. */
   readonly nameOf: NameOfNode | null;
 }
 
 /** Formats a row as one line. Values that the database returns as JSON text are copied without parsing. */
-export function exportLine(row: PageRow, { definition, version, nameOf }: LineContext): string {
-  const { models } = definition.conflicts;
-  const model = models === undefined ? null : modelOfRank(row.rank, models);
+export function exportLine(row: PageRow, { version, nameOf }: LineContext): string {
   const fields = [`"id":${JSON.stringify(row.id)}`, `"embedding":${embeddingJson(row.embedding)}`];
   if (row.metadata !== null) fields.push(`"metadata":${row.metadata}`);
-  if (model !== null) fields.push(`"model":${JSON.stringify(model)}`);
   if (row.crdt !== undefined) fields.push(`"crdt":${JSON.stringify(row.crdt)}`);
   if (version) fields.push(`"version":${JSON.stringify(versionOf(row, nameOf))}`);
   return `{${fields.join(',')}}\n`;

@@ -130,7 +130,7 @@ export class LevelReader {
         const answers = await this.#ask(group, items, options, failed);
         const differing = items.filter(({ id }) => !agree(answers, id));
         for (const { id } of items)
-          if (agree(answers, id)) found.set(id, this.#resultOf(group, answers, id, options));
+          if (agree(answers, id)) found.set(id, this.#resultOf(answers, id, options));
         if (differing.length === 0) return false;
         const lost = await this.#repair({ ...group, items: differing }, answers, options, found);
         if (lost === null) return false;
@@ -151,18 +151,13 @@ export class LevelReader {
     }
   }
 
-  #resultOf(
-    { collection }: Group,
-    { home, rows, reached, purged }: Answers,
-    id: string,
-    { token }: LevelReadOptions,
-  ): ReadResult {
+  #resultOf({ home, rows, reached, purged }: Answers, id: string, { token }: LevelReadOptions): ReadResult {
     const row = rows.get(id);
     const dot = token?.writes.find((write) => write.id === id)?.dot;
     if (!reached || (dot !== undefined && !purged.has(id) && !covers(row?.seen ?? {}, dot)))
       return { id, error: notYetVisible() };
     const nameOf = (number: number): string => this.#router.nodes.nameOf(number);
-    return row === undefined ? notThere(id) : resultOf(row, { node: home.name, collection, nameOf });
+    return row === undefined ? notThere(id) : resultOf(row, { node: home.name, nameOf });
   }
 
   /**
@@ -293,9 +288,7 @@ export class LevelReader {
       if (!held && lock !== undefined) throw lock;
       found.set(
         id,
-        held
-          ? this.#resultOf(group, { ...answers, rows }, id, options)
-          : { id, error: notHeld(level, deadline) },
+        held ? this.#resultOf({ ...answers, rows }, id, options) : { id, error: notHeld(level, deadline) },
       );
     }
     return null;

@@ -157,7 +157,7 @@ export class Reader {
           for (const item of asked) unknownHere.add(item);
         return asked.filter((item) => {
           const row = read.rows?.get(item.id);
-          if (row !== undefined) found.set(item.id, this.#resultOf(row, read.node, collection));
+          if (row !== undefined) found.set(item.id, this.#resultOf(row, read.node));
           else if (answered.get(item) !== 'behind')
             answered.set(item, read.rows === null ? 'behind' : 'unknown');
           return row === undefined;
@@ -191,10 +191,9 @@ export class Reader {
     );
   }
 
-  #resultOf(row: StoredRow, node: RoutedNode, collection: CollectionRow): ReadResult {
+  #resultOf(row: StoredRow, node: RoutedNode): ReadResult {
     return resultOf(row, {
       node: node.name,
-      collection,
       nameOf: (number) => this.#router.nodes.nameOf(number),
     });
   }

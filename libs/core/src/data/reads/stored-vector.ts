@@ -1,9 +1,7 @@
 /** Makes the answer of a read from a node's row. Pure. */
-import type { CollectionDefinition } from '../../collections/definition.ts';
 import { versionView, type NameOfNode, type VersionView } from '../../model/versioning/version-view.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { JsonText } from '../../platform/requests/json-text.ts';
-import { modelOfRank } from '../../replica/models.ts';
 import type { StoredRow } from '../../replica/port.ts';
 import { siblingView, type Sibling } from '../conflicts/siblings.ts';
 import { jsonOfEmbedding, type EmbeddingView } from '../writes/embedding.ts';
@@ -16,8 +14,6 @@ export interface StoredVector {
   readonly node: string;
   /** Only in collections that declare CRDT fields. */
   readonly crdt?: unknown;
-  /** The embedding model that the write named. Only in collections that list models. */
-  readonly model?: string | null;
   /** Open conflicts of the key, if they were requested. */
   readonly siblings?: readonly Sibling[];
 }
@@ -26,7 +22,6 @@ export type ReadResult = StoredVector | { readonly id: string | null; readonly e
 
 export interface ReadFrom {
   readonly node: string;
-  readonly collection: { readonly definition: CollectionDefinition };
   readonly nameOf: NameOfNode;
 }
 
@@ -40,9 +35,8 @@ export function resultOf(row: StoredRow, from: ReadFrom): ReadResult {
   return row.present ? storedVector(row, from) : notThere(row.id);
 }
 
-function storedVector(row: StoredRow, { node, collection, nameOf }: ReadFrom): StoredVector {
+function storedVector(row: StoredRow, { node, nameOf }: ReadFrom): StoredVector {
   const { hlc, origin, counter, clock } = row;
-  const { conflicts } = collection.definition;
   const version =
     hlc != null && origin != null && counter != null && clock != null
       ? versionView({ hlc, origin, counter, clock }, nameOf)
@@ -52,7 +46,6 @@ function storedVector(row: StoredRow, { node, collection, nameOf }: ReadFrom): S
     embedding: row.embedding === null ? null : jsonOfEmbedding(row.embedding),
     metadata: row.metadata === null ? null : new JsonText(row.metadata),
     ...(row.crdt === undefined ? {} : { crdt: row.crdt }),
-    ...(conflicts.models === undefined ? {} : { model: modelOfRank(row.rank, conflicts.models) }),
     version,
     node,
     ...(row.siblings === undefined

@@ -8,7 +8,6 @@ import { JsonText } from '../../platform/requests/json-text.ts';
 import { remainingMs } from '../../postgres/deadline.ts';
 import type { Include } from '../search/request.ts';
 import { jsonOfEmbedding, type EmbeddingView } from '../writes/embedding.ts';
-import { modelOfRank } from '../../replica/models.ts';
 import type { PageRow } from './page.pg.ts';
 import type { RowScanner, Scan } from './scanner.pg.ts';
 import { chosenColumnsSql } from '../search/fields.ts';
@@ -21,7 +20,6 @@ export interface ListedVector {
   readonly metadata?: JsonText | null;
   readonly columns?: JsonText;
   readonly crdt?: unknown;
-  readonly model?: string | null;
   readonly version?: VersionView | null;
 }
 
@@ -73,14 +71,12 @@ export async function listRows(
   return after === null ? { items } : { items, nextCursor: makeCursor(collection, after) };
 }
 
-function listed(row: PageRow, { collection, include, nameOf, tenant }: ListRequest): ListedVector {
+function listed(row: PageRow, { include, nameOf, tenant }: ListRequest): ListedVector {
   const { id, embedding, metadata, columns, crdt } = row;
-  const { models } = collection.definition.conflicts;
   return {
     id: plainId(tenant, id),
     ...(include.includes('embedding') && {
       embedding: embedding === null ? null : jsonOfEmbedding(embedding as string),
-      ...(models !== undefined && { model: modelOfRank(row.rank, models) }),
     }),
     ...(include.includes('metadata') && { metadata: metadata === null ? null : new JsonText(metadata) }),
     ...(columns != null && { columns: new JsonText(columns) }),

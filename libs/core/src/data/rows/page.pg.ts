@@ -63,7 +63,6 @@ export interface PageRow extends VersionColumns {
   /** JSON text. */
   readonly metadata: string | null;
   readonly columns?: string | null;
-  readonly rank: number;
   readonly crdt?: unknown;
 }
 
@@ -183,10 +182,10 @@ function pageSql(collection: CollectionRow, wanted: PageWanted, bind: Bind): str
       : `, pgquorum.crdt_values(r.crdt, ${quoteText(JSON.stringify(fields))}) as crdt`;
   return `select ${idSql({ ...table, key }, 'r')} as id, r.passes, ${shown} as embedding, r.columns::text as columns,
       ${metadata === null ? 'null' : chosenMetadataSql('r.metadata', chosen, bind)}::text as metadata,
-      r.rank, r.hlc::text as hlc, r.origin, r.counter::text as counter, r.clock${crdt},
+      r.hlc::text as hlc, r.origin, r.counter::text as counter, r.clock${crdt},
       r.place = r.found and r.found < ${limit} and not r.ends_window as "isEnd"
     from (
-      select p.*, v.rank, v.hlc, v.origin, v.counter, v.clock, v.crdt,
+      select p.*, v.hlc, v.origin, v.counter, v.clock, v.crdt,
         ${vector === null ? 'null::text' : `t.${quoteName(vector)}`} as embedding,
         ${metadata === null ? 'null::text' : `t.${quoteName(metadata)}`} as metadata,
         ${others ?? 'null::text'} as columns,

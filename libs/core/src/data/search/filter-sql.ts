@@ -18,7 +18,6 @@ import { versionTable } from '../../collections/trigger.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { invalid, isObject, notSupported } from '../../platform/requests/fields.ts';
 import { quoteName, quoteTable } from '../../postgres/identifier.ts';
-import { namedModel } from '../../replica/models.ts';
 import { columnOf, columnSql, idFilterSql } from './filter-columns.ts';
 import {
   isPosition,
@@ -168,8 +167,7 @@ function servedPart(whole: Condition, collection: Filtered, indexes: FilterIndex
     return true;
   };
   const prune = (condition: Condition): Condition | null => {
-    if (condition.kind === 'not' || condition.kind === 'model' || condition.kind === 'other-group')
-      return null;
+    if (condition.kind === 'not' || condition.kind === 'other-group') return null;
     if (condition.kind === 'tenant') return condition;
     if (condition.kind !== 'and' && condition.kind !== 'or') return isServed(condition) ? condition : null;
     const parts = condition.parts.map(prune).filter((part) => part !== null);
@@ -225,7 +223,6 @@ function conditionSql(condition: Condition, target: Target): string {
   if (condition.kind === 'and' || condition.kind === 'or')
     return `(${condition.parts.map((part) => conditionSql(part, target)).join(` ${condition.kind} `) || 'true'})`;
   if (condition.kind === 'tenant') return ofTenantSql(collection, condition.tenant, { alias: 't', bind });
-  if (condition.kind === 'model') return modelSql(condition.model, collection);
   if (condition.kind === 'other-group')
     return `exists (select from jsonb_array_elements(${groupsSql(collection, condition.field, bind)}) g(v)
       where jsonb_typeof(g.v) in ('string', 'number', 'boolean')
@@ -239,13 +236,6 @@ function conditionSql(condition: Condition, target: Target): string {
   return column.kind === 'json'
     ? jsonSql(`to_jsonb(t.${quoteName(column.name)})`, within, bind)
     : columnSql(column, condition, bind);
-}
-
-/** Rows that were written without a model count as rows of the first model (models.ts). */
-function modelSql(model: unknown, { table, definition }: Filtered): string {
-  const { rank } = namedModel(model ?? null, definition.conflicts.models)!;
-  return `(greatest(1, (select f.rank from ${versionTable(table)} f
-    where ${isVersionOfSql(table, 'f', 't')})) = ${rank})`;
 }
 
 function metadataSql({ table }: Filtered): string {

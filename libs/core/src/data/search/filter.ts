@@ -46,8 +46,6 @@ export type Condition =
   | { readonly kind: 'not'; readonly part: Condition }
   /** Limits the rows to a tenant. Only tenant-filter.ts adds this condition, at the top of a filter. */
   | { readonly kind: 'tenant'; readonly tenant: string }
-  /** `$model`: the embedding model of the row. */
-  | { readonly kind: 'model'; readonly model: unknown }
   /** For `groupBy`: the row has a value in `field` that is not among `values`. */
   | { readonly kind: 'other-group'; readonly field: string; readonly values: readonly unknown[] }
   | Comparison;
@@ -110,10 +108,6 @@ function parseObject(filter: unknown, place: Place): Condition {
       const here = { ...place, path: `${path}.${key}` };
       if (key === '$tenant' && place.level === 1) return { kind: 'tenant', tenant: value as string };
       if (value instanceof GroupCondition) return parseGroup(value, here);
-      if (key === '$model') {
-        countCondition(here);
-        return { kind: 'model', model: value };
-      }
       if (key === '$not') return not(parseObject(value, deeper(here)));
       if (key !== '$and' && key !== '$or') return parseField(key, value, here);
       if (!Array.isArray(value) || value.length === 0)

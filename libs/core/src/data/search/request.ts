@@ -18,7 +18,6 @@ import {
   type Embedding,
   type EmbeddingView,
 } from '../writes/embedding.ts';
-import { modelRequired, namedModel } from '../../replica/models.ts';
 import { parseToken } from '../writes/options.ts';
 import { checkKey } from '../writes/item.ts';
 import type { Token } from '../../replica/token.ts';
@@ -54,11 +53,6 @@ export interface SearchRequest {
   readonly offset: number;
   readonly groupBy: GroupBy | null;
   readonly filter: unknown;
-  /**
-   * The model of the vector to search near. If the collection has several models, `filter` lets only rows of this model
-   * pass.
-   */
-  readonly model: string | null;
   /** Search all rows, even if there is an index. Rows with the same distance are then ordered by id. */
   readonly exact: boolean;
   readonly efSearch: number | null;
@@ -92,7 +86,6 @@ export const searchFields = [
   'offset',
   'groupBy',
   'filter',
-  'model',
   'exact',
   'efSearch',
   'probes',
@@ -121,13 +114,11 @@ export function parseSearch(body: unknown, definition: CollectionDefinition): Se
   if (explain !== undefined && typeof explain !== 'boolean') throw invalid('explain: must be true or false');
   if (maxDistance !== undefined && (typeof maxDistance !== 'number' || !Number.isFinite(maxDistance)))
     throw invalid('maxDistance: must be a finite number');
-  const model = parseModel(body, definition);
   const near = parseNear(body, definition);
   return {
     near,
     ...parsePage(body),
-    filter: filterOfModel(body['filter'] ?? null, model, definition),
-    model,
+    filter: body['filter'] ?? null,
     exact: exact ?? false,
     efSearch: parseIndexOption(body['efSearch'], definition, {
       field: 'efSearch',
@@ -209,28 +200,6 @@ function parseWords(
     throw invalid('textWeight: must be a number from 0 (only the vector counts) to 1 (only the text counts)');
   if (body['maxDistance'] !== undefined && by === 'text') throw invalid('maxDistance: needs embedding or id');
   return { text, meaning, textMatch: oneOf('textMatch', textMatch, ['any', 'all']), textWeight, by };
-}
-
-/**
- * Returns the model that the search names. If the collection lists models, a search near an embedding must name one,
- * because vectors of two models cannot be compared. A search near a stored vector must name a model only if the
- * collection lists several.
- */
-function parseModel(body: Body, { conflicts }: CollectionDefinition): string | null {
-  const { models = [] } = conflicts;
-  const model = namedModel(body['model'], conflicts.models);
-  const isNeeded =
-    body['embedding'] === undefined ? body['id'] !== undefined && models.length > 1 : models.length > 0;
-  if (model === null && isNeeded) throw modelRequired(models);
-  return model?.name ?? null;
-}
-
-function filterOfModel(filter: unknown, model: string | null, { conflicts }: CollectionDefinition): unknown {
-  if (model === null || conflicts.models!.length === 1) return filter;
-  if (filter === null) return { $model: model };
-  if (!isObject(filter) || isRawNumber(filter)) throw invalid('filter: must be an object');
-  if ((filter['$model'] ?? model) !== model) throw invalid('filter.$model: must be the model of the search');
-  return { ...filter, $model: model };
 }
 
 const textLengthMax = 10_000;

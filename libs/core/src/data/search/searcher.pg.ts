@@ -234,7 +234,7 @@ const awaitedOf = (request: SearchRequest): string =>
 /** The vector to search near, in pgvector's binary or text format. */
 function nearOf(
   { definition }: CollectionRow,
-  { near, model }: SearchRequest,
+  { near }: SearchRequest,
   stored: ReadonlyMap<string | null, ReadResult>,
 ): Buffer | string | null {
   if (near.kind === 'none') return null;
@@ -243,11 +243,6 @@ function nearOf(
   if ('error' in found) throw found.error;
   if (found.embedding === null)
     throw new PgquorumError('invalid_request', 'id: this vector has no embedding to search with');
-  if (model !== null && (found.model ?? definition.conflicts.models![0]) !== model)
-    throw new PgquorumError(
-      'invalid_request',
-      `id: this vector is not of the model ${JSON.stringify(model)}`,
-    );
   const embedding = found.embedding.parse();
   checkDirection(embedding, definition);
   return textOfEmbedding(embedding);

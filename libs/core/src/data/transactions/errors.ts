@@ -48,8 +48,6 @@ export function failureOf(
     );
   if (hasCondition(cause, 'query_canceled', 'idle_in_transaction_session_timeout'))
     return because('timeout', `the time of the transaction was over on ${on}`);
-  if (isKind(cause, 'later-model'))
-    return because('conflict', 'another transaction has written a later model');
   if (hasCondition(cause, 'transaction_unsettled')) return because('node', (cause as Error).message);
   if (isKind(cause, 'stale-map') || isStalePlan(cause))
     return because('topology', `the shards or the table have changed on ${on}`);

@@ -29,7 +29,6 @@ import {
   beginWrite,
   byBytes,
   deleteItems,
-  nameModel,
   run,
   upsertItems,
   type TransactionOptions,
@@ -170,24 +169,17 @@ export class PostgresTransaction implements NodeTransaction {
     items: readonly WriteItem[],
     onlyNew: boolean,
   ): Promise<readonly WrittenKey[]> {
-    const { vectorType, conflicts } = collection.definition;
+    const { vectorType } = collection.definition;
     const vectorOid = await this.#node.vectorOid(sentAs[vectorType]);
-    const { written, refused } = await upsertItems(
-      { ...this.#options(collection), parts: [], vectorType, vectorOid, models: conflicts.models, onlyNew },
+    return upsertItems(
+      { ...this.#options(collection), parts: [], vectorType, vectorOid, onlyNew },
       items.toSorted((a, b) => byBytes(a.id, b.id)),
     );
-    const [refusal] = refused.values();
-    if (refusal !== undefined) throw refusal;
-    await this.#forgetModel(items);
-    return written;
   }
 
-  async patch(collection: CollectionRow, item: PatchItem, request: RequestIdentity): Promise<WrittenPatch> {
-    const { vectorType, conflicts } = collection.definition;
-    const options = { ...this.#options(collection), vectorType, models: conflicts.models };
-    const written = await patchOne(options, { request, item });
-    await this.#forgetModel([item]);
-    return written;
+  patch(collection: CollectionRow, item: PatchItem, request: RequestIdentity): Promise<WrittenPatch> {
+    const { vectorType } = collection.definition;
+    return patchOne({ ...this.#options(collection), vectorType }, { request, item });
   }
 
   delete(collection: CollectionRow, items: readonly KeyItem[]): Promise<readonly WrittenKey[]> {
@@ -318,12 +310,5 @@ export class PostgresTransaction implements NodeTransaction {
   #options({ table }: CollectionRow): TransactionOptions {
     const { timeoutMs } = this.#limits;
     return { client: this.#client, table, timeoutMs, progress: { commitSent: false }, expected: [] };
-  }
-
-  /**
-   * Resets the setting that names the embedding model. It would otherwise apply to the later writes of the transaction.
-   */
-  async #forgetModel(items: readonly { readonly model: unknown }[]): Promise<void> {
-    if (items.some(({ model }) => model !== null)) await nameModel(this.#client, '');
   }
 }

@@ -20,7 +20,7 @@ import { parsePatch } from '../writes/patch-item.ts';
 /** The fields of each operation, beside `op` and `collection`. */
 const fieldsOf = {
   upsert: ['vectors'],
-  patch: ['id', 'metadata', 'embedding', 'model', 'crdt', 'ifMatch'],
+  patch: ['id', 'metadata', 'embedding', 'crdt', 'ifMatch'],
   delete: ['ids', 'filter', 'all'],
   get: ['ids', 'forUpdate'],
   check: ['id', 'exists', 'ifMatch', 'filter'],

@@ -424,7 +424,7 @@ export class Transaction {
         case 'get': {
           const ids = here(operation.items).map(({ id }) => id);
           const rows = await participant[operation.forUpdate ? 'lock' : 'read'](collection, ids);
-          return this.#found(participant, collection, [...rows.values()]);
+          return this.#found(participant, [...rows.values()]);
         }
         case 'check':
           return {
@@ -517,13 +517,9 @@ export class Transaction {
     };
   }
 
-  async #found(
-    { node }: Participant,
-    collection: CollectionRow,
-    rows: readonly StoredRow[],
-  ): Promise<OperationResult> {
+  async #found({ node }: Participant, rows: readonly StoredRow[]): Promise<OperationResult> {
     const read = rows.flatMap((row) => {
-      const found = resultOf(row, { node: node.name, collection, nameOf: this.#nameOf });
+      const found = resultOf(row, { node: node.name, nameOf: this.#nameOf });
       return 'error' in found ? [] : [found];
     });
     for (const { embedding, metadata } of read)

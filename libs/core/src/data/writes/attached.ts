@@ -37,9 +37,9 @@ export function checkVerb({ name, definition }: Collection, verb: TableVerb): vo
   }
 }
 
-/** Throws if the patch needs a column that the table lacks. A patch of `model` needs the vector column too. */
+/** Throws if the patch needs a column that the table lacks. */
 export function checkPatched(collection: Collection, body: Readonly<Record<string, unknown>>): void {
-  if (body['embedding'] !== undefined || body['model'] !== undefined) checkVerb(collection, 'upsert');
+  if (body['embedding'] !== undefined) checkVerb(collection, 'upsert');
   if (body['metadata'] !== undefined && metadataColumn(collection.table) === null)
     throw new PgquorumError('invalid_metadata', 'metadata: the table has no metadata column');
 }
@@ -75,7 +75,6 @@ export function shapeOf(collection: Collection, tenant: string | null): ItemShap
     quantization,
     shards,
     partitioning,
-    models: conflicts.models,
     crdt: conflicts.crdt,
     embedder: collection.definition.embedder,
     storedIdOf: storedIds(collection, tenant),

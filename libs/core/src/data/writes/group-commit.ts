@@ -32,11 +32,8 @@ export interface NodeWrite<T extends KeyItem, R> extends Pick<
 type Queued = NodeWrite<KeyItem, unknown> & Grouped;
 type Queue = GroupQueue<Queued, unknown>;
 
-/**
- * Repeats a transaction after a deadlock with another writer, or after another transaction has written the key with a
- * newer embedding model. The failed try was rolled back.
- */
-const afterRaces: RetryPolicy = { on: (cause) => isKind(cause, 'deadlock', 'later-model'), attempts: 5 };
+/** Repeats a transaction after a deadlock with another writer. The failed try was rolled back. */
+const afterDeadlocks: RetryPolicy = { on: (cause) => isKind(cause, 'deadlock'), attempts: 5 };
 
 export class GroupCommit {
   readonly #queues = new WeakMap<Replica, Map<string, Queue>>();
@@ -80,7 +77,7 @@ function queueFor(replica: Replica): Queue {
     mayShare: (one, other) => one.write === other.write && one.collection === other.collection,
     runGroup: (group, lockTimeoutMs) => commitTogether(replica, group, { lockTimeoutMs, isShort: true }),
     runAlone: (one, lockTimeoutMs) =>
-      retry(() => commitTogether(replica, [one], { lockTimeoutMs, isShort: false }), afterRaces),
+      retry(() => commitTogether(replica, [one], { lockTimeoutMs, isShort: false }), afterDeadlocks),
     classify: classifyGroupFailure,
     node: replica.node,
   });

@@ -10,7 +10,6 @@ import { PgquorumError, isPgquorumError } from '../../platform/errors/error.ts';
 import { mapInSlices } from '../../platform/event-loop/time-slices.ts';
 import { checkFields, invalid, isObject } from '../../platform/requests/fields.ts';
 import { isRawNumber } from '../../platform/requests/lossless-json.ts';
-import { modelOfEmbedding, namedModel, type Models } from '../../replica/models.ts';
 import { metadataBytesMax, type WriteItem } from '../../replica/writes.ts';
 import { embeddingBytes, VectorArena, type EmbeddingShape } from './embedding.ts';
 import type { TextSource } from '../../collections/embedder.ts';
@@ -34,7 +33,6 @@ export interface ItemShape extends EmbeddingShape, Partitioned {
   readonly withoutMetadata?: boolean;
   /** An upsert without metadata keeps the metadata of the row. */
   readonly keepsMetadata?: boolean;
-  readonly models: Models;
   readonly crdt?: CrdtFields | undefined;
   readonly embedder?: TextSource | undefined;
   /**
@@ -108,7 +106,7 @@ function withValues(item: WriteItem, crdt: unknown, { crdt: fields = {} }: ItemS
 function checkItemFields(value: unknown, path: string): asserts value is Readonly<Record<string, unknown>> {
   if (!isObject(value) || isRawNumber(value))
     throw invalid(`${path === '' ? 'an item' : path}: must be an object`);
-  checkFields(value, path, ['id', 'embedding', 'metadata', 'model'], laterFields);
+  checkFields(value, path, ['id', 'embedding', 'metadata'], laterFields);
   checkEmbeddingFields(value['embedding'], path === '' ? 'embedding' : `${path}.embedding`);
 }
 
@@ -172,9 +170,6 @@ function itemOf(
   const text = textOfItem(value, shape);
   if (shape.withoutMetadata === true && value['metadata'] !== undefined)
     throw new PgquorumError('invalid_metadata', 'metadata: the table has no metadata column');
-  // Check the model before the embedding, so that a caller with another model gets an error about the model, and not
-  // about the dimension.
-  const model = (embedding === null ? namedModel : modelOfEmbedding)(value['model'], shape.models);
   return {
     id,
     shard: shardOf(id, shape),
@@ -183,7 +178,6 @@ function itemOf(
       shape.keepsMetadata === true && value['metadata'] === undefined
         ? null
         : metadataText(withTenantField(value['metadata'], shape.tenantField, id)),
-    model,
     ...(text !== null && { text }),
   };
 }

@@ -5,12 +5,11 @@ import { parseOperations } from '../../model/crdt/operation.ts';
 import { shardOf } from '../../model/placement/partitioning.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { checkFields, invalid, isObject } from '../../platform/requests/fields.ts';
-import { modelOfEmbedding, namedModel } from '../../replica/models.ts';
 import type { PatchItem } from '../../replica/writes.ts';
 import { embeddingBytes } from './embedding.ts';
 import { checkEmbeddingFields, metadataText, textIn } from './item.ts';
 
-const fields = ['metadata', 'embedding', 'model', 'crdt'];
+const fields = ['metadata', 'embedding', 'crdt'];
 
 export function parsePatch(
   body: unknown,
@@ -25,12 +24,6 @@ export function parsePatch(
   checkEmbeddingFields(embedding, 'embedding');
   const tenantField = tenantFieldOf(definition);
   if (tenantField !== undefined) checkTenantField(metadata, tenantField, tenantOfId(target.id));
-  const model = (embedding == null ? namedModel : modelOfEmbedding)(
-    body['model'],
-    definition.conflicts.models,
-  );
-  if (model !== null && embedding === undefined)
-    throw invalid('model: needs embedding, because the stored embedding keeps its model');
   const text = embedding === undefined ? textIn(metadata, definition.embedder) : null;
   return {
     ...target,
@@ -38,7 +31,6 @@ export function parsePatch(
     shard: shardOf(target.id, definition),
     metadata: metadata === undefined ? null : metadataText(metadata),
     embedding: embedding === undefined ? undefined : parsedEmbedding(embedding, definition),
-    model,
     operations: crdt === undefined ? null : operationsText(crdt, definition),
   };
 }

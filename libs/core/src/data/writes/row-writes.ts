@@ -120,17 +120,13 @@ const dotsOf = (row: Pick<WrittenKey, 'origin' | 'counter' | 'operation'>): Dot[
   ...(row.operation == null ? [] : [dotOf(row.operation)]),
 ];
 
-function outcomeOf(
-  attempt: NodeAttempt,
-  item: KeyItem,
-  { written, recorded, refused, states }: NodeOutcome,
-): Outcome {
+function outcomeOf(attempt: NodeAttempt, item: KeyItem, { written, recorded, states }: NodeOutcome): Outcome {
   const { router, node, collection } = attempt;
   const { id, shard } = item;
   const row = written.get(id);
   if (row === undefined) {
     if (recorded.has(id)) return earlier(attempt, item, recorded.get(id)!);
-    return refused?.has(id) ? { error: refused.get(id)! } : notFound();
+    return notFound();
   }
   const version = versionView(row, (number) => router.nodes.nameOf(number));
   return {

@@ -1,6 +1,6 @@
 /**
  * Removes pgquorum from one database. User data that exists only in pgquorum's own tables is moved to plain tables in
- * the same transaction: the losing rows of open conflicts, CRDT fields, and the embedding model of each row.
+ * the same transaction: the losing rows of open conflicts, and CRDT fields.
  */
 import type pg from 'pg';
 import type { NodeAddress } from '../../platform/config/settings.ts';
@@ -29,8 +29,8 @@ export interface KeptTable {
 }
 
 /**
- * Saves the losing rows of open conflicts, the CRDT fields and the embedding models of rows in plain tables. Returns
- * these tables. Must run in a transaction.
+ * Saves the losing rows of open conflicts and the CRDT fields in plain tables. Returns these tables. Must run in a
+ * transaction.
  */
 export async function keepValues(client: pg.Client): Promise<KeptTable[]> {
   const kept: KeptTable[] = [];
@@ -41,17 +41,17 @@ export async function keepValues(client: pg.Client): Promise<KeptTable[]> {
       await keepLosers(client, table, target);
       kept.push({ collection: name, what: 'losers', table: quoteTable(target) });
     }
-    const { crdt = {}, models = [] } = definition.conflicts;
-    if (Object.keys(crdt).length === 0 && models.length === 0) continue;
+    const { crdt = {} } = definition.conflicts;
+    if (Object.keys(crdt).length === 0) continue;
     const target = quoteTable(await freeName(client, collection, 'fields'));
     const key = keyColumnsSql(table);
     await client.query(
-      `create table ${target} (${key}, ${freeColumn(table, 'crdt')}, ${freeColumn(table, 'model')}) as
-        select ${keyColumnsSql(inVersions(table), 'v.')}, pgquorum.crdt_values(v.crdt, $1), ($2::text[])[v.rank]
+      `create table ${target} (${key}, crdt) as
+        select ${keyColumnsSql(inVersions(table), 'v.')}, pgquorum.crdt_values(v.crdt, $1)
         from ${versionTable(table)} v where not v.deleted`,
-      [JSON.stringify(crdt), models],
+      [JSON.stringify(crdt)],
     );
-    const comment = `The CRDT fields and the embedding model of each row of ${table.schema}.${table.table}.`;
+    const comment = `The CRDT fields of each row of ${table.schema}.${table.table}.`;
     await client.query(
       `alter table ${target} add primary key (${key}); comment on table ${target} is ${quoteText(comment)}`,
     );
@@ -59,10 +59,6 @@ export async function keepValues(client: pg.Client): Promise<KeptTable[]> {
   }
   return kept;
 }
-
-/** Returns the wanted column name, with a prefix if a key column already has that name. */
-const freeColumn = ({ key }: CollectionRow['table'], wanted: string): string =>
-  key.some(({ name }) => name === wanted) ? `__${wanted}` : wanted;
 
 /** `<table>_<suffix>`, with a number if that name is taken. A long table name is cut, so that the result fits. */
 async function freeName(client: pg.Client, { table }: CollectionRow, suffix: string): Promise<TableName> {

@@ -17,7 +17,6 @@ export interface ConflictJson {
   key_texts: string[];
   shard: number;
   kind: ConflictRecord['kind'];
-  loser_rank: number;
   loser_epoch: string;
   loser_hlc: string;
   loser_origin: number;
@@ -44,7 +43,6 @@ const plainColumns = [
   'key_texts',
   'shard',
   'kind',
-  'loser_rank',
   'loser_origin',
   'loser_clock',
   'loser_deleted',
@@ -146,15 +144,12 @@ export function recordFromJson(json: ConflictJson): ConflictRecord {
     key: json.key_texts,
     shard: json.shard as ShardNumber,
     kind: json.kind,
-    loser: versionFrom(
-      [json.loser_rank, json.loser_epoch, json.loser_hlc, json.loser_origin, json.loser_counter],
-      {
-        clock: json.loser_clock,
-        deleted: json.loser_deleted,
-        request: json.loser_request,
-        crdt: (json.loser_crdt ?? null) as CrdtState,
-      },
-    ),
+    loser: versionFrom([json.loser_epoch, json.loser_hlc, json.loser_origin, json.loser_counter], {
+      clock: json.loser_clock,
+      deleted: json.loser_deleted,
+      request: json.loser_request,
+      crdt: (json.loser_crdt ?? null) as CrdtState,
+    }),
     row: json.loser_row === null ? null : JSON.stringify(json.loser_row),
     winner: {
       dot: { origin: json.winner_origin as NodeNumber, counter: Number(json.winner_counter) },
@@ -177,7 +172,7 @@ export const decisionOf = (
   lost: readonly string[] | undefined,
 ): Pick<ConflictRecord, 'decidedBy' | 'reason'> =>
   lost === undefined
-    ? { decidedBy: 'lww', reason: `${dotText(winner)} is greater by rank, epoch, time, node and counter` }
+    ? { decidedBy: 'lww', reason: `${dotText(winner)} is greater by epoch, time, node and counter` }
     : {
         decidedBy: 'merge',
         reason:
@@ -199,7 +194,6 @@ export function recordToJson(record: ConflictRecord): ConflictJson {
     key_texts: [...record.key],
     shard: record.shard,
     kind: record.kind,
-    loser_rank: record.loser.rank,
     loser_epoch: String(record.loser.epoch),
     loser_hlc: String(record.loser.hlc),
     loser_origin: record.loser.dot.origin,

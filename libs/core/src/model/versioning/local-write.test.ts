@@ -21,7 +21,6 @@ const absent: KeyState<string> = absentState;
 test('the first write of a key has seen itself only', () => {
   const { state, superseded, sequence } = writeLocally(absent, write({ request: 'r' }));
   expect(state.winner.version).toEqual({
-    rank: 0,
     epoch: 0n,
     hlc: hlcFromMs(1000),
     dot: { origin: 1, counter: 7 },
@@ -94,17 +93,16 @@ test('a sequence that went back gives no counter that was seen before, and is se
   expect(sequence).toBe(41);
 });
 
-test('rank and epoch are inherited, by tombstones too: the version order looks at them before the hlc', () => {
+test('the epoch is inherited, by tombstones too: the version order looks at it before the hlc', () => {
   const old = writeLocally(absent, write()).state;
-  const ranked: KeyState<string> = {
+  const leased: KeyState<string> = {
     ...old,
     winner: {
       ...old.winner,
-      version: { ...old.winner.version, rank: 2, epoch: 9n as Epoch, hlc: 1n as HlcValue },
+      version: { ...old.winner.version, epoch: 9n as Epoch, hlc: 1n as HlcValue },
     },
   };
-  expect(writeLocally(ranked, write({ deleted: true })).state.winner.version).toMatchObject({
-    rank: 2,
+  expect(writeLocally(leased, write({ deleted: true })).state.winner.version).toMatchObject({
     epoch: 9n,
     deleted: true,
   });

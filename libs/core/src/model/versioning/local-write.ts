@@ -28,8 +28,6 @@ export interface LocalWrite<R> {
   readonly deleted: boolean;
   readonly row: R;
   readonly request: string | null;
-  /** The rank of the embedding model that the write names. If null, the key keeps its rank. */
-  readonly rank?: number | null;
   /**
    * Set if the collection has CRDT fields. `new`: an insert over a tombstone begins a new incarnation. `kept`: the
    * insert restores the deleted row with its incarnations.
@@ -65,9 +63,7 @@ export function writeLocally<R>(state: KeyState<R>, write: LocalWrite<R>): Local
   const counter = Math.max(write.drawn, (seen[write.node] ?? 0) + 1);
   const clock = { ...seen, [write.node]: counter };
   const version: Version = {
-    // Rank and epoch are inherited from the old version and never lowered, because the version order compares them
-    // first.
-    rank: Math.max(write.rank ?? 0, old?.rank ?? 0),
+    // The epoch is inherited from the old version, because the version order compares it first.
     epoch: old?.epoch ?? noEpoch,
     hlc: old !== null && hlcAfter(old.hlc) > floor ? hlcAfter(old.hlc) : floor,
     dot: { origin: write.node, counter },

@@ -52,7 +52,7 @@ export interface Merge {
 }
 
 /** One side of a merge: a single version, or the result of merging several versions. */
-type Side = Pick<Version, 'rank' | 'epoch' | 'deleted' | 'clock'> & Pick<Merge, 'from' | 'sources' | 'state'>;
+type Side = Pick<Version, 'epoch' | 'deleted' | 'clock'> & Pick<Merge, 'from' | 'sources' | 'state'>;
 
 type Lose = (version: number, columns: readonly string[] | null) => void;
 
@@ -83,7 +83,7 @@ export function mergeColumns(
     if (areRelated(merged, other, rules)) merged = mergePair(merged, other, { columns, rules, lose, isTry });
     else if (newsOf(other, merged.clock).every(isTry)) continue;
     // `merged` is greater, but contains only writes that `other` has already seen, so `other` is taken.
-    else if (newsOf(merged, other.clock).length === 0 && isSameRank(merged, other)) merged = other;
+    else if (newsOf(merged, other.clock).length === 0 && isSameEpoch(merged, other)) merged = other;
     else lose(other.from, null);
   const { from, sources, state } = merged;
   return { isNew: merged !== first, from, sources, state, amounts: amountsOf(merged, versions), conflicts };
@@ -99,10 +99,10 @@ export const sourceIn = ({ sources, from }: Pick<Merge, 'sources' | 'from'>, col
 const basesOf = ({ state }: Side): Stamp[] => [state.base, ...(state.rivals ?? [])];
 
 /**
- * A version with a greater rank (a later embedding model) or epoch (a later lease or row lock) wins in all columns. The
- * increments of the other version still count.
+ * A version with a greater epoch (a later lease or row lock) wins in all columns. The increments of the other version
+ * still count.
  */
-const isSameRank = (a: Side, b: Side): boolean => a.rank === b.rank && a.epoch === b.epoch;
+const isSameEpoch = (a: Side, b: Side): boolean => a.epoch === b.epoch;
 
 /** Whether both rows come from the same insert, or from concurrent inserts whose increments add up. */
 function areRelated(a: Side, b: Side, { counters }: MergeRules): boolean {
@@ -148,7 +148,7 @@ interface Pairing {
 /** Merges two sides. Returns `ours` itself if `theirs` has no user's write that `ours` lacks. */
 function mergePair(ours: Side, theirs: Side, { columns, rules, lose, isTry }: Pairing): Side {
   const isSameBase = ours.state.base === theirs.state.base;
-  const isPeer = isSameRank(ours, theirs);
+  const isPeer = isSameEpoch(ours, theirs);
   const taken: string[] = [];
   let isNew = false;
   for (const group of isSameBase && isPeer ? groupsOf(columns, rules) : [columns]) {

@@ -323,7 +323,7 @@ describe('on states that merely keep the invariants', () => {
       .array(
         fc.record({
           hlc: fc.nat({ max: 5 }),
-          rank: fc.nat({ max: 1 }),
+          epoch: fc.nat({ max: 1 }),
           clock: fc.array(fc.nat({ max: 3 }), { minLength: 3, maxLength: 3 }),
           request,
         }),
@@ -339,8 +339,7 @@ describe('on states that merely keep the invariants', () => {
             [dot.origin]: dot.counter,
           };
           const version: Version = {
-            rank: one.rank,
-            epoch: 0n as Epoch,
+            epoch: BigInt(one.epoch) as Epoch,
             hlc: BigInt(one.hlc) as HlcValue,
             dot,
             clock,

@@ -22,7 +22,6 @@ function write(
   deleted = false,
 ): Stamped<string> {
   const version: Version = {
-    rank: 0,
     epoch: 0n as Epoch,
     hlc: BigInt(hlc) as HlcValue,
     dot: { origin: dot[0] as NodeNumber, counter: dot[1] },

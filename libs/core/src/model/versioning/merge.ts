@@ -270,11 +270,10 @@ function compareWrites(a: RequestWrite, b: RequestWrite): number {
 
 /** The kind of a conflict record. The first word describes the winner, the second the loser. */
 export type ConflictKind =
-  'update-update' | 'update-delete' | 'delete-update' | 'delete-delete' | 'insert-insert' | 'model-guard';
+  'update-update' | 'update-delete' | 'delete-update' | 'delete-delete' | 'insert-insert';
 
 export function conflictKind(winner: Version, loser: Version): ConflictKind {
   if (isOperation(loser)) return 'delete-update'; // even if the row has been inserted again since
-  if (winner.rank !== loser.rank) return 'model-guard';
   if (winner.deleted) return loser.deleted ? 'delete-delete' : 'delete-update';
   if (loser.deleted) return 'update-delete';
   return haveCommonPast(winner, loser) ? 'update-update' : 'insert-insert';

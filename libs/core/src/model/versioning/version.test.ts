@@ -5,14 +5,12 @@ import { dotText, sameDot, type HlcValue, type NodeNumber } from '../clocks/dot.
 
 const version: fc.Arbitrary<Version> = fc
   .record({
-    rank: fc.nat({ max: 2 }),
     epoch: fc.nat({ max: 2 }),
     hlc: fc.nat({ max: 2 }),
     origin: fc.integer({ min: 1, max: 3 }),
     counter: fc.integer({ min: 1, max: 3 }),
   })
-  .map(({ rank, epoch, hlc, origin, counter }) => ({
-    rank,
+  .map(({ epoch, hlc, origin, counter }) => ({
     epoch: BigInt(epoch) as Epoch,
     hlc: BigInt(hlc) as HlcValue,
     dot: { origin: origin as NodeNumber, counter },
@@ -21,15 +19,9 @@ const version: fc.Arbitrary<Version> = fc
     request: null,
     crdt: null,
   }));
-const inOrder = (one: Version) => [
-  one.rank,
-  Number(one.epoch),
-  Number(one.hlc),
-  one.dot.origin,
-  one.dot.counter,
-];
+const inOrder = (one: Version) => [Number(one.epoch), Number(one.hlc), one.dot.origin, one.dot.counter];
 
-test('versions are ordered by rank, epoch, hlc, node and counter, in that order', () => {
+test('versions are ordered by epoch, hlc, node and counter, in that order', () => {
   fc.assert(
     fc.property(version, version, (a, b) => {
       const [left, right] = [inOrder(a), inOrder(b)];
@@ -56,18 +48,18 @@ test('the order as a text is the order of the versions, whatever the number of t
   const among = <T>(...values: T[]) => fc.constantFrom(...values);
   const long = among(0n, 9n, 10n, 2n ** 63n - 1n);
   const wide = fc
-    .tuple(version, among(-(2 ** 31), -1, 0, 9, 10, 2 ** 31 - 1), long, long)
-    .chain(([one, rank, epoch, hlc]) =>
+    .tuple(version, long, long)
+    .chain(([one, epoch, hlc]) =>
       fc
         .record({ origin: among(9, 10, 2 ** 32 - 1), counter: among(9, 10, Number.MAX_SAFE_INTEGER) })
-        .map((dot) => ({ ...one, rank, epoch, hlc, dot }) as Version),
+        .map((dot) => ({ ...one, epoch, hlc, dot }) as Version),
     );
-  const text = ({ rank, epoch, hlc, dot }: Version): string =>
-    versionOrder([rank, String(epoch), String(hlc), dot.origin, String(dot.counter)]);
+  const text = ({ epoch, hlc, dot }: Version): string =>
+    versionOrder([String(epoch), String(hlc), dot.origin, String(dot.counter)]);
   fc.assert(
     fc.property(wide, wide, (a, b) => {
       expect(Number(text(a) > text(b)) - Number(text(a) < text(b))).toBe(Math.sign(compareVersions(a, b)));
-      expect(text(a)).toMatch(/^\d{74}$/);
+      expect(text(a)).toMatch(/^\d{64}$/);
     }),
     { numRuns: 2000 },
   );

@@ -7,7 +7,6 @@ export type ShardNumber = Brand<number, 'Shard'>;
 export type Epoch = Brand<bigint, 'Epoch'>;
 
 export interface Version {
-  readonly rank: number;
   readonly epoch: Epoch;
   readonly hlc: HlcValue;
   readonly dot: Dot;
@@ -26,19 +25,12 @@ export interface Version {
 }
 
 /** The leading fields of a version as Postgres returns them. 64-bit numbers are texts. */
-export type VersionFields = readonly [
-  rank: number,
-  epoch: string,
-  hlc: string,
-  origin: number,
-  counter: string,
-];
+export type VersionFields = readonly [epoch: string, hlc: string, origin: number, counter: string];
 
 export const versionFrom = (
-  [rank, epoch, hlc, origin, counter]: VersionFields | readonly [...VersionFields, ...unknown[]],
+  [epoch, hlc, origin, counter]: VersionFields | readonly [...VersionFields, ...unknown[]],
   { clock, deleted, request, crdt }: Pick<Version, 'clock' | 'deleted' | 'request' | 'crdt'>,
 ): Version => ({
-  rank,
   epoch: BigInt(epoch) as Epoch,
   hlc: BigInt(hlc) as HlcValue,
   dot: { origin: origin as NodeNumber, counter: Number(counter) },
@@ -49,11 +41,10 @@ export const versionFrom = (
 });
 
 /**
- * Total order by (rank, epoch, hlc, origin, counter): the greatest version wins. If rank, epoch and hlc are equal, the
+ * Total order by (epoch, hlc, origin, counter): the greatest version wins. If epoch and hlc are equal, the
  * number of the node decides, never the order of arrival.
  */
 export function compareVersions(a: Version, b: Version): number {
-  if (a.rank !== b.rank) return a.rank - b.rank;
   if (a.epoch !== b.epoch) return a.epoch < b.epoch ? -1 : 1;
   if (a.hlc !== b.hlc) return a.hlc < b.hlc ? -1 : 1;
   if (a.dot.origin !== b.dot.origin) return a.dot.origin - b.dot.origin;
@@ -62,16 +53,10 @@ export function compareVersions(a: Version, b: Version): number {
 
 /**
  * A text that sorts like `compareVersions`, for systems that compare only one column. It consists of decimal digits and
- * has a fixed length, which every collation sorts alike. The rank may be negative, so 2^31 is added to it.
+ * has a fixed length, which every collation sorts alike.
  */
-export const versionOrder = ([rank, epoch, hlc, origin, counter]: VersionFields): string =>
-  [
-    digits(rank + 2 ** 31, 10),
-    digits(epoch, 19),
-    digits(hlc, 19),
-    digits(origin, 10),
-    digits(counter, 16),
-  ].join('');
+export const versionOrder = ([epoch, hlc, origin, counter]: VersionFields): string =>
+  [digits(epoch, 19), digits(hlc, 19), digits(origin, 10), digits(counter, 16)].join('');
 
 const digits = (value: number | string, length: number): string =>
   String(BigInt(value)).padStart(length, '0');

@@ -310,7 +310,7 @@ export const errorCodes = {
     'FAILED_PRECONDITION',
     false,
     'This part of a collection cannot be changed',
-    'Add a CRDT field with another name, or append the new model to the old list.',
+    'Add a CRDT field with another name.',
   ),
   not_supported: entry(
     400,
@@ -483,27 +483,6 @@ export const errorCodes = {
     false,
     'The idempotency key was already used with another body',
     'Use a new key for each new request.',
-  ),
-  model_unknown: entry(
-    400,
-    'INVALID_ARGUMENT',
-    false,
-    'The collection does not list this embedding model',
-    'Append it to conflicts.models of the collection, or correct its spelling.',
-  ),
-  model_required: entry(
-    400,
-    'INVALID_ARGUMENT',
-    false,
-    'The request must name the embedding model of its vector',
-    'Send `model` with the embedding. The models of the collection are in conflicts.models of its definition.',
-  ),
-  model_outdated: entry(
-    409,
-    'FAILED_PRECONDITION',
-    false,
-    'The stored vector has an embedding of a later model',
-    'This item was not written. Embed with the later model, or use another id.',
   ),
   crdt_unknown_field: entry(
     400,

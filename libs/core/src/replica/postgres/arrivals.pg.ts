@@ -287,7 +287,7 @@ const foundStatement = (table: CollectionTable): NamedStatement =>
   statement(
     `select not bool_and(w.has) as lacks_any, bool_or(w.has) as has_any,
       jsonb_object_agg(u.place, case when w.has then jsonb_build_object(
-          'fields', jsonb_build_array(v.rank, v.epoch::text, v.hlc::text, v.origin, v.counter::text),
+          'fields', jsonb_build_array(v.epoch::text, v.hlc::text, v.origin, v.counter::text),
           'clock', v.clock, 'seen', v.seen, 'deleted', v.deleted, 'request', v.request,
           'crdt', ${mergedStateSql}) end)
         filter (where not w.has or (v.origin, v.counter) <> (u.origin, u.counter)) as others

@@ -24,7 +24,7 @@ const losersSql = `select from pgquorum.conflict c where c.collection = $1 and c
 const fatesStatement = (table: CollectionTable): NamedStatement =>
   statement(
     `select case when v.origin is not null then
-         jsonb_build_array(v.rank, v.epoch::text, v.hlc::text, v.origin, v.counter::text) end as fields, v.clock,
+         jsonb_build_array(v.epoch::text, v.hlc::text, v.origin, v.counter::text) end as fields, v.clock,
        coalesce((coalesce(v.seen, v.clock) ->> u.origin::text)::bigint >= u.counter, false) as "hasSeen",
        exists (${losersSql} and c.loser_origin = u.origin and c.loser_counter = u.counter offset 0) or coalesce((
          select w.first_counter <= u.counter from pgquorum.lost_write w

@@ -1,7 +1,7 @@
 /**
  * Applies patches on one node: rows and their CRDT fields, in one transaction. The rows are locked before anything is
- * read. So the version that If-Match compares, the metadata to merge into and the rank of the model do not change
- * before the commit. A refused patch changes nothing.
+ * read. So the version that If-Match compares and the metadata to merge into do not change before the commit. A
+ * refused patch changes nothing.
  *
  * All statements of a patch are sent in one pipeline. One of them decides whether the patch is allowed, and notes that
  * in the setting `pgquorum.patch`. The writing statements do nothing if it is not allowed. Usually the commit is in the
@@ -37,7 +37,6 @@ import {
   commitUnlessRefused,
 } from '../../postgres/transaction.pg.ts';
 import { versionMismatch } from '../if-match.ts';
-import { modelOutdated, rankLimit, type Models } from '../models.ts';
 import {
   metadataBytesMax,
   patchesRow,
@@ -59,7 +58,6 @@ import {
   byBytes,
   lockRequests,
   requestSetting,
-  nameModel,
   proveNew,
   run,
   type TransactionOptions,
@@ -72,7 +70,6 @@ export interface Patch {
 
 export interface PatchOptions extends TransactionOptions {
   readonly vectorType: VectorType;
-  readonly models: Models;
   /** Each patch is for a different key. */
   readonly patches: readonly Patch[];
 }
@@ -206,9 +203,8 @@ async function recall({ client, table }: PatchOptions, repeated: readonly Patch[
 
 /** The version of the key before the patch. Its columns are null if the key has none. */
 type Verdict = (VersionColumns | { readonly origin: null }) & {
-  readonly rank: number;
   readonly confirmed: WrittenPatch['confirmed'];
-  readonly verdict: 'allowed' | 'behind' | 'missing' | 'mismatch' | 'outdated';
+  readonly verdict: 'allowed' | 'behind' | 'missing' | 'mismatch';
 };
 
 interface WrittenRow {
@@ -229,19 +225,12 @@ interface Answers {
  * version, and writing the row creates one if the key had none.
  */
 async function sendPatch(options: PatchOptions, { request, item }: Patch): Promise<Answers> {
-  const { client, table, patches } = options;
-  const { id, needs = {}, ifMatch, model, operations } = item;
-  const namesModel = patches.some((patch) => patch.item.model !== null);
-  const [, before, , row, operated, versions] = await awaitAll([
+  const { client, table } = options;
+  const { id, needs = {}, ifMatch, operations } = item;
+  const [, before, row, operated, versions] = await awaitAll([
     run(client, lockStatement(table), [id]),
     // A separate statement after the lock: its snapshot includes the writes that the lock waited for.
-    run<Verdict>(client, verdictStatement(table), [
-      id,
-      JSON.stringify(needs),
-      ifMatch,
-      rankLimit(item, options.models),
-    ]),
-    namesModel ? nameModel(client, model?.name ?? '') : undefined,
+    run<Verdict>(client, verdictStatement(table), [id, JSON.stringify(needs), ifMatch]),
     patchesRow(item) ? writeRow(options, item) : undefined,
     operations === null
       ? undefined
@@ -276,10 +265,10 @@ const lockStatement = (table: CollectionTable): NamedStatement =>
       where ${isPatchedSql(table, 't')} for no key update)::text, ''), true)`,
   );
 
-/** $2: the clock that the node must have seen. $3: the version of If-Match. $4: the rank of the model. */
+/** $2: the clock that the node must have seen. $3: the version of If-Match. */
 const verdictStatement = (table: CollectionTable): NamedStatement =>
   statement(
-    `select v.hlc::text as hlc, v.origin, v.counter::text as counter, v.clock, coalesce(v.rank, 0) as rank,
+    `select v.hlc::text as hlc, v.origin, v.counter::text as counter, v.clock,
        (select n.number from pgquorum.node n where ${confirmedSql}) as confirmed,
        set_config('pgquorum.patch', case
          when exists (select from jsonb_each_text($2::jsonb) n
@@ -287,7 +276,6 @@ const verdictStatement = (table: CollectionTable): NamedStatement =>
          when current_setting('pgquorum.patch_bytes') = '' then 'missing'
          when $3::text <> coalesce(v.origin || '.' || v.counter, '')
            and $3 is distinct from pgquorum.derived_from(v.request, v.counter) then 'mismatch'
-         when v.rank > $4::int then 'outdated'
          else 'allowed' end, true) as verdict
      from (select) one left join ${versionTable(table)} v on ${isPatchedSql(inVersions(table), 'v')}`,
   );
@@ -330,7 +318,7 @@ async function patchChecked(options: PatchOptions, patch: Patch): Promise<FirstO
   return outcomeOf(options, item, answers);
 }
 
-function outcomeOf({ table, models }: PatchOptions, item: PatchItem, answers: Answers): FirstOutcome {
+function outcomeOf({ table }: PatchOptions, item: PatchItem, answers: Answers): FirstOutcome {
   const { before, row, operation = null, version } = answers;
   const base = before.origin === null ? undefined : before;
   switch (before.verdict) {
@@ -343,8 +331,6 @@ function outcomeOf({ table, models }: PatchOptions, item: PatchItem, answers: An
       };
     case 'mismatch':
       return { kind: 'refused', error: versionMismatch(base ?? null) };
-    case 'outdated':
-      return { kind: 'refused', error: modelOutdated(item.model, before.rank, models) };
     case 'allowed': {
       if (version === undefined) throw new PgquorumError('version_missing', 'the row has no version');
       const unchanged = unchangedBy(table, item, { base, version, isPlain: row?.plain === true });
@@ -375,7 +361,7 @@ function unchangedBy(
   return sameDot(dotOf(base), dot) ? undefined : { kind: 'column', dot, base: dotOf(base), column };
 }
 
-/** Updates the row. If the patch only names a model, one column is set to its own value, so that the triggers run. */
+/** Updates the metadata, the embedding or both. */
 function writeRow(
   { client, table, vectorType }: PatchOptions,
   item: PatchItem,
@@ -391,8 +377,6 @@ function writeRow(
     const sent = `$${values.push(item.embedding)}::${typeSql[sentAs[vectorType]]}`;
     sets.push(`${embedding} = ${castSql(sent, vectorType)}`);
   }
-  const same = metadata ?? embedding;
-  if (sets.length === 0) sets.push(`${same} = t.${same}`);
   return run(
     client,
     statement(

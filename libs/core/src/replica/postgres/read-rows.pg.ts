@@ -73,7 +73,7 @@ function makeStatement(
     `select ${eitherId(table)} as id, ${isThere(table, 't')} as present,
       ${columnTextSql('t', embeddingColumn(table))} as embedding,
       ${columnTextSql('t', metadataColumn(table))} as metadata, v.hlc::text as hlc, v.origin,
-      v.counter::text as counter, v.clock, v.rank${crdt}${siblings}${seen}${derived}
+      v.counter::text as counter, v.clock${crdt}${siblings}${seen}${derived}
      from (select * from ${quoteTable({ schema: table.schema, name: table.table })} r where ${isChosen(table, 'r')}) t
      full join (select * from ${versionTable(table)} r where ${isChosen(inVersions(table), 'r')}) v
      on ${isVersionOfSql(table, 'v', 't')}`,

@@ -103,10 +103,10 @@ export class PostgresReplica implements Replica {
   }
 
   upsert(group: WriteGroup<WriteItem>): Promise<NodeOutcome> {
-    const { vectorType, conflicts } = group.collection.definition;
+    const { vectorType } = group.collection.definition;
     return this.writeRows(group, async (options) => {
       const vectorOid = await this.node.vectorOid(sentAs[vectorType]);
-      return upsertOn({ ...options, vectorOid, vectorType, models: conflicts.models });
+      return upsertOn({ ...options, vectorOid, vectorType });
     });
   }
 
@@ -115,10 +115,10 @@ export class PostgresReplica implements Replica {
   }
 
   patch(group: WriteGroup<BasedPatch>): Promise<ReadonlyMap<string, PatchOutcome>> {
-    const { vectorType, conflicts } = group.collection.definition;
+    const { vectorType } = group.collection.definition;
     return this.#commit(group, ({ parts, ...options }) => {
       const patches = parts.flatMap(({ request, items }) => items.map((item) => ({ request, item })));
-      return patchOn({ ...options, vectorType, models: conflicts.models, patches });
+      return patchOn({ ...options, vectorType, patches });
     });
   }
 

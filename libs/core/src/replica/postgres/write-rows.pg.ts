@@ -16,7 +16,6 @@ import {
   insertStatement,
   lockRowsStatement,
   newRequestsStatement,
-  ranksStatement,
   requestStatement,
   statement,
   upsertStatement,
@@ -43,7 +42,6 @@ import {
   type CommitProgress,
 } from '../../postgres/transaction.pg.ts';
 import type { ExpectedTopology } from '../expected-topology.ts';
-import { modelOutdated, rankLimit, type Models } from '../models.ts';
 import {
   keyIdOf,
   writeName,
@@ -296,7 +294,6 @@ export interface UpsertOptions extends WriteOptions<WriteItem> {
   readonly vectorType: VectorType;
   /** The oid of the type that embeddings are sent as. */
   readonly vectorOid: number;
-  readonly models: Models;
   /** Keys that have a row are left as they are. */
   readonly onlyNew?: boolean;
 }
@@ -310,51 +307,37 @@ const atOnceUntil = ({ readBack: read, beginsBeforeMs }: WriteOptions<KeyItem>):
   beginsBeforeMs === undefined || read !== undefined ? null : String(beginsBeforeMs);
 
 export async function upsertOn(options: UpsertOptions): Promise<NodeOutcome> {
-  const { table, parts } = options;
+  const { table } = options;
   const until = atOnceUntil(options);
-  if (
-    until !== null &&
-    parts.every(({ items }) => items.every((item) => rankLimit(item, options.models) === null))
-  ) {
+  if (until !== null) {
     const done = await writeAtOnce(options, (items) =>
       sendUpsert(options, items, writtenVersionsStatement(table, confirmedSql), [until, items.length]),
     );
     if (done !== null) return done;
   }
-  let refused: NodeOutcome['refused'] = new Map();
-  const outcome = await writeInSteps(options, async (items) => {
-    const done = await upsertItems(options, items);
-    refused = done.refused;
-    return done.written;
-  });
-  return { ...outcome, refused };
+  return writeInSteps(options, (items) => upsertItems(options, items));
 }
 
 /** Writes items, which are in key order, in a transaction that has begun. */
 export async function upsertItems(
   options: UpsertOptions,
   items: readonly WriteItem[],
-): Promise<{ written: readonly WrittenKey[]; refused: ReadonlyMap<string, PgquorumError> }> {
-  const { client, table } = options;
-  if (byModel(items).size > 1)
-    await run(client, lockRowsStatement(table, 'no key update'), [textArray(items.map(({ id }) => id))]);
-  const refused = await outdated(options, items);
-  const writable = items.filter(({ id }) => !refused.has(id));
-  if (writable.length === 0) return { written: [], refused };
-  const written = await sendUpsert(options, writable, versionsStatement(table), []);
+): Promise<readonly WrittenKey[]> {
+  if (items.length === 0) return [];
+  const written = await sendUpsert(options, items, versionsStatement(options.table), []);
   await checkVersioned(
     options,
-    writable.map(({ id }) => id),
+    items.map(({ id }) => id),
     written,
   );
   // A trigger may skip an update that would change nothing. The row then keeps its old version, which counts as
   // written.
-  if (written.filter(({ own, deleted }) => own || !deleted).length < writable.length)
+  if (written.filter(({ own, deleted }) => own || !deleted).length < items.length)
     throw new PgquorumError(
       'constraint_violated',
       'a trigger of the table prevents the write of the row, or changes its key',
     );
-  return { written, refused };
+  return written;
 }
 
 async function sendUpsert(
@@ -363,11 +346,8 @@ async function sendUpsert(
   versionsOf: NamedStatement,
   proof: readonly unknown[],
 ): Promise<WrittenKey[]> {
-  const upserted = awaitAll(
-    [...byModel(items)].flatMap(([model, group]) => upsertGroup(options, model, group)),
-  );
   const [, assigned, versions] = await awaitAll([
-    upserted,
+    awaitAll(upsertRows(options, items)),
     assignFields(options, items),
     run<WrittenKey>(options.client, versionsOf, [textArray(items.map(({ id }) => id)), ...proof]),
   ]);
@@ -402,46 +382,11 @@ const assignStatement = statement(
     lateral pgquorum.crdt_assign($1, w.id, w.crdt, w.request) a`,
 );
 
-/** Groups items by model. Items without a model come first, while `pgquorum.model` is still unset. */
-function byModel(items: readonly WriteItem[]): Map<string, WriteItem[]> {
-  const groups = new Map<string, WriteItem[]>();
-  for (const item of items.toSorted((a, b) => (a.model?.rank ?? 0) - (b.model?.rank ?? 0))) {
-    const name = item.model?.name ?? '';
-    const group = groups.get(name);
-    if (group === undefined) groups.set(name, [item]);
-    else group.push(item);
-  }
-  return groups;
-}
-
-/**
- * Finds items whose key already has a later model. If another transaction commits a later model after this check, the
- * trigger refuses the write, and the whole write is repeated.
- */
-async function outdated(
-  { client, table, models }: UpsertOptions,
-  items: readonly WriteItem[],
-): Promise<Map<string, PgquorumError>> {
-  const named = new Map(
-    items.filter((item) => rankLimit(item, models) !== null).map((item) => [item.id, item]),
-  );
-  if (named.size === 0) return new Map();
-  const ranks = await run<{ id: string; rank: number }>(client, ranksStatement(table), [
-    textArray([...named.keys()]),
-  ]);
-  return new Map(
-    ranks.rows
-      .filter(({ id, rank }) => rank > rankLimit(named.get(id)!, models)!)
-      .map(({ id, rank }) => [id, modelOutdated(named.get(id)!.model, rank, models)]),
-  );
-}
-
 /** The memory in which bulk upserts are encoded. All requests share it. */
 const buffer = new SendBuffer();
 
-function upsertGroup(
+function upsertRows(
   { client, table, vectorType, vectorOid, onlyNew = false }: UpsertOptions,
-  model: string,
   items: readonly WriteItem[],
 ): Promise<unknown>[] {
   if (items.length === 0) return [];
@@ -449,15 +394,10 @@ function upsertGroup(
   const ids = textArray(items.map((item) => item.id));
   const columns = [ids, embeddings, jsonbArray(items.map((item) => item.metadata))];
   return [
-    ...(model === '' ? [] : [nameModel(client, model)]),
     ...(table.attached === undefined ? [] : [run(client, lockRowsStatement(table, 'no key update'), [ids])]),
     runBulk(client, { ...(onlyNew ? insertStatement : upsertStatement)(table, vectorType), columns, buffer }),
   ];
 }
-
-/** Sets the embedding model for the remaining writes of the transaction. */
-export const nameModel = (client: pg.ClientBase, model: string): Promise<unknown> =>
-  client.query(`select set_config('pgquorum.model', $1, true)`, [model]);
 
 async function sendDelete(
   { client, table }: TransactionOptions,

@@ -43,7 +43,7 @@ const versionsOf = ({ collection }: PublishedCollection): string =>
 function digestSql(source: PublishedCollection): string {
   const key = keyTextSql(inVersions(keyedBy(source)), 'v.');
   const ofKey = `o.collection = ${quoteText(source.collection)} and o.key = ${key}`;
-  return `left(encode(sha256(convert_to(row(v.rank, v.epoch, v.hlc, v.origin, v.counter, v.deleted, v.clock,
+  return `left(encode(sha256(convert_to(row(v.epoch, v.hlc, v.origin, v.counter, v.deleted, v.clock,
     coalesce(v.seen, v.clock), v.request, v.crdt,
     array(select row(o.id, o.state, o.state_hlc, o.state_origin) from pgquorum.conflict o where ${ofKey} order by 1),
     array(select row(o.request, o.origin, o.counter) from pgquorum.request o where ${ofKey}

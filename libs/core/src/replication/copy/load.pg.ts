@@ -50,7 +50,7 @@ export interface Load {
 /** The lock timeout is short, as for a merge, so that the load yields to users and to the apply of change logs. */
 const settings = { lock_timeout: 300, 'pgquorum.apply': 'on', synchronous_commit: 'on' };
 
-const versionColumns = 'rank, epoch, hlc, origin, counter, clock, seen, deleted, shard, request, crdt';
+const versionColumns = 'epoch, hlc, origin, counter, clock, seen, deleted, shard, request, crdt';
 
 /** Returns the target's table if it has exactly the source's columns, and accepts their binary form. Otherwise null. */
 export async function loadableTable(

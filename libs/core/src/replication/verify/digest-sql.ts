@@ -57,7 +57,7 @@ const purged = (table: TargetTable): string =>
   `(v.deleted and coalesce(pgquorum.clock_includes(${horizon}, ${seen}), false)
     and not exists (select from ${openRecords(table)} and c.key = ${keyTextSql(inVersions(table), 'v.')}))`;
 const versionText = (clock: string): string =>
-  `concat_ws('|', v.rank, v.epoch, v.hlc, v.origin, v.counter, v.deleted, v.clock, ${seenBeyond(clock)},
+  `concat_ws('|', v.epoch, v.hlc, v.origin, v.counter, v.deleted, v.clock, ${seenBeyond(clock)},
   coalesce(v.crdt::text, '-'), coalesce(v.request::text, '-'))`;
 const versionHash = (table: TargetTable): string =>
   `case when ${purged(table)} then null else ${hash(versionText(horizon))} end`;

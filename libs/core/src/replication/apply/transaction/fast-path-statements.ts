@@ -214,7 +214,6 @@ function refuseKnown(table: TargetTable, source: string): string {
 const writeNumbers = { insert: 0, upsert: 1, update: 2, delete: 3 } as const;
 
 const chainFields: readonly Field<Chain>[] = [
-  field('rank', int2, ({ version }) => version.rank),
   field('epoch', int8, ({ version }) => version.epoch as bigint),
   field('hlc', int8, ({ version }) => version.hlc as bigint),
   field('origin', int2, ({ version }) => version.dot.origin as number),
@@ -331,7 +330,7 @@ function batchChecks(table: TargetTable, chains: readonly Chain[], given: Parame
   };
 }
 
-const versionColumns = ['rank', 'epoch', 'hlc', 'origin', 'counter', 'clock', 'deleted', 'request', 'crdt'];
+const versionColumns = ['epoch', 'hlc', 'origin', 'counter', 'clock', 'deleted', 'request', 'crdt'];
 const count = (of: string): string => `(select count(*) from ${of})`;
 const raced = 'another session has written a key meanwhile';
 

@@ -302,7 +302,7 @@ type LocalFields = [
 
 function readVersion(row: unknown[]): LocalVersion {
   const fields = row as LocalFields;
-  const [, , , , , clockText, seenText, deleted, request, crdtText] = fields;
+  const [, , , , clockText, seenText, deleted, request, crdtText] = fields;
   const clock = JSON.parse(clockText) as Clock;
   const crdt = crdtText === null ? null : (JSON.parse(crdtText) as CrdtState);
   return {

@@ -174,7 +174,7 @@ export const lockVersionsSql = perTable((table) => {
 export const readVersionsSql = perTable((table) => {
   const key = keySource(inVersions(table));
   const { from, where } = keyed(inVersions(table), versionTable(table), 'v');
-  return `select ${key.columns('v')}, v.rank, v.epoch::text, v.hlc::text, v.origin, v.counter::text, v.clock::text,
+  return `select ${key.columns('v')}, v.epoch::text, v.hlc::text, v.origin, v.counter::text, v.clock::text,
     v.seen::text, v.deleted, v.request, v.crdt::text from ${from} where ${where}`;
 });
 
@@ -423,7 +423,6 @@ export function localJsonSql(table: TargetTable): string {
 }
 
 const versionFields: readonly (readonly [string, string])[] = [
-  ['rank', 'smallint'],
   ['epoch', 'bigint'],
   ['hlc', 'bigint'],
   ['origin', 'smallint'],

@@ -70,7 +70,6 @@ const copyRow = (
   { version, clock, seen, crdt, applied }: ReturnType<typeof written>,
 ) => [
   ...key,
-  String(version.rank),
   String(version.epoch),
   String(version.hlc),
   String(version.dot.origin),
@@ -102,7 +101,6 @@ function versionArrays(statements: CollectionStatements, planned: readonly Plann
   const states = planned.map(written);
   return [
     ...statements.keyArrays(planned.map(({ work }) => work.key)),
-    int2Array(states.map(({ version }) => version.rank)),
     int8Array(states.map(({ version }) => version.epoch)),
     int8Array(states.map(({ version }) => version.hlc)),
     int2Array(states.map(({ version }) => version.dot.origin)),
