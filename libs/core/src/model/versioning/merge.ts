@@ -1,27 +1,37 @@
 /**
- * Merges the states of one key. Pure.
+ * Merges two states of one key: finds the conflicts, and decides which row wins. Pure. Replication calls `mergeStates`
+ * with the state that a node has and the state that has arrived, and stores the result
+ * (replication/apply/transaction/plan.ts). A restore merges the states in backups in the same way.
  *
- * A state has a winner, a clock of everything that was seen, and the open losers: concurrent writes that lost, and that
- * no later version has seen. The state is a dotted version vector set: if `seen` covers a dot that no version of the
- * state has, the version with that dot was replaced. So a version survives a merge if the other side has it too, or has
- * not seen it. There are two exceptions: the write of a repeated request and a derived write (derived.ts) may be
- * dropped even then.
+ * Versions. A trigger gives every write a version (collections/trigger.ts). Its dot identifies the write: 2.7 is the
+ * write with the counter 7 of node 2. Its clock says what the write had seen: for each node, the highest counter known
+ * for this key. The clock {2: 7} covers the dot 2.7, and all earlier dots of node 2. A delete is a write too.
  *
- * This makes merging commutative, associative and idempotent (merge.property.test.ts), so every order and repetition
- * of delivery leads to the same state.
+ * Conflicts. A write replaces the writes that it has seen. If neither of two writes has seen the other, both survive
+ * the merge, and that is a conflict. Time plays no part in finding it.
  *
- * The state of the CRDT fields is `version.crdt` of the winner. It is merged by its own rules (crdt/state.ts),
- * whichever row wins. `seen` is its causal context.
+ * The winner. The greatest survivor wins, by (epoch, hlc, node, counter). The epoch rises with a newer lease or row
+ * lock, and the hlc is the time of the write. So the later write usually wins. The table gets its row.
  *
- * The merge never reads rows. The caller chooses the type `R` of a row, for example a reference to the row of a
- * version.
+ * The losers. The other survivors stay in the state. The caller stores each, with its whole row, as an open record in
+ * pgquorum.conflict, from which a user can restore it. A loser leaves the state when a later write has seen it. Its
+ * record is then superseded, unless the strategy vector-clock keeps it open. Resolvers and merged columns
+ * (merge-columns.ts) start from this result.
+ *
+ *   write                     dot  clock         winner  losers  seen          (after merging all writes so far)
+ *   node 1 inserts            1.1  {1: 1}        1.1             {1: 1}
+ *   node 1 updates            1.2  {1: 2}        1.2             {1: 2}
+ *   node 2 updates, later,    2.1  {1: 1, 2: 1}  2.1     1.2     {1: 2, 2: 1}
+ *     before 1.2 has arrived
+ *   node 1 updates again      1.3  {1: 3, 2: 1}  1.3             {1: 3, 2: 1}
  *
  * Invariants:
+ * - Merging is commutative, associative and idempotent (merge.property.test.ts). So every order and repetition of
+ *   delivery leads to the same state, and nodes agree without asking each other.
  * - `seen` covers the clock of every version in the state.
  * - No version in a state covers another one.
  * - The winner is the greatest version in the state. Since a write is always greater than what it has seen
- *   (local-write.ts), the winner is also the greatest version that was ever merged. So the order of delivery and the
- *   remembered requests never change which row wins.
+ *   (local-write.ts), the winner is also the greatest version that was ever merged.
  */
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { covers, emptyClock, join, type Clock } from '../clocks/clock.ts';
@@ -31,14 +41,19 @@ import { dotText, sameDot, type Dot, type HlcValue } from '../clocks/dot.ts';
 import { ownColumns, storedColumns, withColumns, hasFields, withoutColumns } from '../columns/state.ts';
 import { isDerived, sourceOf } from './derived.ts';
 
+/** A version with its row. The merge never reads rows, so `R` may also be a reference to one. */
 export interface Stamped<R> {
   readonly version: Version;
   readonly row: R;
 }
 
+/** All that is known of one key. The literature calls this a dotted version vector set. */
 export interface KeyState<R> {
+  /** Null if no write of the key is known. */
   readonly winner: Stamped<R> | null;
+  /** Covers every write that was merged into this state, including those that were replaced. */
   readonly seen: Clock;
+  /** The versions that lost, and that no later write has seen. */
   readonly losers: readonly Stamped<R>[];
 }
 
@@ -54,6 +69,74 @@ export const deltaState = <R>(write: Stamped<R>): KeyState<R> => ({
   seen: write.version.clock,
   losers: [],
 });
+
+export const versionsOf = <R>(state: KeyState<R>): readonly Stamped<R>[] =>
+  state.winner === null ? state.losers : [state.winner, ...state.losers];
+
+/** The versions that are writes of the row. Only a key with CRDT fields has others (step 4). */
+const writesOf = <R>(state: KeyState<R>): Stamped<R>[] =>
+  versionsOf(state).filter(({ version }) => !isOperation(version));
+
+/**
+ * Merges two states of one key. If both have the same version, the copy in `ours` is used. `requests` must include the
+ * requests of both sides. With the same `requests`, the result does not depend on the order of merging. If some
+ * requests are missing, a node may keep an open loser that others do not have, but it never has another winner.
+ */
+export function mergeStates<R>(
+  ours: KeyState<R>,
+  theirs: KeyState<R>,
+  requests: KnownRequests = noRequests,
+): KeyState<R> {
+  const seen = join(ours.seen, theirs.seen);
+  const ourWrites = writesOf(ours);
+  const theirWrites = writesOf(theirs);
+  const writes = [...ourWrites, ...theirWrites];
+  if (writes.length === 0) return { winner: null, seen, losers: [] };
+
+  // 1. Drop the replaced writes. A side has replaced a write if it has seen the write, but no longer has it.
+  const survivors = [
+    ...ourWrites.filter(
+      ({ version }) => !covers(theirs.seen, version.dot) || hasDot(theirWrites, version.dot),
+    ),
+    // A write that both sides have is in the list already.
+    ...theirWrites.filter(
+      ({ version }) => !covers(ours.seen, version.dot) && !hasDot(ourWrites, version.dot),
+    ),
+  ];
+
+  // 2. The greatest survivor wins. All others are in conflict with it.
+  survivors.sort(greatestFirst);
+  const greatest = survivors[0];
+  if (greatest === undefined) throw noSurvivorError(writes);
+
+  // 3. They become losers, except where no work of a user is lost.
+  const lostWrites = survivors
+    .slice(1)
+    .filter(({ version }) => !isRepeatedRequest(version, writes, requests))
+    .filter(({ version }) => !isOutdatedEmbedding(version, survivors));
+
+  // 4. CRDT fields are merged from both sides, whichever row wins. Only a delete can make their operations lose.
+  const winner = withCrdtFields(greatest, mergeCrdtFields(ours, theirs));
+  const lostOperations = findLostOperations(ours, theirs, { winner: winner.version, writes, requests });
+
+  return { winner, seen, losers: [...lostWrites, ...lostOperations] };
+}
+
+const hasDot = <R>(writes: readonly Stamped<R>[], dot: Dot): boolean =>
+  writes.some(({ version }) => sameDot(version.dot, dot));
+
+const greatestFirst = <R>(a: Stamped<R>, b: Stamped<R>): number => compareVersions(b.version, a.version);
+
+const noSurvivorError = <R>(writes: readonly Stamped<R>[]): PgquorumError =>
+  new PgquorumError(
+    'invariant_broken',
+    'each side has overwritten the versions of the other side, so no version of the key is left: ' +
+      writes.map(({ version }) => dotText(version.dot)).join(', '),
+  );
+
+/*
+ * Step 3: survivors that do not become losers.
+ */
 
 /** One write of a request. These fields give the writes of one request an order. */
 export interface RequestWrite {
@@ -86,79 +169,144 @@ export interface RememberedRequest extends RequestWrite {
 export type KnownRequests = ReadonlyMap<string, readonly RequestWrite[]>;
 export const noRequests: KnownRequests = new Map();
 
+/** Whether a greater write of the same request is known. A request must not conflict with its own retry. */
+function isRepeatedRequest<R>(
+  loser: Version,
+  writes: readonly Stamped<R>[],
+  requests: KnownRequests,
+): boolean {
+  if (loser.request === null) return false;
+  // A version with merged columns may also contain earlier writes, which the other try of the request has not seen.
+  if (ownColumns(loser) !== undefined) return false;
+  const isGreater = (write: RequestWrite): boolean => compareRequestWrites(write, loser) > 0;
+  if (writes.some(({ version }) => version.request === loser.request && isGreater(version))) return true;
+  return requests.get(loser.request)?.some(isGreater) ?? false;
+}
+
+function compareRequestWrites(a: RequestWrite, b: RequestWrite): number {
+  if (a.hlc !== b.hlc) return a.hlc < b.hlc ? -1 : 1;
+  if (a.dot.origin !== b.dot.origin) return a.dot.origin - b.dot.origin;
+  return a.dot.counter - b.dot.counter;
+}
+
 /**
- * Merges two states of one key. If both have the same version, the copy in `a` is used. `requests` must include the
- * requests of both sides. With the same `requests`, the result does not depend on the order of merging. If some
- * requests are missing, a node may keep an open loser that others do not have, but it never has another winner.
+ * Whether the loser is a derived write, which only added an embedding to a version (derived.ts), and a greater write
+ * has seen that version.
  */
-export function mergeStates<R>(
-  a: KeyState<R>,
-  b: KeyState<R>,
-  requests: KnownRequests = noRequests,
-): KeyState<R> {
-  const seen = join(a.seen, b.seen);
-  const ours = versionsOf(a).filter(isWrite);
-  const theirs = versionsOf(b).filter(isWrite);
-  const open = [
-    ...ours.filter((one) => !covers(b.seen, one.version.dot) || holds(theirs, one.version.dot)),
-    ...theirs.filter((one) => !covers(a.seen, one.version.dot) && !holds(ours, one.version.dot)),
-  ];
-  const [winner, ...losers] = open.sort((x, y) => compareVersions(y.version, x.version));
-  if (winner !== undefined) {
-    const crdt = withFields(winner.version.crdt, mergeFields(a, b));
-    return {
-      winner: winner.version.crdt === crdt ? winner : { ...winner, version: { ...winner.version, crdt } },
-      seen,
-      losers: [
-        ...losers.filter(
-          ({ version }) => !repeated(version, ours, theirs, requests) && !isOutdated(version, open),
-        ),
-        ...undoneOperations(a, b, { writes: [...ours, ...theirs], requests, winner: winner.version, crdt }),
-      ],
-    };
-  }
-  if (ours.length + theirs.length === 0) return { winner: null, seen, losers: [] };
-  throw new PgquorumError(
-    'invariant_broken',
-    'each side has overwritten the versions of the other side, so no version of the key is left: ' +
-      `${[...ours, ...theirs].map((one) => dotText(one.version.dot)).join(', ')}`,
+function isOutdatedEmbedding<R>(loser: Version, survivors: readonly Stamped<R>[]): boolean {
+  const source = sourceOf(loser);
+  if (source === null) return false;
+  return survivors.some(
+    ({ version }) => covers(version.clock, source) && compareVersions(version, loser) > 0,
   );
 }
 
-/**
- * Whether `version` is a derived write (derived.ts), and a greater write has seen the version from which it was
- * computed.
+/*
+ * Step 4: CRDT fields.
+ *
+ * Their state is `version.crdt` of the winner, and has its own rules for merging (crdt/state.ts). An operation on a
+ * field, such as an increment, has a dot, but is not a version of the row. It belongs to an incarnation: the row from
+ * one insert until its delete.
  */
-function isOutdated<R>(version: Version, open: readonly Stamped<R>[]): boolean {
-  const source = sourceOf(version);
-  return (
-    source !== null &&
-    open.some((one) => covers(one.version.clock, source) && compareVersions(one.version, version) > 0)
-  );
-}
 
-function mergeFields<R>(a: KeyState<R>, b: KeyState<R>): CrdtState {
-  const fieldsOf = ({ winner }: KeyState<R>): CrdtState => withoutColumns(winner?.version.crdt ?? null);
-  if (a.winner === null || b.winner === null) return fieldsOf(a.winner === null ? b : a);
-  return mergeCrdt({ crdt: fieldsOf(a), seen: a.seen }, { crdt: fieldsOf(b), seen: b.seen });
+function mergeCrdtFields<R>(ours: KeyState<R>, theirs: KeyState<R>): CrdtState {
+  const ourFields = withoutColumns(ours.winner?.version.crdt ?? null);
+  const theirFields = withoutColumns(theirs.winner?.version.crdt ?? null);
+  if (ours.winner === null) return theirFields;
+  if (theirs.winner === null) return ourFields;
+  return mergeCrdt({ crdt: ourFields, seen: ours.seen }, { crdt: theirFields, seen: theirs.seen });
 }
 
 /**
- * The winner gets the merged CRDT fields. But it keeps its own column state (columns/state.ts), because that state
- * describes the winner's row.
+ * Gives the winner the merged fields. It keeps its own column state (columns/state.ts), because that state describes
+ * the winner's row. Returns the same object if nothing changes.
  */
-const withFields = (own: CrdtState, fields: CrdtState): CrdtState =>
-  withoutColumns(own) === fields ? own : withColumns(fields, storedColumns(own));
+function withCrdtFields<R>(winner: Stamped<R>, fields: CrdtState): Stamped<R> {
+  const { version } = winner;
+  if (withoutColumns(version.crdt) === fields) return winner;
+  const crdt = withColumns(fields, storedColumns(version.crdt));
+  return crdt === version.crdt ? winner : { ...winner, version: { ...version, crdt } };
+}
 
-interface Merged<R> {
+interface MergedWrites<R> {
+  /** With the merged CRDT fields. */
+  readonly winner: Version;
   /** The writes of both sides, including those that are gone after the merge. */
   readonly writes: readonly Stamped<R>[];
   readonly requests: KnownRequests;
-  readonly winner: Version;
-  readonly crdt: CrdtState;
 }
 
-const isWrite = <R>({ version }: Stamped<R>): boolean => !isOperation(version);
+/**
+ * Finds operations whose row was deleted by someone who had not seen them. The row may have been inserted again since.
+ * Without a conflict record, they would disappear without a trace. The last operation of each node in each incarnation
+ * becomes a loser, with the row on which it was executed.
+ *
+ * Unlike a lost write, such a loser is open only as long as no write has seen the operation, and no live row contains
+ * it. Its row may differ between nodes: it is the row that existed where the conflict was found.
+ */
+function findLostOperations<R>(
+  ours: KeyState<R>,
+  theirs: KeyState<R>,
+  merged: MergedWrites<R>,
+): Stamped<R>[] {
+  const candidates = [
+    ...[...ours.losers, ...theirs.losers].filter(({ version }) => isOperation(version)),
+    ...lastOperationsIn(ours.winner),
+    ...lastOperationsIn(theirs.winner),
+  ];
+  const lastLost = new Map<string, Stamped<R>>();
+  for (const candidate of candidates) {
+    const operation = candidate.version;
+    if (wasSeenByAnyWrite(operation.dot, merged) || isInLiveRow(operation, merged.winner)) continue;
+    const nodeAndIncarnation = `${operation.dot.origin} ${incarnationOf(operation)}`;
+    const previous = lastLost.get(nodeAndIncarnation);
+    if (previous === undefined || previous.version.dot.counter < operation.dot.counter)
+      lastLost.set(nodeAndIncarnation, candidate);
+  }
+  return [...lastLost.values()].sort(greatestFirst);
+}
+
+/** The last operation of each node in each incarnation of a live row, in the form of a loser. */
+function lastOperationsIn<R>(winner: Stamped<R> | null): Stamped<R>[] {
+  if (winner === null || winner.version.deleted) return [];
+  const { crdt } = winner.version;
+  const operations: Stamped<R>[] = [];
+  for (const incarnation in crdt) {
+    const lastCounters = crdt[incarnation]!.ops;
+    for (const origin in lastCounters) {
+      const dot: Dot = { origin: Number(origin), counter: lastCounters[origin]! };
+      const clock = join(winner.version.clock, { [origin]: dot.counter });
+      operations.push({ ...winner, version: { ...winner.version, dot, clock, request: null } });
+    }
+  }
+  return operations;
+}
+
+/** A write that was dropped as a repeated request counts too, because its clock is remembered with that request. */
+function wasSeenByAnyWrite<R>(operation: Dot, { writes, requests }: MergedWrites<R>): boolean {
+  if (writes.some(({ version }) => hasUserSeen(version, operation))) return true;
+  for (const [request, tries] of requests) {
+    for (const { dot, clock } of tries) {
+      if (clock !== undefined && hasUserSeen({ request, dot, clock }, operation)) return true;
+    }
+  }
+  return false;
+}
+
+function isInLiveRow(operation: Version, winner: Version): boolean {
+  if (winner.deleted) return false;
+  const incarnation = incarnationsOf(winner.crdt)[incarnationOf(operation)!];
+  const lastCounter = incarnation?.ops?.[operation.dot.origin as number] ?? 0;
+  return lastCounter >= operation.dot.counter;
+}
+
+/** Whether a user's write has seen the dot. A derived write (derived.ts) does not count, because no user made it. */
+const hasUserSeen = (write: Pick<Version, 'request' | 'dot' | 'clock'>, dot: Dot): boolean =>
+  covers(write.clock, dot) && !isDerived(write);
+
+/** Whether a write in this state has seen the dot. */
+export const isSeenByWrite = <R>(state: KeyState<R>, dot: Dot): boolean =>
+  writesOf(state).some(({ version }) => hasUserSeen(version, dot));
 
 /**
  * Whether a loser stands for an operation on CRDT fields, not for a write of the row. Such a loser has the CRDT state
@@ -173,100 +321,9 @@ function incarnationOf({ crdt, dot }: Version): string | undefined {
   return undefined;
 }
 
-/**
- * Finds operations on CRDT fields whose row was deleted by someone who had not seen them. The row may have been
- * inserted again since. Operations are not versions of the row, so without a conflict record they would disappear
- * without a trace. The last operation of each origin becomes a loser, with the row on which it was executed.
- *
- * Unlike a lost write, such a loser is open only as long as no write has seen the operation, and no live row contains
- * it. So a side of the merge whose live row contains the operation has no loser for that operation. The row of the
- * loser may differ between nodes: it is the row that existed where the conflict was found.
+/*
+ * After the merge: the kind of each loser's record.
  */
-function undoneOperations<R>(a: KeyState<R>, b: KeyState<R>, merged: Merged<R>): Stamped<R>[] {
-  const found = new Map<string, Stamped<R>>();
-  const add = (one: Stamped<R>): void => {
-    if (needsNoRecord(one.version, merged)) return;
-    const name = `${one.version.dot.origin} ${incarnationOf(one.version)}`;
-    const before = found.get(name);
-    if (before === undefined || before.version.dot.counter < one.version.dot.counter) found.set(name, one);
-  };
-  for (const side of [a, b]) for (const one of side.losers) if (isOperation(one.version)) add(one);
-  for (const { winner } of [a, b]) {
-    if (winner === null || winner.version.deleted || winner.version.crdt === null) continue;
-    const { clock, crdt } = winner.version;
-    for (const incarnation in crdt) {
-      for (const origin in crdt[incarnation]!.ops) {
-        const dot: Dot = { origin: Number(origin), counter: crdt[incarnation]!.ops[origin]! };
-        const version = {
-          ...winner.version,
-          dot,
-          clock: join(clock, { [origin]: dot.counter }),
-          request: null,
-        };
-        add({ ...winner, version });
-      }
-    }
-  }
-  return [...found.values()].sort((x, y) => compareVersions(y.version, x.version));
-}
-
-/**
- * Whether an operation needs no conflict record: either a write has seen the operation, which stays true forever, or a
- * live row contains the operation at the moment. A write that was dropped as the repetition of a request counts too,
- * because its clock is remembered with that request.
- */
-function needsNoRecord<R>(operation: Version, merged: Merged<R>): boolean {
-  if (merged.writes.some(({ version }) => hasSeen(version, operation.dot))) return true;
-  for (const [request, tries] of merged.requests)
-    if (
-      tries.some(({ dot, clock }) => clock !== undefined && hasSeen({ request, dot, clock }, operation.dot))
-    )
-      return true;
-  const incarnation = incarnationsOf(merged.crdt)[incarnationOf(operation)!];
-  return (
-    !merged.winner.deleted &&
-    (incarnation?.ops?.[operation.dot.origin as number] ?? 0) >= operation.dot.counter
-  );
-}
-
-/** Whether a user's write has seen the dot. A derived write (derived.ts) does not count, because no user made it. */
-const hasSeen = (write: Pick<Version, 'request' | 'dot' | 'clock'>, dot: Dot): boolean =>
-  covers(write.clock, dot) && !isDerived(write);
-
-/** Whether a write in this state has seen the dot. */
-export const isSeenByWrite = <R>(state: KeyState<R>, dot: Dot): boolean =>
-  versionsOf(state).some((one) => isWrite(one) && hasSeen(one.version, dot));
-
-export const versionsOf = <R>(state: KeyState<R>): readonly Stamped<R>[] =>
-  state.winner === null ? state.losers : [state.winner, ...state.losers];
-
-const holds = <R>(versions: readonly Stamped<R>[], dot: Dot): boolean =>
-  versions.some((one) => sameDot(one.version.dot, dot));
-
-/** Whether a greater write of the same request is known. */
-function repeated<R>(
-  one: Version,
-  ours: readonly Stamped<R>[],
-  theirs: readonly Stamped<R>[],
-  requests: KnownRequests,
-): boolean {
-  // A version with merged columns is never dropped as a repetition: it may also contain earlier writes, which the other
-  // attempt of the request has not seen.
-  if (one.request === null || ownColumns(one) !== undefined) return false;
-  const greater = (other: Stamped<R>): boolean =>
-    other.version.request === one.request && compareWrites(other.version, one) > 0;
-  return (
-    ours.some(greater) ||
-    theirs.some(greater) ||
-    (requests.get(one.request)?.some((other) => compareWrites(other, one) > 0) ?? false)
-  );
-}
-
-function compareWrites(a: RequestWrite, b: RequestWrite): number {
-  if (a.hlc !== b.hlc) return a.hlc < b.hlc ? -1 : 1;
-  if (a.dot.origin !== b.dot.origin) return a.dot.origin - b.dot.origin;
-  return a.dot.counter - b.dot.counter;
-}
 
 /** The kind of a conflict record. The first word describes the winner, the second the loser. */
 export type ConflictKind =
