@@ -166,20 +166,25 @@ comment on table pgquorum.lost_write is
   'In leased collections: writes of a row by the origin with these counters have lost against another writer. Kept as'
   ' long as requests, so that a repeated request does not report such a write as done. Not replicated.';
 
-create function pgquorum.note_lost_writes(collection text, key text, clock jsonb, seen jsonb) returns boolean
+create function pgquorum.clear_seen(collection text, key text, clock jsonb, seen jsonb) returns jsonb
   language plpgsql set search_path = pg_catalog, pg_temp as $$
+declare
+  ignored text;
 begin
   insert into pgquorum.lost_write (collection, key, origin, first_counter, last_counter)
-    select note_lost_writes.collection, note_lost_writes.key, s.key::smallint,
+    select clear_seen.collection, clear_seen.key, s.key::smallint,
       coalesce((clock ->> s.key)::bigint, 0) + 1, s.value::bigint
     from jsonb_each_text(seen) s where s.value::bigint > coalesce((clock ->> s.key)::bigint, 0)
     on conflict do nothing;
-  return true;
+  -- An assignment needs no query, unlike perform.
+  ignored := set_config('pgquorum.seen_more', 'on', true);
+  return null;
 end
 $$;
-comment on function pgquorum.note_lost_writes(text, text, jsonb, jsonb) is
-  'Notes what a key has seen beyond the clock of its version, before a new version covers both.';
-revoke execute on function pgquorum.note_lost_writes(text, text, jsonb, jsonb) from public;
+comment on function pgquorum.clear_seen(text, text, jsonb, jsonb) is
+  'Notes what a key has seen beyond the clock of its version, before a new version covers both. Tells the trigger'
+  ' by pgquorum.seen_more to look for open conflicts. Returns null, the new value of the column seen.';
+revoke execute on function pgquorum.clear_seen(text, text, jsonb, jsonb) from public;
 
 create table pgquorum.gateway_request (
   request uuid not null,

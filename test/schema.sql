@@ -877,6 +877,34 @@ CREATE FUNCTION pgquorum.clamped(value real[]) RETURNS real[]
 COMMENT ON FUNCTION pgquorum.clamped(value real[]) IS 'Limits the elements to what half precision can hold.';
 
 --
+-- Name: clear_seen(text, text, jsonb, jsonb); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.clear_seen(collection text, key text, clock jsonb, seen jsonb) RETURNS jsonb
+    LANGUAGE plpgsql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+declare
+  ignored text;
+begin
+  insert into pgquorum.lost_write (collection, key, origin, first_counter, last_counter)
+    select clear_seen.collection, clear_seen.key, s.key::smallint,
+      coalesce((clock ->> s.key)::bigint, 0) + 1, s.value::bigint
+    from jsonb_each_text(seen) s where s.value::bigint > coalesce((clock ->> s.key)::bigint, 0)
+    on conflict do nothing;
+  -- An assignment needs no query, unlike perform.
+  ignored := set_config('pgquorum.seen_more', 'on', true);
+  return null;
+end
+$$;
+
+--
+-- Name: FUNCTION clear_seen(collection text, key text, clock jsonb, seen jsonb); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.clear_seen(collection text, key text, clock jsonb, seen jsonb) IS 'Notes what a key has seen beyond the clock of its version, before a new version covers both. Tells the trigger by pgquorum.seen_more to look for open conflicts. Returns null, the new value of the column seen.';
+
+--
 -- Name: clock_includes(jsonb, jsonb); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
@@ -3590,30 +3618,6 @@ $$;
 COMMENT ON FUNCTION pgquorum.next_schema_change(tag text) IS 'An empty schema change. The caller has the collections lock.';
 
 --
--- Name: note_lost_writes(text, text, jsonb, jsonb); Type: FUNCTION; Schema: pgquorum; Owner: -
---
-
-CREATE FUNCTION pgquorum.note_lost_writes(collection text, key text, clock jsonb, seen jsonb) RETURNS boolean
-    LANGUAGE plpgsql
-    SET search_path TO 'pg_catalog', 'pg_temp'
-    AS $$
-begin
-  insert into pgquorum.lost_write (collection, key, origin, first_counter, last_counter)
-    select note_lost_writes.collection, note_lost_writes.key, s.key::smallint,
-      coalesce((clock ->> s.key)::bigint, 0) + 1, s.value::bigint
-    from jsonb_each_text(seen) s where s.value::bigint > coalesce((clock ->> s.key)::bigint, 0)
-    on conflict do nothing;
-  return true;
-end
-$$;
-
---
--- Name: FUNCTION note_lost_writes(collection text, key text, clock jsonb, seen jsonb); Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON FUNCTION pgquorum.note_lost_writes(collection text, key text, clock jsonb, seen jsonb) IS 'Notes what a key has seen beyond the clock of its version, before a new version covers both.';
-
---
 -- Name: now_hlc(); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
@@ -4485,28 +4489,6 @@ $$;
 COMMENT ON FUNCTION pgquorum.refuse_hidden(collection text) IS 'The triggers check as the table''s owner whether a row exists. Row-level security that is forced on the table applies to the owner too.';
 
 --
--- Name: refuse_model(text, smallint, smallint); Type: FUNCTION; Schema: pgquorum; Owner: -
---
-
-CREATE FUNCTION pgquorum.refuse_model(key text, named smallint, present smallint) RETURNS smallint
-    LANGUAGE plpgsql
-    SET search_path TO 'pg_catalog', 'pg_temp'
-    AS $$
-begin
-  raise exception 'the row with key % has an embedding of model %, which comes after model % of this write',
-    key, present, named
-    using errcode = 'PQ011',
-    hint = 'The numbers are positions in conflicts.models. Embed with the later model, or use another key.';
-end
-$$;
-
---
--- Name: FUNCTION refuse_model(key text, named smallint, present smallint); Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON FUNCTION pgquorum.refuse_model(key text, named smallint, present smallint) IS 'A write names an embedding model that is older than the model of the row. The ranks are the positions in conflicts.models of the collection.';
-
---
 -- Name: refuse_old_writer(text, integer); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
@@ -5210,7 +5192,7 @@ COMMENT ON FUNCTION pgquorum.run_schema_change(given jsonb, statement text) IS '
 
 CREATE FUNCTION pgquorum.version_key_name(name text) RETURNS text
     LANGUAGE sql IMMUTABLE
-    RETURN CASE WHEN (name = ANY (ARRAY['rank'::text, 'epoch'::text, 'hlc'::text, 'origin'::text, 'counter'::text, 'clock'::text, 'seen'::text, 'deleted'::text, 'applied'::text, 'shard'::text, 'request'::text, 'crdt'::text, 'unopposed'::text])) THEN ('__key_'::text || name) ELSE name END;
+    RETURN CASE WHEN (name = ANY (ARRAY['epoch'::text, 'hlc'::text, 'origin'::text, 'counter'::text, 'clock'::text, 'seen'::text, 'deleted'::text, 'applied'::text, 'shard'::text, 'request'::text, 'crdt'::text, 'unopposed'::text])) THEN ('__key_'::text || name) ELSE name END;
 
 --
 -- Name: FUNCTION version_key_name(name text); Type: COMMENT; Schema: pgquorum; Owner: -
@@ -7223,7 +7205,6 @@ CREATE TABLE pgquorum.conflict (
     key_texts jsonb NOT NULL,
     shard integer NOT NULL,
     kind text NOT NULL COLLATE pg_catalog."C",
-    loser_rank smallint NOT NULL,
     loser_epoch bigint NOT NULL,
     loser_hlc bigint NOT NULL,
     loser_origin smallint NOT NULL,
@@ -7245,7 +7226,7 @@ CREATE TABLE pgquorum.conflict (
     applied boolean NOT NULL,
     found_at timestamp with time zone DEFAULT clock_timestamp() NOT NULL,
     lost boolean DEFAULT false NOT NULL,
-    CONSTRAINT conflict_kind CHECK ((kind = ANY (ARRAY['update-update'::text, 'update-delete'::text, 'delete-update'::text, 'delete-delete'::text, 'insert-insert'::text, 'model-guard'::text, 'returned'::text, 'replaced'::text, 'clash'::text]))),
+    CONSTRAINT conflict_kind CHECK ((kind = ANY (ARRAY['update-update'::text, 'update-delete'::text, 'delete-update'::text, 'delete-delete'::text, 'insert-insert'::text, 'returned'::text, 'replaced'::text, 'clash'::text]))),
     CONSTRAINT conflict_state CHECK ((state = ANY (ARRAY['open'::text, 'superseded'::text, 'resolved'::text, 'restored'::text])))
 );
 
@@ -7259,7 +7240,7 @@ COMMENT ON TABLE pgquorum.conflict IS 'The writes that lost against a concurrent
 -- Name: COLUMN conflict.kind; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON COLUMN pgquorum.conflict.kind IS 'What the winner and the loser did. model-guard: their embedding models differ in rank. returned: a write from before the purge horizon. replaced: the row that a restore has overwritten. clash: the row was deleted or changed to resolve a clash of unique values.';
+COMMENT ON COLUMN pgquorum.conflict.kind IS 'What the winner and the loser did. returned: a write from before the purge horizon. replaced: the row that a restore has overwritten. clash: the row was deleted or changed to resolve a clash of unique values.';
 
 --
 -- Name: COLUMN conflict.loser_row; Type: COMMENT; Schema: pgquorum; Owner: -

@@ -21,6 +21,7 @@ import { clientCalls, clientTypes } from '#api/generate/client.ts';
 import { operationsDocument } from '#api/generate/reference.ts';
 import { protoFiles } from '#api/generate/proto.ts';
 import { pythonFiles } from '#api/generate/python.ts';
+import { counterTriggers, plainTriggers } from './trigger-examples.ts';
 
 const protoFolder = 'libs/core/proto/';
 const protos = protoFiles(
@@ -50,6 +51,8 @@ test.each<[string, () => string]>([
   ['docs/reference/settings.md', settingsDocument],
   ['docs/reference/commands.md', () => commandsDocument(catalog)],
   ['docs/reference/operations.md', operationsDocument],
+  ['docs/internals/triggers/plain.sql', plainTriggers],
+  ['docs/internals/triggers/counters.sql', counterTriggers],
   ['libs/client/types.ts', clientTypes],
   ['libs/client/calls.ts', clientCalls],
   ...[...protos].map(([file, text]): [string, () => string] => [protoFolder + file, () => text]),

@@ -15,6 +15,7 @@ import {
 import type { ConflictRules } from './conflict-rules.ts';
 import type { CollectionTable } from './definition.ts';
 import { keyColumnsSql, sameKeySql } from './key-sql.ts';
+import { block } from './sql-block.ts';
 import { writeStep } from '../model/versioning/derived.ts';
 
 /** The columns that a table has on one node. */
@@ -38,8 +39,9 @@ export const isShapeCurrentSql = ({ schema, table }: CollectionTable, { fingerpr
  */
 export function changesSql({ counters = [] }: ConflictRules, shape: TableShape | null): string {
   if (shape === null)
-    return `pgquorum.changes_between(to_jsonb(o.*) - '__nth', to_jsonb(n.*) - '__nth',
-      array[${counters.map(quoteTextInBody).join(', ')}]::text[])`;
+    return block`
+      pgquorum.changes_between(to_jsonb(o.*) - '__nth', to_jsonb(n.*) - '__nth',
+        array[${counters.map(quoteTextInBody).join(', ')}]::text[])`;
   const changed = shape.columns.map((name) => {
     const [before, after] = ['o', 'n'].map((row) => `row(${row}.${quoteNameInBody(name)})::record`);
     return `case when ${before} *<> ${after} then ${quoteTextInBody(name)} end`;
@@ -49,8 +51,13 @@ export function changesSql({ counters = [] }: ConflictRules, shape: TableShape |
     .map(
       (name) => `${quoteTextInBody(name)}, n.${quoteNameInBody(name)}::numeric - o.${quoteNameInBody(name)}`,
     );
-  return `jsonb_build_array(array_remove(array[${changed.join(',\n        ')}]::text[], null),
-        jsonb_build_object(${differences.join(', ')}))`;
+  return block`
+    jsonb_build_array(
+      -- The names of the changed columns (*<> compares bytes), and what was added to each counter.
+      array_remove(array[
+        ${changed.join(',\n')}
+      ]::text[], null),
+      jsonb_build_object(${differences.join(', ')}))`;
 }
 
 /**
@@ -64,12 +71,19 @@ export function pairedSql(table: CollectionTable, changes: string): string {
   const keys = table.key
     .map(({ name }) => quoteName(name))
     .map((name) => `coalesce(o.${name}, n.${name}) as ${name}`);
-  return `select ${keyColumnsSql(table)},
-        case when bool_and(__change is not null) then jsonb_agg(__change) end as __changes
-      from (select ${keys.join(', ')}, case when o.__nth = n.__nth then ${changes} end as __change
-        from ${numbered('old_rows')} o
-        full join ${numbered('new_rows')} n on ${sameKeySql(table, 'o', 'n')} and o.__nth = n.__nth) pairs
-      group by ${keyColumnsSql(table)}`;
+  return block`
+    -- Pair old and new rows. A cascade may update a row twice. A key that has come or gone gets null.
+    select ${keyColumnsSql(table)}, case when bool_and(__change is not null) then jsonb_agg(__change) end as __changes
+    from (
+      select ${keys.join(', ')},
+        case when o.__nth = n.__nth then
+          ${changes}
+        end as __change
+      from ${numbered('old_rows')} o
+      full join ${numbered('new_rows')} n
+        on ${sameKeySql(table, 'o', 'n')} and o.__nth = n.__nth
+    ) pairs
+    group by ${keyColumnsSql(table)}`;
 }
 
 /**
@@ -80,5 +94,10 @@ export function pairedSql(table: CollectionTable, changes: string): string {
 export const columnsAfterSql = (
   changes: string,
   { counter, hlc, request }: Readonly<Record<'counter' | 'hlc' | 'request', string>>,
-): string => `pgquorum.columns_after(v.crdt, v.origin, v.counter, v.hlc, ${changes},
-        __me, ${counter}, greatest(${hlc}, v.hlc + ${writeStep}), ${request} is not null, __unconfirmed)`;
+): string => block`
+  pgquorum.columns_after( -- adds the changes of this write to the state of the columns
+    v.crdt, v.origin, v.counter, v.hlc,
+    ${changes},
+    __me, ${counter}, greatest(${hlc}, v.hlc + ${writeStep}),
+    ${request} is not null, -- a gateway's request sets a counter, and SQL adds to it
+    __unconfirmed)`;

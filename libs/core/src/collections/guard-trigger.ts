@@ -4,6 +4,7 @@
  */
 import { quoteName, quoteTable, quoteText } from '../postgres/identifier.ts';
 import type { CollectionTable } from './definition.ts';
+import { block } from './sql-block.ts';
 
 /**
  * Refuses writes after the table was renamed, because the version triggers and the guard trigger refer to the table by
@@ -11,21 +12,24 @@ import type { CollectionTable } from './definition.ts';
  * partition keeps its triggers for a moment. That does no harm: a version only records whether the partitioned table
  * has the row.
  */
-export const refuseRenamed = (table: CollectionTable): string => `  if (case tg_nargs
+export const refuseRenamed = (table: CollectionTable): string => block`
+  if (case tg_nargs
     when 0 then tg_table_name <> ${quoteText(table.table)} or tg_table_schema <> ${quoteText(table.schema)}
-    else pg_partition_root(tg_relid)
-      <> coalesce(to_regclass(${quoteText(quoteTable({ schema: table.schema, name: table.table }))}), 0) end) then
+    else pg_partition_root(tg_relid) -- only the trigger of a partition has an argument
+      <> coalesce(to_regclass(${quoteText(quoteTable({ schema: table.schema, name: table.table }))}), 0) end
+  ) then
     perform pgquorum.refuse_renamed(${quoteText(table.collection)},
       format('%I.%I', ${quoteText(table.schema)}, ${quoteText(table.table)}),
       format('%I.%I', tg_table_schema, tg_table_name));
-  end if;\n`;
+  end if;`;
 
 /** Refuses writes after a key column was renamed or given another kind of type. Must follow `refuseRenamed`. */
 export function refuseChangedKey({ collection, schema, table }: CollectionTable): string {
   const target = quoteText(quoteTable({ schema, name: table }));
-  return `  if not pgquorum.has_its_key(${quoteText(collection)}, ${target}::regclass) then
-    perform pgquorum.refuse_changed_key(${quoteText(collection)});
-  end if;\n`;
+  return block`
+    if not pgquorum.has_its_key(${quoteText(collection)}, ${target}::regclass) then
+      perform pgquorum.refuse_changed_key(${quoteText(collection)});
+    end if;`;
 }
 
 /**
@@ -71,7 +75,8 @@ export function guardFunction(table: CollectionTable, ownRole: string): string {
   return `create or replace function ${guardFunctionName(table)}() returns trigger language plpgsql as $body$
 begin
   if session_user = ${quoteText(ownRole)} then
-  ${refuseRenamed(table)}    perform from ${target} where not pgquorum.has_own_triggers(${quoteText(target)}::regclass);
+    ${refuseRenamed(table)}
+    perform from ${target} where not pgquorum.has_own_triggers(${quoteText(target)}::regclass);
     if pg_partition_root(${quoteText(target)}::regclass) is not null then
       perform pgquorum.guard_partitions(tg_relid);
     end if;

@@ -1,0 +1,871 @@
+-- `npm run generate` makes this file from libs/core/src/collections/trigger.ts, which explains what a version is.
+--
+-- The trigger functions for insert, update, delete and truncate of this attached table, with 64 shards:
+--
+--   create table posts (id text primary key, title text, likes bigint not null);
+--
+-- likes is a counter. Read plain.sql first, and then bump_update_posts here, which differs most.
+--
+-- Each function runs once per statement. old_rows and new_rows have the rows before and after that statement.
+-- The aliases are t for a row, v for its version, k for a touched key, and c for a conflict record.
+-- /* v */ marks a key column of the version table, for pgquorum.follow_rename. pgquorum logs in as the role pgquorum.
+-- The shard of a key is the first four bytes of its SHA-256, modulo 64. For that, the fourth is enough.
+
+create or replace function pgquorum."bump_insert_posts"() returns trigger
+language plpgsql security definer set search_path = pg_catalog, pg_temp
+set enable_seqscan = off as $body$
+#variable_conflict use_column
+declare
+  __key_0 text; -- the key of the first row
+  __drawn bigint; -- the counter for that key
+  __request uuid; -- the id of the request that writes that key
+  __requests jsonb; -- the request of each key, if several share the transaction
+  __named text; -- the setting pgquorum.request
+  __own bigint; -- the value of pgquorum.number_cache
+  __me smallint; -- the number of this node
+  __floor bigint; -- the lowest hlc that a new version may have
+  __highest bigint; -- the highest provisional counter
+  __epochs jsonb; -- in a leased collection, the epoch of each written shard
+begin
+  -- Replication writes the versions of its rows itself.
+  if current_setting('pgquorum.apply', true) = 'on' and session_user = 'pgquorum' then
+    -- It may ask for the touched keys, to find the writes of cascades and of users' triggers. One line per statement.
+    if current_setting('pgquorum.touched', true) <> '' then
+      perform set_config('pgquorum.touched', current_setting('pgquorum.touched') || chr(10) || (
+        select jsonb_build_array('posts', pg_trigger_depth(),
+          coalesce(jsonb_agg(jsonb_build_array(k."id"::text)), '[]'))
+        from (select "id" from new_rows) k
+      ), true);
+    end if;
+    return null;
+  end if;
+
+  -- This function names the table and its key, so both must be unchanged.
+  if (case tg_nargs
+    when 0 then tg_table_name <> 'posts' or tg_table_schema <> 'public'
+    else pg_partition_root(tg_relid) -- only the trigger of a partition has an argument
+      <> coalesce(to_regclass('"public"."posts"'), 0) end
+  ) then
+    perform pgquorum.refuse_renamed('posts',
+      format('%I.%I', 'public', 'posts'),
+      format('%I.%I', tg_table_schema, tg_table_name));
+  end if;
+  if not pgquorum.has_its_key('posts', '"public"."posts"'::regclass) then
+    perform pgquorum.refuse_changed_key('posts');
+  end if;
+
+  -- The trigger also fires for a statement that has touched no row.
+  select k."id" into __key_0 from new_rows k;
+  if not found then return null; end if;
+
+  -- The number of this node is cached until the server restarts: after that, this may be a restored copy.
+  -- The cache has the number in its low 16 bits (65535 = 2^16 - 1). Above them are the low 47 bits
+  -- (140737488355327 = 2^47 - 1) of the server's start time in microseconds.
+  __own := pg_sequence_last_value('pgquorum.number_cache');
+  if __own >> 16 = ((date_part('epoch', pg_postmaster_start_time()) * 1000000)::bigint & 140737488355327) then
+    __me := __own & 65535;
+  else
+    select n.number into strict __me from pgquorum.identity n;
+  end if;
+
+  -- An hlc is the milliseconds since 1970, followed by 16 bits that order writes within a millisecond.
+  __floor := (date_part('epoch', clock_timestamp()) * 1000)::bigint << 16;
+  -- A write must be later than all purged tombstones, even if the clock of the server is behind.
+  if __floor <= pg_sequence_last_value('pgquorum.floor') then
+    select greatest(__floor, (n.floors ->> 'posts')::bigint) into __floor
+    from pgquorum.node n;
+  end if;
+
+  -- A gateway sets the lowest hlc for a retry, and the id of its request, or a JSON object with an id for each key.
+  if session_user = 'pgquorum' then
+    __floor := greatest(__floor, nullif(current_setting('pgquorum.least_hlc', true), '')::bigint);
+    __named := nullif(current_setting('pgquorum.request', true), '');
+    if __named like '{%' then
+      __requests := __named;
+      __request := __requests ->> ("__key_0"::text collate "C");
+    else
+      __request := __named;
+    end if;
+  end if;
+
+  -- Fast path: one key in an ordinary state. In all other cases, it writes nothing.
+  __drawn := nextval('pgquorum.dot');
+  insert into pgquorum."version_posts"
+    (/* v */"id", hlc, origin, counter, clock, seen, deleted, applied, shard, request, crdt)
+  select __key_0,
+    __floor, __me, __drawn, -- hlc, origin, counter
+    jsonb_build_object(__me, __drawn), -- clock
+    null, false, false, -- seen, deleted, applied
+    get_byte(sha256(convert_to(("__key_0"::text collate "C"), 'UTF8')), 3) % 64, -- shard, computed from the key
+    __request, null -- request, crdt
+  from (select "id" from "public"."posts") t where t."id" = __key_0 -- the row still exists
+    and not exists ( -- no other key was touched
+      select from (select "id" from new_rows) k
+      where not (k."id" = __key_0))
+  on conflict do nothing; -- the key has a version already, usually a tombstone
+
+  if not found then
+    -- Slow path: any number of keys in any state. They are locked in key order.
+    insert into pgquorum."version_posts" as v
+      (/* v */"id", hlc, origin, counter, clock, seen, deleted, applied, shard, request, crdt)
+    select k."id",
+      __floor, __me, k.__counter, -- hlc, origin, counter
+      jsonb_build_object(__me, k.__counter), -- clock
+      null, -- seen
+      coalesce((select false from "public"."posts" t where t."id" = k."id"),
+        -- A row that row-level security hides must not count as deleted: all other nodes would delete it.
+        case when row_security_active('"public"."posts"'::regclass)
+          then pgquorum.refuse_hidden('posts') else true end), -- deleted
+      false, -- applied
+      get_byte(sha256(convert_to((k."id"::text collate "C"), 'UTF8')), 3) % 64, -- shard, computed from the key
+      case when __requests is null then __request else (__requests ->> (k."id"::text collate "C"))::uuid end,
+      null -- crdt
+    from (
+      select "id", nextval('pgquorum.dot') as __counter
+      from (
+        select distinct "id" from (
+          select "id" from new_rows
+        ) touched_rows
+        order by "id"
+      ) distinct_keys
+    ) k
+    on conflict (/* v */"id") do update set
+      hlc = greatest(excluded.hlc, v.hlc + 16), -- the step leaves a gap for writes that only add an embedding
+      origin = __me,
+      counter = case
+        when excluded.counter > coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0) then excluded.counter
+        -- Otherwise take a provisional counter, and ask for a new one below. This condition is always true.
+        when set_config('pgquorum.dot_behind', 'on', true) = 'on'
+          then coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0) + 1 end,
+      -- The write has seen all that this node knows of the key, including the losers of conflicts.
+      clock = coalesce(v.seen, v.clock) || excluded.clock,
+      -- So seen becomes null. clear_seen also records which writes had lost, and sets pgquorum.seen_more.
+      seen = case when v.seen is not null
+        then pgquorum.clear_seen('posts', (v."id"::text collate "C"), v.clock, v.seen) end,
+      deleted = excluded.deleted,
+      applied = false,
+      request = excluded.request;
+
+    -- Rare: the sequence was behind a counter of this node that a key had seen. Advance it, and draw all again.
+    if current_setting('pgquorum.dot_behind', true) = 'on' then
+      perform set_config('pgquorum.dot_behind', 'off', true);
+      select max(v.counter) into __highest from pgquorum."version_posts" v
+      join (select distinct "id" from (
+        select "id" from new_rows
+      ) touched_rows) k on v."id" = k."id";
+      perform pgquorum.advance_dot(__highest);
+      update pgquorum."version_posts" v set
+        counter = k.__counter,
+        clock = v.clock || jsonb_build_object(__me, k.__counter)
+      from (
+        select "id", nextval('pgquorum.dot') as __counter
+        from (select distinct "id" from (
+          select "id" from new_rows
+        ) touched_rows order by "id") distinct_keys
+      ) k
+      where v."id" = k."id";
+    end if;
+
+    -- Rare: a key may have open conflicts.
+    if exists (select from pgquorum.conflict c where c.collection = 'posts' and c.state = 'open') then
+      perform set_config('pgquorum.seen_more', 'off', true);
+      -- The write supersedes them. Their records keep the losing rows. A clash of unique values stays open.
+      update pgquorum.conflict c set state = 'superseded', state_hlc = __floor, state_origin = __me, applied = false
+      from (select "id" from new_rows) k
+      where c.collection = 'posts' and c.state = 'open' and c.key = (k."id"::text collate "C")
+        and c.kind <> 'clash';
+    end if;
+  end if;
+
+  -- Remember what a request wrote, so that its retry finds it.
+  -- Only with an idempotency key: the UUID version (high half of byte 6) is 8.
+  if __requests is not null or (get_byte(uuid_send(__request), 6) >> 4) = 8 then
+    insert into pgquorum.request (collection, key, request, origin, counter, hlc, clock)
+    select 'posts', (k."id"::text collate "C"),
+      v.request, v.origin, v.counter, v.hlc, null
+    from (select distinct "id" from (
+      select "id" from new_rows
+    ) touched_rows) k, lateral (
+      select v.request, v.origin, v.counter, v.hlc, v.clock from pgquorum."version_posts" v
+      where v."id" = k."id" offset 0 -- forces one index lookup per key
+    ) v
+    where (get_byte(uuid_send(v.request), 6) >> 4) = 8
+    on conflict do nothing;
+  end if;
+  return null;
+end
+$body$;
+
+create or replace function pgquorum."bump_update_posts"() returns trigger
+language plpgsql security definer set search_path = pg_catalog, pg_temp
+set enable_seqscan = off as $body$
+#variable_conflict use_column
+-- columns <hash of the columns>.
+declare
+  __key_0 text; -- the key of the first row
+  __drawn bigint; -- the counter for that key
+  __request uuid; -- the id of the request that writes that key
+  __requests jsonb; -- the request of each key, if several share the transaction
+  __named text; -- the setting pgquorum.request
+  __own bigint; -- the value of pgquorum.number_cache
+  __me smallint; -- the number of this node
+  __floor bigint; -- the lowest hlc that a new version may have
+  __highest bigint; -- the highest provisional counter
+  __epochs jsonb; -- in a leased collection, the epoch of each written shard
+  __unconfirmed bigint; -- if __me is unconfirmed: the last confirmed counter
+begin
+  -- Replication writes the versions of its rows itself.
+  if current_setting('pgquorum.apply', true) = 'on' and session_user = 'pgquorum' then
+    -- It may ask for the touched keys, to find the writes of cascades and of users' triggers. One line per statement.
+    if current_setting('pgquorum.touched', true) <> '' then
+      perform set_config('pgquorum.touched', current_setting('pgquorum.touched') || chr(10) || (
+        select jsonb_build_array('posts', pg_trigger_depth(),
+          coalesce(jsonb_agg(jsonb_build_array(k."id"::text)), '[]'))
+        from (select "id" from new_rows union select "id" from old_rows) k
+      ), true);
+    end if;
+    return null;
+  end if;
+
+  -- This function names the table and its key, so both must be unchanged.
+  if (case tg_nargs
+    when 0 then tg_table_name <> 'posts' or tg_table_schema <> 'public'
+    else pg_partition_root(tg_relid) -- only the trigger of a partition has an argument
+      <> coalesce(to_regclass('"public"."posts"'), 0) end
+  ) then
+    perform pgquorum.refuse_renamed('posts',
+      format('%I.%I', 'public', 'posts'),
+      format('%I.%I', tg_table_schema, tg_table_name));
+  end if;
+  if not pgquorum.has_its_key('posts', '"public"."posts"'::regclass) then
+    perform pgquorum.refuse_changed_key('posts');
+  end if;
+
+  -- The trigger also fires for a statement that has touched no row.
+  select k."id" into __key_0 from new_rows k;
+  if not found then return null; end if;
+
+  -- The number of this node is cached until the server restarts: after that, this may be a restored copy.
+  -- The cache has the number in its low 16 bits (65535 = 2^16 - 1). Above them are the low 47 bits
+  -- (140737488355327 = 2^47 - 1) of the server's start time in microseconds.
+  __own := pg_sequence_last_value('pgquorum.number_cache');
+  if __own >> 16 = ((date_part('epoch', pg_postmaster_start_time()) * 1000000)::bigint & 140737488355327) then
+    __me := __own & 65535;
+  else
+    select n.number into strict __me from pgquorum.identity n;
+    __unconfirmed := coalesce(pg_sequence_last_value('pgquorum.unconfirmed_dot'), 0);
+  end if;
+
+  -- An hlc is the milliseconds since 1970, followed by 16 bits that order writes within a millisecond.
+  __floor := (date_part('epoch', clock_timestamp()) * 1000)::bigint << 16;
+  -- A write must be later than all purged tombstones, even if the clock of the server is behind.
+  if __floor <= pg_sequence_last_value('pgquorum.floor') then
+    select greatest(__floor, (n.floors ->> 'posts')::bigint) into __floor
+    from pgquorum.node n;
+  end if;
+
+  -- A gateway sets the lowest hlc for a retry, and the id of its request, or a JSON object with an id for each key.
+  if session_user = 'pgquorum' then
+    __floor := greatest(__floor, nullif(current_setting('pgquorum.least_hlc', true), '')::bigint);
+    __named := nullif(current_setting('pgquorum.request', true), '');
+    if __named like '{%' then
+      __requests := __named;
+      __request := __requests ->> ("__key_0"::text collate "C");
+    else
+      __request := __named;
+    end if;
+  end if;
+
+  -- The first branch names each column, so it needs the columns that the table had when this function was made.
+  if pgquorum.planned_columns_fingerprint('"public"."posts"'::regclass) = '<hash of the columns>' then
+    -- Fast path: one key in an ordinary state. In all other cases, it writes nothing.
+    __drawn := nextval('pgquorum.dot');
+    update pgquorum."version_posts" v set
+      hlc = greatest(__floor, v.hlc + 16), -- the step leaves a gap for writes that only add an embedding
+      origin = __me,
+      counter = __drawn,
+      clock = v.clock || jsonb_build_object(__me, __drawn),
+      deleted = false,
+      applied = false,
+      request = __request,
+      crdt = pgquorum.columns_after( -- adds the changes of this write to the state of the columns
+        v.crdt, v.origin, v.counter, v.hlc,
+        (select jsonb_build_array(jsonb_build_array(
+          -- The names of the changed columns (*<> compares bytes), and what was added to each counter.
+          array_remove(array[
+            case when row(o."title")::record *<> row(n."title")::record then E'title' end,
+            case when row(o."likes")::record *<> row(n."likes")::record then E'likes' end
+          ]::text[], null),
+          jsonb_build_object(E'likes', n."likes"::numeric - o."likes")))
+          from old_rows o, new_rows n),
+        __me, __drawn, greatest(__floor, v.hlc + 16),
+        __request is not null, -- a gateway's request sets a counter, and SQL adds to it
+        __unconfirmed)
+    where v."id" = __key_0
+      and v.seen is null -- the clock covers all that this node knows of the key
+      and coalesce((v.clock ->> __me::text)::bigint, 0) < __drawn -- the sequence is not behind
+      and not v.deleted
+      and not exists (select from old_rows offset 1) -- the row was updated once
+      and not exists (select from pgquorum.conflict c
+        where c.collection = 'posts' and c.state = 'open' and c.key = ("__key_0"::text collate "C"))
+      and exists (select from (select "id" from "public"."posts") t where t."id" = __key_0)
+      and not exists ( -- no other key was touched
+        select from (select "id" from new_rows union all select "id" from old_rows) k
+        where not (k."id" = __key_0));
+
+    if not found then
+      -- Slow path: any number of keys in any state. They are locked in key order.
+      insert into pgquorum."version_posts" as v
+        (/* v */"id", hlc, origin, counter, clock, seen, deleted, applied, shard, request, crdt)
+      select k."id",
+        __floor, __me, k.__counter, -- hlc, origin, counter
+        jsonb_build_object(__me, k.__counter), -- clock
+        null, -- seen
+        coalesce((select false from "public"."posts" t where t."id" = k."id"),
+          -- A row that row-level security hides must not count as deleted: all other nodes would delete it.
+          case when row_security_active('"public"."posts"'::regclass)
+            and exists (select from new_rows r where r."id" = k."id")
+            then pgquorum.refuse_hidden('posts') else true end), -- deleted
+        false, -- applied
+        get_byte(sha256(convert_to((k."id"::text collate "C"), 'UTF8')), 3) % 64, -- shard, computed from the key
+        case when __requests is null then __request else (__requests ->> (k."id"::text collate "C"))::uuid end,
+        case when k.__changes is not null then jsonb_build_object('columns', k.__changes) end -- crdt
+      from (
+        select "id", __changes, nextval('pgquorum.dot') as __counter
+        from (
+          -- Pair old and new rows. A cascade may update a row twice. A key that has come or gone gets null.
+          select "id", case when bool_and(__change is not null) then jsonb_agg(__change) end as __changes
+          from (
+            select coalesce(o."id", n."id") as "id",
+              case when o.__nth = n.__nth then
+                jsonb_build_array(
+                  -- The names of the changed columns (*<> compares bytes), and what was added to each counter.
+                  array_remove(array[
+                    case when row(o."title")::record *<> row(n."title")::record then E'title' end,
+                    case when row(o."likes")::record *<> row(n."likes")::record then E'likes' end
+                  ]::text[], null),
+                  jsonb_build_object(E'likes', n."likes"::numeric - o."likes"))
+              end as __change
+            from (select r.*, row_number() over (partition by r."id") as __nth from old_rows r) o
+            full join (select r.*, row_number() over (partition by r."id") as __nth from new_rows r) n
+              on o."id" = n."id" and o.__nth = n.__nth
+          ) pairs
+          group by "id"
+          order by "id"
+        ) distinct_keys
+      ) k
+      on conflict (/* v */"id") do update set
+        hlc = greatest(excluded.hlc, v.hlc + 16), -- the step leaves a gap for writes that only add an embedding
+        origin = __me,
+        counter = case
+          when excluded.counter > coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0) then excluded.counter
+          -- Otherwise take a provisional counter, and ask for a new one below. This condition is always true.
+          when set_config('pgquorum.dot_behind', 'on', true) = 'on'
+            then coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0) + 1 end,
+        -- The write has seen all that this node knows of the key, including the losers of conflicts.
+        clock = coalesce(v.seen, v.clock) || excluded.clock,
+        -- So seen becomes null. clear_seen also records which writes had lost, and sets pgquorum.seen_more.
+        seen = case when v.seen is not null
+          then pgquorum.clear_seen('posts', (v."id"::text collate "C"), v.clock, v.seen) end,
+        deleted = excluded.deleted,
+        applied = false,
+        request = excluded.request,
+        crdt = pgquorum.columns_after( -- adds the changes of this write to the state of the columns
+          v.crdt, v.origin, v.counter, v.hlc,
+          case when not v.deleted then excluded.crdt -> 'columns' end,
+          __me, excluded.counter, greatest(excluded.hlc, v.hlc + 16),
+          excluded.request is not null, -- a gateway's request sets a counter, and SQL adds to it
+          __unconfirmed);
+
+      -- Rare: the sequence was behind a counter of this node that a key had seen. Advance it, and draw all again.
+      if current_setting('pgquorum.dot_behind', true) = 'on' then
+        perform set_config('pgquorum.dot_behind', 'off', true);
+        select max(v.counter) into __highest from pgquorum."version_posts" v
+        join (select "id" from new_rows union select "id" from old_rows) k on v."id" = k."id";
+        perform pgquorum.advance_dot(__highest);
+        update pgquorum."version_posts" v set
+          counter = k.__counter,
+          clock = v.clock || jsonb_build_object(__me, k.__counter)
+        from (
+          select "id", nextval('pgquorum.dot') as __counter
+          from (select "id" from new_rows union select "id" from old_rows order by "id") distinct_keys
+        ) k
+        where v."id" = k."id";
+      end if;
+
+      -- Rare: a key may have open conflicts.
+      if exists (select from pgquorum.conflict c where c.collection = 'posts' and c.state = 'open') then
+        perform set_config('pgquorum.seen_more', 'off', true);
+        -- The write supersedes them. Their records keep the losing rows. A clash of unique values stays open.
+        update pgquorum.conflict c set state = 'superseded', state_hlc = __floor, state_origin = __me, applied = false
+        from (select "id" from new_rows union select "id" from old_rows) k
+        where c.collection = 'posts' and c.state = 'open' and c.key = (k."id"::text collate "C")
+          and c.kind <> 'clash';
+      end if;
+    end if;
+  else
+    -- The table was altered. Rows are compared as JSON until pgquorum replaces this function.
+    -- Slow path: any number of keys in any state. They are locked in key order.
+    insert into pgquorum."version_posts" as v
+      (/* v */"id", hlc, origin, counter, clock, seen, deleted, applied, shard, request, crdt)
+    select k."id",
+      __floor, __me, k.__counter, -- hlc, origin, counter
+      jsonb_build_object(__me, k.__counter), -- clock
+      null, -- seen
+      coalesce((select false from "public"."posts" t where t."id" = k."id"),
+        -- A row that row-level security hides must not count as deleted: all other nodes would delete it.
+        case when row_security_active('"public"."posts"'::regclass)
+          and exists (select from new_rows r where r."id" = k."id")
+          then pgquorum.refuse_hidden('posts') else true end), -- deleted
+      false, -- applied
+      get_byte(sha256(convert_to((k."id"::text collate "C"), 'UTF8')), 3) % 64, -- shard, computed from the key
+      case when __requests is null then __request else (__requests ->> (k."id"::text collate "C"))::uuid end,
+      case when k.__changes is not null then jsonb_build_object('columns', k.__changes) end -- crdt
+    from (
+      select "id", __changes, nextval('pgquorum.dot') as __counter
+      from (
+        -- Pair old and new rows. A cascade may update a row twice. A key that has come or gone gets null.
+        select "id", case when bool_and(__change is not null) then jsonb_agg(__change) end as __changes
+        from (
+          select coalesce(o."id", n."id") as "id",
+            case when o.__nth = n.__nth then
+              pgquorum.changes_between(to_jsonb(o.*) - '__nth', to_jsonb(n.*) - '__nth',
+                array[E'likes']::text[])
+            end as __change
+          from (select r.*, row_number() over (partition by r."id") as __nth from old_rows r) o
+          full join (select r.*, row_number() over (partition by r."id") as __nth from new_rows r) n
+            on o."id" = n."id" and o.__nth = n.__nth
+        ) pairs
+        group by "id"
+        order by "id"
+      ) distinct_keys
+    ) k
+    on conflict (/* v */"id") do update set
+      hlc = greatest(excluded.hlc, v.hlc + 16), -- the step leaves a gap for writes that only add an embedding
+      origin = __me,
+      counter = case
+        when excluded.counter > coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0) then excluded.counter
+        -- Otherwise take a provisional counter, and ask for a new one below. This condition is always true.
+        when set_config('pgquorum.dot_behind', 'on', true) = 'on'
+          then coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0) + 1 end,
+      -- The write has seen all that this node knows of the key, including the losers of conflicts.
+      clock = coalesce(v.seen, v.clock) || excluded.clock,
+      -- So seen becomes null. clear_seen also records which writes had lost, and sets pgquorum.seen_more.
+      seen = case when v.seen is not null
+        then pgquorum.clear_seen('posts', (v."id"::text collate "C"), v.clock, v.seen) end,
+      deleted = excluded.deleted,
+      applied = false,
+      request = excluded.request,
+      crdt = pgquorum.columns_after( -- adds the changes of this write to the state of the columns
+        v.crdt, v.origin, v.counter, v.hlc,
+        case when not v.deleted then excluded.crdt -> 'columns' end,
+        __me, excluded.counter, greatest(excluded.hlc, v.hlc + 16),
+        excluded.request is not null, -- a gateway's request sets a counter, and SQL adds to it
+        __unconfirmed);
+
+    -- Rare: the sequence was behind a counter of this node that a key had seen. Advance it, and draw all again.
+    if current_setting('pgquorum.dot_behind', true) = 'on' then
+      perform set_config('pgquorum.dot_behind', 'off', true);
+      select max(v.counter) into __highest from pgquorum."version_posts" v
+      join (select "id" from new_rows union select "id" from old_rows) k on v."id" = k."id";
+      perform pgquorum.advance_dot(__highest);
+      update pgquorum."version_posts" v set
+        counter = k.__counter,
+        clock = v.clock || jsonb_build_object(__me, k.__counter)
+      from (
+        select "id", nextval('pgquorum.dot') as __counter
+        from (select "id" from new_rows union select "id" from old_rows order by "id") distinct_keys
+      ) k
+      where v."id" = k."id";
+    end if;
+
+    -- Rare: a key may have open conflicts.
+    if exists (select from pgquorum.conflict c where c.collection = 'posts' and c.state = 'open') then
+      perform set_config('pgquorum.seen_more', 'off', true);
+      -- The write supersedes them. Their records keep the losing rows. A clash of unique values stays open.
+      update pgquorum.conflict c set state = 'superseded', state_hlc = __floor, state_origin = __me, applied = false
+      from (select "id" from new_rows union select "id" from old_rows) k
+      where c.collection = 'posts' and c.state = 'open' and c.key = (k."id"::text collate "C")
+        and c.kind <> 'clash';
+    end if;
+  end if;
+
+  -- Remember what a request wrote, so that its retry finds it.
+  -- Only with an idempotency key: the UUID version (high half of byte 6) is 8.
+  if __requests is not null or (get_byte(uuid_send(__request), 6) >> 4) = 8 then
+    insert into pgquorum.request (collection, key, request, origin, counter, hlc, clock)
+    select 'posts', (k."id"::text collate "C"),
+      v.request, v.origin, v.counter, v.hlc, null
+    from (select "id" from new_rows union select "id" from old_rows) k, lateral (
+      select v.request, v.origin, v.counter, v.hlc, v.clock from pgquorum."version_posts" v
+      where v."id" = k."id" offset 0 -- forces one index lookup per key
+    ) v
+    where (get_byte(uuid_send(v.request), 6) >> 4) = 8
+    on conflict do nothing;
+  end if;
+  return null;
+end
+$body$;
+
+create or replace function pgquorum."bump_delete_posts"() returns trigger
+language plpgsql security definer set search_path = pg_catalog, pg_temp
+set enable_seqscan = off as $body$
+#variable_conflict use_column
+declare
+  __key_0 text; -- the key of the first row
+  __drawn bigint; -- the counter for that key
+  __request uuid; -- the id of the request that writes that key
+  __requests jsonb; -- the request of each key, if several share the transaction
+  __named text; -- the setting pgquorum.request
+  __own bigint; -- the value of pgquorum.number_cache
+  __me smallint; -- the number of this node
+  __floor bigint; -- the lowest hlc that a new version may have
+  __highest bigint; -- the highest provisional counter
+  __epochs jsonb; -- in a leased collection, the epoch of each written shard
+begin
+  -- Replication writes the versions of its rows itself.
+  if current_setting('pgquorum.apply', true) = 'on' and session_user = 'pgquorum' then
+    -- It may ask for the touched keys, to find the writes of cascades and of users' triggers. One line per statement.
+    if current_setting('pgquorum.touched', true) <> '' then
+      perform set_config('pgquorum.touched', current_setting('pgquorum.touched') || chr(10) || (
+        select jsonb_build_array('posts', pg_trigger_depth(),
+          coalesce(jsonb_agg(jsonb_build_array(k."id"::text)), '[]'))
+        from (select "id" from old_rows) k
+      ), true);
+    end if;
+    return null;
+  end if;
+
+  -- This function names the table and its key, so both must be unchanged.
+  if (case tg_nargs
+    when 0 then tg_table_name <> 'posts' or tg_table_schema <> 'public'
+    else pg_partition_root(tg_relid) -- only the trigger of a partition has an argument
+      <> coalesce(to_regclass('"public"."posts"'), 0) end
+  ) then
+    perform pgquorum.refuse_renamed('posts',
+      format('%I.%I', 'public', 'posts'),
+      format('%I.%I', tg_table_schema, tg_table_name));
+  end if;
+  if not pgquorum.has_its_key('posts', '"public"."posts"'::regclass) then
+    perform pgquorum.refuse_changed_key('posts');
+  end if;
+
+  -- The trigger also fires for a statement that has touched no row.
+  select k."id" into __key_0 from old_rows k;
+  if not found then return null; end if;
+
+  -- The number of this node is cached until the server restarts: after that, this may be a restored copy.
+  -- The cache has the number in its low 16 bits (65535 = 2^16 - 1). Above them are the low 47 bits
+  -- (140737488355327 = 2^47 - 1) of the server's start time in microseconds.
+  __own := pg_sequence_last_value('pgquorum.number_cache');
+  if __own >> 16 = ((date_part('epoch', pg_postmaster_start_time()) * 1000000)::bigint & 140737488355327) then
+    __me := __own & 65535;
+  else
+    select n.number into strict __me from pgquorum.identity n;
+  end if;
+
+  -- An hlc is the milliseconds since 1970, followed by 16 bits that order writes within a millisecond.
+  __floor := (date_part('epoch', clock_timestamp()) * 1000)::bigint << 16;
+  -- A write must be later than all purged tombstones, even if the clock of the server is behind.
+  if __floor <= pg_sequence_last_value('pgquorum.floor') then
+    select greatest(__floor, (n.floors ->> 'posts')::bigint) into __floor
+    from pgquorum.node n;
+  end if;
+
+  -- A gateway sets the lowest hlc for a retry, and the id of its request, or a JSON object with an id for each key.
+  if session_user = 'pgquorum' then
+    __floor := greatest(__floor, nullif(current_setting('pgquorum.least_hlc', true), '')::bigint);
+    __named := nullif(current_setting('pgquorum.request', true), '');
+    if __named like '{%' then
+      __requests := __named;
+      __request := __requests ->> ("__key_0"::text collate "C");
+    else
+      __request := __named;
+    end if;
+  end if;
+
+  -- Fast path: one key in an ordinary state. In all other cases, it writes nothing.
+  __drawn := nextval('pgquorum.dot');
+  update pgquorum."version_posts" v set
+    hlc = greatest(__floor, v.hlc + 16), -- the step leaves a gap for writes that only add an embedding
+    origin = __me,
+    counter = __drawn,
+    clock = v.clock || jsonb_build_object(__me, __drawn),
+    deleted = true,
+    applied = false,
+    request = __request
+  where v."id" = __key_0
+    and v.seen is null -- the clock covers all that this node knows of the key
+    and coalesce((v.clock ->> __me::text)::bigint, 0) < __drawn -- the sequence is not behind
+    and not exists (select from pgquorum.conflict c
+      where c.collection = 'posts' and c.state = 'open' and c.key = ("__key_0"::text collate "C"))
+    and not exists (select from (select "id" from "public"."posts") t where t."id" = __key_0)
+    and not exists ( -- no other key was touched
+      select from (select "id" from old_rows) k
+      where not (k."id" = __key_0));
+
+  if not found then
+    -- Slow path: any number of keys in any state. They are locked in key order.
+    insert into pgquorum."version_posts" as v
+      (/* v */"id", hlc, origin, counter, clock, seen, deleted, applied, shard, request, crdt)
+    select k."id",
+      __floor, __me, k.__counter, -- hlc, origin, counter
+      jsonb_build_object(__me, k.__counter), -- clock
+      null, -- seen
+      coalesce((select false from "public"."posts" t where t."id" = k."id"), true), -- deleted
+      false, -- applied
+      get_byte(sha256(convert_to((k."id"::text collate "C"), 'UTF8')), 3) % 64, -- shard, computed from the key
+      case when __requests is null then __request else (__requests ->> (k."id"::text collate "C"))::uuid end,
+      null -- crdt
+    from (
+      select "id", nextval('pgquorum.dot') as __counter
+      from (
+        select distinct "id" from (
+          select "id" from old_rows
+        ) touched_rows
+        order by "id"
+      ) distinct_keys
+    ) k
+    on conflict (/* v */"id") do update set
+      hlc = greatest(excluded.hlc, v.hlc + 16), -- the step leaves a gap for writes that only add an embedding
+      origin = __me,
+      counter = case
+        when excluded.counter > coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0) then excluded.counter
+        -- Otherwise take a provisional counter, and ask for a new one below. This condition is always true.
+        when set_config('pgquorum.dot_behind', 'on', true) = 'on'
+          then coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0) + 1 end,
+      -- The write has seen all that this node knows of the key, including the losers of conflicts.
+      clock = coalesce(v.seen, v.clock) || excluded.clock,
+      -- So seen becomes null. clear_seen also records which writes had lost, and sets pgquorum.seen_more.
+      seen = case when v.seen is not null
+        then pgquorum.clear_seen('posts', (v."id"::text collate "C"), v.clock, v.seen) end,
+      deleted = excluded.deleted,
+      applied = false,
+      request = excluded.request;
+
+    -- Rare: the sequence was behind a counter of this node that a key had seen. Advance it, and draw all again.
+    if current_setting('pgquorum.dot_behind', true) = 'on' then
+      perform set_config('pgquorum.dot_behind', 'off', true);
+      select max(v.counter) into __highest from pgquorum."version_posts" v
+      join (select distinct "id" from (
+        select "id" from old_rows
+      ) touched_rows) k on v."id" = k."id";
+      perform pgquorum.advance_dot(__highest);
+      update pgquorum."version_posts" v set
+        counter = k.__counter,
+        clock = v.clock || jsonb_build_object(__me, k.__counter)
+      from (
+        select "id", nextval('pgquorum.dot') as __counter
+        from (select distinct "id" from (
+          select "id" from old_rows
+        ) touched_rows order by "id") distinct_keys
+      ) k
+      where v."id" = k."id";
+    end if;
+
+    -- Rare: a key may have open conflicts.
+    if exists (select from pgquorum.conflict c where c.collection = 'posts' and c.state = 'open') then
+      perform set_config('pgquorum.seen_more', 'off', true);
+      -- The write supersedes them. Their records keep the losing rows. A clash of unique values stays open.
+      update pgquorum.conflict c set state = 'superseded', state_hlc = __floor, state_origin = __me, applied = false
+      from (select "id" from old_rows) k
+      where c.collection = 'posts' and c.state = 'open' and c.key = (k."id"::text collate "C")
+        and c.kind <> 'clash';
+    end if;
+  end if;
+
+  -- Remember what a request wrote, so that its retry finds it.
+  -- Only with an idempotency key: the UUID version (high half of byte 6) is 8.
+  if __requests is not null or (get_byte(uuid_send(__request), 6) >> 4) = 8 then
+    insert into pgquorum.request (collection, key, request, origin, counter, hlc, clock)
+    select 'posts', (k."id"::text collate "C"),
+      v.request, v.origin, v.counter, v.hlc, null
+    from (select distinct "id" from (
+      select "id" from old_rows
+    ) touched_rows) k, lateral (
+      select v.request, v.origin, v.counter, v.hlc, v.clock from pgquorum."version_posts" v
+      where v."id" = k."id" offset 0 -- forces one index lookup per key
+    ) v
+    where (get_byte(uuid_send(v.request), 6) >> 4) = 8
+    on conflict do nothing;
+  end if;
+  return null;
+end
+$body$;
+
+create or replace function pgquorum."bump_truncate_posts"() returns trigger
+language plpgsql security definer set search_path = pg_catalog, pg_temp
+set enable_seqscan = off as $body$
+#variable_conflict use_column
+declare
+  __key_0 text; -- the key of the first row
+  __drawn bigint; -- the counter for that key
+  __request uuid; -- the id of the request that writes that key
+  __requests jsonb; -- the request of each key, if several share the transaction
+  __named text; -- the setting pgquorum.request
+  __own bigint; -- the value of pgquorum.number_cache
+  __me smallint; -- the number of this node
+  __floor bigint; -- the lowest hlc that a new version may have
+  __highest bigint; -- the highest provisional counter
+  __epochs jsonb; -- in a leased collection, the epoch of each written shard
+begin
+  -- Replication writes the versions of its rows itself.
+  if current_setting('pgquorum.apply', true) = 'on' and session_user = 'pgquorum' then
+    -- It may ask for the touched keys, to find the writes of cascades and of users' triggers. One line per statement.
+    if current_setting('pgquorum.touched', true) <> '' then
+      perform set_config('pgquorum.touched', current_setting('pgquorum.touched') || chr(10) || (
+        select jsonb_build_array('posts', pg_trigger_depth(),
+          coalesce(jsonb_agg(jsonb_build_array(k."id"::text)), '[]'))
+        from (select "id"
+          from pgquorum.truncated_rows(tg_relid, E'"id"::text') truncated ("id" text)) k
+      ), true);
+    end if;
+    return null;
+  end if;
+
+  -- This function names the table and its key, so both must be unchanged.
+  if (case tg_nargs
+    when 0 then tg_table_name <> 'posts' or tg_table_schema <> 'public'
+    else pg_partition_root(tg_relid) -- only the trigger of a partition has an argument
+      <> coalesce(to_regclass('"public"."posts"'), 0) end
+  ) then
+    perform pgquorum.refuse_renamed('posts',
+      format('%I.%I', 'public', 'posts'),
+      format('%I.%I', tg_table_schema, tg_table_name));
+  end if;
+  if not pgquorum.has_its_key('posts', '"public"."posts"'::regclass) then
+    perform pgquorum.refuse_changed_key('posts');
+  end if;
+
+  -- The rows of a detached partition no longer belong to the collection. Only triggers of partitions have an argument.
+  if tg_nargs > 0 and pg_partition_root(tg_relid) is null then return null; end if;
+  -- Every row needs a tombstone, so this function must see them all.
+  if current_setting('transaction_isolation') <> 'read committed' then
+    raise exception 'truncate of a replicated table needs the isolation level READ COMMITTED' using errcode = '25001',
+      hint = 'An older snapshot does not show the newest rows, which would be removed without a tombstone.';
+  end if;
+  if row_security_active('"public"."posts"'::regclass) then
+    perform pgquorum.refuse_hidden('posts');
+  end if;
+
+  -- The number of this node is cached until the server restarts: after that, this may be a restored copy.
+  -- The cache has the number in its low 16 bits (65535 = 2^16 - 1). Above them are the low 47 bits
+  -- (140737488355327 = 2^47 - 1) of the server's start time in microseconds.
+  __own := pg_sequence_last_value('pgquorum.number_cache');
+  if __own >> 16 = ((date_part('epoch', pg_postmaster_start_time()) * 1000000)::bigint & 140737488355327) then
+    __me := __own & 65535;
+  else
+    select n.number into strict __me from pgquorum.identity n;
+  end if;
+
+  -- An hlc is the milliseconds since 1970, followed by 16 bits that order writes within a millisecond.
+  __floor := (date_part('epoch', clock_timestamp()) * 1000)::bigint << 16;
+  -- A write must be later than all purged tombstones, even if the clock of the server is behind.
+  if __floor <= pg_sequence_last_value('pgquorum.floor') then
+    select greatest(__floor, (n.floors ->> 'posts')::bigint) into __floor
+    from pgquorum.node n;
+  end if;
+
+  -- A gateway sets the lowest hlc for a retry, and the id of its request, or a JSON object with an id for each key.
+  if session_user = 'pgquorum' then
+    __floor := greatest(__floor, nullif(current_setting('pgquorum.least_hlc', true), '')::bigint);
+    __named := nullif(current_setting('pgquorum.request', true), '');
+    if __named like '{%' then
+      __requests := __named;
+      __request := null;
+    else
+      __request := __named;
+    end if;
+  end if;
+
+  -- Slow path: any number of keys in any state. They are locked in key order.
+  insert into pgquorum."version_posts" as v
+    (/* v */"id", hlc, origin, counter, clock, seen, deleted, applied, shard, request, crdt)
+  select k."id",
+    __floor, __me, k.__counter, -- hlc, origin, counter
+    jsonb_build_object(__me, k.__counter), -- clock
+    null, -- seen
+    true, -- deleted
+    false, -- applied
+    get_byte(sha256(convert_to((k."id"::text collate "C"), 'UTF8')), 3) % 64, -- shard, computed from the key
+    case when __requests is null then __request else (__requests ->> (k."id"::text collate "C"))::uuid end,
+    null -- crdt
+  from (
+    select "id", nextval('pgquorum.dot') as __counter
+    from (
+      select distinct "id" from (
+        select "id"
+          from pgquorum.truncated_rows(tg_relid, E'"id"::text') truncated ("id" text)
+      ) touched_rows
+      order by "id"
+    ) distinct_keys
+  ) k
+  on conflict (/* v */"id") do update set
+    hlc = greatest(excluded.hlc, v.hlc + 16), -- the step leaves a gap for writes that only add an embedding
+    origin = __me,
+    counter = case
+      when excluded.counter > coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0) then excluded.counter
+      -- Otherwise take a provisional counter, and ask for a new one below. This condition is always true.
+      when set_config('pgquorum.dot_behind', 'on', true) = 'on'
+        then coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0) + 1 end,
+    -- The write has seen all that this node knows of the key, including the losers of conflicts.
+    clock = coalesce(v.seen, v.clock) || excluded.clock,
+    -- So seen becomes null. clear_seen also records which writes had lost, and sets pgquorum.seen_more.
+    seen = case when v.seen is not null
+      then pgquorum.clear_seen('posts', (v."id"::text collate "C"), v.clock, v.seen) end,
+    deleted = excluded.deleted,
+    applied = false,
+    request = excluded.request;
+
+  -- Rare: the sequence was behind a counter of this node that a key had seen. Advance it, and draw all again.
+  if current_setting('pgquorum.dot_behind', true) = 'on' then
+    perform set_config('pgquorum.dot_behind', 'off', true);
+    select max(v.counter) into __highest from pgquorum."version_posts" v
+    join (select distinct "id" from (
+      select "id"
+        from pgquorum.truncated_rows(tg_relid, E'"id"::text') truncated ("id" text)
+    ) touched_rows) k on v."id" = k."id";
+    perform pgquorum.advance_dot(__highest);
+    update pgquorum."version_posts" v set
+      counter = k.__counter,
+      clock = v.clock || jsonb_build_object(__me, k.__counter)
+    from (
+      select "id", nextval('pgquorum.dot') as __counter
+      from (select distinct "id" from (
+        select "id"
+          from pgquorum.truncated_rows(tg_relid, E'"id"::text') truncated ("id" text)
+      ) touched_rows order by "id") distinct_keys
+    ) k
+    where v."id" = k."id";
+  end if;
+
+  -- Rare: a key may have open conflicts.
+  if exists (select from pgquorum.conflict c where c.collection = 'posts' and c.state = 'open') then
+    perform set_config('pgquorum.seen_more', 'off', true);
+    -- The write supersedes them. Their records keep the losing rows. A clash of unique values stays open.
+    update pgquorum.conflict c set state = 'superseded', state_hlc = __floor, state_origin = __me, applied = false
+    from (select "id"
+      from pgquorum.truncated_rows(tg_relid, E'"id"::text') truncated ("id" text)) k
+    where c.collection = 'posts' and c.state = 'open' and c.key = (k."id"::text collate "C")
+      and c.kind <> 'clash';
+  end if;
+
+  -- Remember what a request wrote, so that its retry finds it.
+  -- Only with an idempotency key: the UUID version (high half of byte 6) is 8.
+  if __requests is not null or (get_byte(uuid_send(__request), 6) >> 4) = 8 then
+    insert into pgquorum.request (collection, key, request, origin, counter, hlc, clock)
+    select 'posts', (k."id"::text collate "C"),
+      v.request, v.origin, v.counter, v.hlc, null
+    from (select distinct "id" from (
+      select "id"
+        from pgquorum.truncated_rows(tg_relid, E'"id"::text') truncated ("id" text)
+    ) touched_rows) k, lateral (
+      select v.request, v.origin, v.counter, v.hlc, v.clock from pgquorum."version_posts" v
+      where v."id" = k."id" offset 0 -- forces one index lookup per key
+    ) v
+    where (get_byte(uuid_send(v.request), 6) >> 4) = 8
+    on conflict do nothing;
+  end if;
+  return null;
+end
+$body$;
