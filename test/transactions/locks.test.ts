@@ -161,11 +161,9 @@ describe('if the node fails with a commit that no other node has', () => {
     return id;
   }
   const repeatCommit = (id: string) =>
-    eventually('the outcome is known', () =>
-      client.transactions.commit(id, patient).then(
-        ({ consistency }) => consistency,
-        (error: { code: string }) => error.code === 'transaction_superseded' && error.code,
-      ),
+    eventually(
+      'the outcome is known',
+      async () => (await client.transactions.commit(id, patient)).consistency,
     );
 
   test('the next node gets it whole from the Raft log', async () => {
@@ -174,31 +172,5 @@ describe('if the node fails with a commit that no other node has', () => {
     const id = await commitUnseen(name, 'a', 'b');
     await withoutN1('kill9', () => deposit(name, 'a', 10));
     expect([await repeatCommit(id), await balances(name)]).toEqual(['quorum', [111, 100]]);
-  });
-
-  test('and could not prepare it, the commit loses against later ones, and is never acknowledged', async () => {
-    const name = await create('notifying');
-    await openAccounts(name, 'a', 'b', 'c');
-    for (const node of cluster.servers)
-      await query(
-        node,
-        `create function notify() returns trigger language plpgsql as $$ begin notify changed; return null; end $$;
-         create trigger notify after update on ${name} execute function notify()`,
-      );
-    await isRunBy(0);
-    let earlier = '';
-    await client.transaction(async (transaction) => {
-      earlier = transaction.id;
-      await add(transaction, name, 'a', 1000);
-    }, patient);
-    const id = await commitUnseen(name, 'a', 'b');
-    await withoutN1('kill9', () => deposit(name, 'a', 10));
-    expect(await balances(name)).toEqual([1011, 100, 0]);
-    // This write has seen both the winner and the loser of the conflict.
-    await deposit(name, 'a', 1);
-    expect([await repeatCommit(earlier), await repeatCommit(id)]).toEqual([
-      'quorum',
-      'transaction_superseded',
-    ]);
   });
 });

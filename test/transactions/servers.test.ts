@@ -26,6 +26,9 @@ const doctor = async (check: string) =>
     (one) => one.check === check,
   );
 
+const atQuorum = { ...me, consistency: 'quorum' } as const;
+const lockAndWrite = (id: string) => [lock('docs', id), upsert('docs', [id])];
+
 let keys = 0;
 function keyOn(place: number): string {
   for (;;) if (shardOf(`k${++keys}`, testDefinition) % 3 === place) return `k${keys}`;
@@ -70,6 +73,20 @@ const listensEverywhere = ({ coordinator }: Relayed) =>
     return sessions.every((some) => some.some(({ name }) => name === `pgquorum relay ${coordinator.owner}`));
   });
 
+async function expectNoTrace(collection: string, ids: string[]): Promise<void> {
+  const traces = await cluster.everywhere(
+    `select id from ${collection} where id = any ($1)
+     union all select gid from pg_prepared_xacts where gid like 'pgquorum:%'`,
+    [ids],
+  );
+  expect(traces).toEqual([[], [], []]);
+  // A lock that is left would make this time out.
+  await other.relay.run(
+    ids.map((id) => lock(collection, id)),
+    atQuorum,
+  );
+}
+
 describe('without prepared transactions', () => {
   test('doctor advises them, and warns when a collection is held in parts', async () => {
     const severities = async () =>
@@ -103,16 +120,60 @@ describe('without prepared transactions', () => {
     expect(await sql(2, 'select is_called from tried')).toEqual([{ is_called: false }]);
   });
 
-  test('the statement of doctor allows them', async () => {
+  test('a write with a locking read is refused, unless the transaction begins at ONE', async () => {
+    const refused = {
+      code: 'preflight_failed',
+      detail: expect.stringMatching(/is 0 on n\d;.*pgquorum doctor/),
+    };
+    await eventually('a node has the lease', () => other.relay.run([lock('docs', 'locked')], atQuorum));
+    await expect(other.relay.run(lockAndWrite('locked'), atQuorum)).rejects.toMatchObject(refused);
+    const atOne = { ...me, consistency: 'one' } as const;
+    const { id } = await other.relay.begin(atQuorum);
+    for (const operation of lockAndWrite('locked')) await other.relay.execute(id, operation, me);
+    await expect(other.relay.commit(id, atOne)).rejects.toMatchObject(refused);
+    await expectNoTrace('docs', ['locked']);
+    await other.relay.run(lockAndWrite('locked'), atOne);
+  });
+
+  test('the statement of doctor allows them, once all writing nodes have it', async () => {
+    const all = [upsert('parts', [keyOn(0), keyOn(1), keyOn(2)])];
     const findings = await doctor('max_prepared_transactions');
     for (const [place, server] of cluster.servers.entries()) {
+      const unable = ['n1', 'n2', 'n3'].slice(place).join(', ');
+      await expect(other.relay.run(all, me)).rejects.toThrow(`is 0 on ${unable};`);
       await cluster.asSuper(place, findings.find(({ node }) => node === server.name)!.fix!.statements[0]!);
       await server.restart();
     }
     expect(await doctor('max_prepared_transactions')).toEqual([]);
-    const all = [upsert('parts', [keyOn(0), keyOn(1), keyOn(2)])];
     expect(await other.relay.run(all, me)).toMatchObject({ nodes: ['n1', 'n2', 'n3'] });
   });
+});
+
+test.each([
+  ['NOTIFY', 'notify changed'],
+  ['a temporary table', 'create temp table if not exists scratch () on commit drop'],
+])('two phases are refused while a trigger uses %s, and doctor names the trigger', async (key, statement) => {
+  await cluster.everywhere(
+    `create function hinder() returns trigger language plpgsql as $$ begin ${statement}; return null; end $$;
+     create trigger hinder after insert on docs execute function hinder()`,
+  );
+  await sql(1, 'create trigger hinder after insert on parts execute function hinder()');
+  const ids = [keyOn(0), keyOn(1)];
+  try {
+    const refused = {
+      code: 'not_supported',
+      detail: expect.stringMatching(/node n\d cannot prepare.*remove NOTIFY/),
+    };
+    await eventually('a node has the lease', () => other.relay.run([lock('docs', key)], atQuorum));
+    await expect(other.relay.run(lockAndWrite(key), atQuorum)).rejects.toMatchObject(refused);
+    await expectNoTrace('docs', [key]);
+    await expect(other.relay.run([upsert('parts', ids)], me)).rejects.toMatchObject(refused);
+    await expectNoTrace('parts', ids);
+    expect((await doctor('unpreparable_trigger')).map(({ node }) => node)).toEqual(['n1', 'n2', 'n2', 'n3']);
+  } finally {
+    await cluster.everywhere('drop function hinder cascade');
+  }
+  await other.relay.run([...lockAndWrite(key), upsert('parts', ids)], atQuorum);
 });
 
 describe('a server that is full', () => {
@@ -125,7 +186,9 @@ describe('a server that is full', () => {
     try {
       const { id } = await other.relay.begin(me);
       await other.relay.execute(id, both, me);
-      await expect(other.relay.commit(id, me)).rejects.toMatchObject(lacking('(max_prepared_transactions)'));
+      await expect(other.relay.commit(id, me)).rejects.toMatchObject(
+        lacking('n2 has no room for another prepared transaction (max_prepared_transactions)'),
+      );
       expect(await sql(0, 'select from pg_prepared_xacts')).toEqual([]);
       await other.relay.run([upsert('parts', [keyOn(1)])], me);
     } finally {

@@ -723,15 +723,6 @@ class TransactionCommitted(PgquorumError):
     code = "transaction_committed"
 
 
-class TransactionSuperseded(PgquorumError):
-    """Later writes have replaced rows of the transaction. Do not repeat it. The replaced rows are in conflict
-    records, and its other rows stand: read them, and correct them. Set max_prepared_transactions above 0, so that a
-    commit survives the failure of its node whole.
-    """
-
-    code = "transaction_superseded"
-
-
 class TransactionTooLarge(PgquorumError):
     """The transaction has too many or too large rows. Divide the work into smaller transactions, or raise
     PGQUORUM_WHOLE_TRANSACTION_BYTES_MAX on all gateways and replicators.

@@ -7,7 +7,6 @@ export {
   answersOf,
   pauseForLock,
   roundTripTo,
-  withEach,
   withFirst,
   type RoutedNode,
   type RoutedNodes,

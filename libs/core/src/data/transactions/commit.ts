@@ -1,6 +1,7 @@
 /**
  * Commits a transaction. If only one node has written, that node usually commits by itself. Otherwise each writing node
- * prepares its part, the Raft log decides, and then they commit (docs/internals/transactions.md).
+ * prepares its part, the Raft log decides, and then they commit (docs/internals/transactions.md). A transaction that
+ * needs these two phases is refused if a node cannot prepare it.
  *
  * Invariant: a prepared part is rolled back only if the Raft log has aborted the transaction, or if no commit was
  * proposed. Only this code proposes commits. The replicators finish whatever this code leaves undone
@@ -18,18 +19,17 @@ import {
 } from '../../cluster/topology/index.ts';
 import { generationOf, shardLease } from '../../collections/writers.ts';
 import type { Consistency } from '../../platform/config/choices.ts';
-import { PgquorumError } from '../../platform/errors/error.ts';
+import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import { failpoint } from '../../platform/faults/failpoint.ts';
-import { isConnectionError } from '../../postgres/classify.ts';
+import { isConnectionError, isStalePlan, lacksPreparedSlot } from '../../postgres/classify.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
 import { awaitAll } from '../../postgres/await-all.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
 import type { CommitProgress } from '../../postgres/transaction.pg.ts';
-import { aborted, outcomeUnknown } from './errors.ts';
-import { requireLeases, type ShardLease } from './fenced.ts';
+import { aborted, cannotPrepare, noRoomToPrepare, outcomeUnknown, preparingDisabled } from './errors.ts';
 import type { CommittedRows, OperationResult } from './operations.ts';
 import { commitContent, findCommitted, type Committed, type KeyAtLevel } from './outcome.ts';
-import type { Participant, Use } from './participant.ts';
+import type { Participant } from './participant.ts';
 import type { Marker } from './port.ts';
 import { levelOf, type Transaction, type TransactionParts } from './transaction.ts';
 
@@ -44,6 +44,14 @@ export interface CommitPlan {
   readonly key: KeyAtLevel | null;
   /** The results of the operations, if the transaction was sent in a single request. */
   readonly results?: readonly OperationResult[];
+}
+
+/** The lease of a shard's writer, or a transaction lease. */
+interface ShardLease {
+  readonly resource: string;
+  readonly holder: string;
+  /** The epoch of the lease's writer generation. */
+  readonly generation: number;
 }
 
 /**
@@ -106,12 +114,14 @@ class Commit {
     // Check that the nodes that have only read are still connected. A lost connection means that their locks are gone.
     await awaitAll(this.#readers.map(({ transaction }) => transaction.ping()));
     const [writer, ...others] = this.#writers;
-    if (others.length > 0 || (writer !== undefined && (await this.#mustSurvive(writer))))
+    if (others.length > 0) return this.#inTwoPhases();
+    if (writer !== undefined && this.#mustSurvive(writer)) {
+      if (!(await writer.transaction.allowsPrepared()))
+        throw preparingDisabled('has a locking read or writes to a leased collection', [writer.node.name]);
       return this.#inTwoPhases();
-    const leases = this.#isFenced ? this.#shardLeases() : [];
-    await requireLeases(this.#parts, leases);
+    }
+    if (this.#isFenced) await this.#requireLeases();
     if (writer === undefined) return { ...this.#committed, visibleOn: [] };
-    if (leases.length > 0) this.#committed = { ...this.#committed, leases };
     await this.#inOnePhase(writer);
     return { ...this.#committed, visibleOn: [writer.node.name] };
   }
@@ -120,17 +130,37 @@ class Commit {
    * Whether a transaction with one writing node needs two phases anyway. If the holder of a shard's lease fails, the
    * next holder may lack its last commits, and overwrite some of their rows. Only a part of the transaction would then
    * survive. With two phases, the next holder gets the rows from the Raft log.
+   *
+   * A fenced transaction needs them even if its commit asks only for ONE, because a repeat may ask for more.
    */
-  async #mustSurvive(writer: Participant): Promise<boolean> {
-    const { settings, router, unpreparable } = this.#parts;
-    const uses = writer.writtenUses;
-    const isAtRisk = ({ collection, holders }: Use): boolean =>
-      (collection.writers !== undefined || holders.size > 0) &&
-      (collection.definition.replicationFactor ?? router.nodes.all.length) > 1 &&
-      levelOf(collection, this.#plan.level, settings) !== 'one';
-    return (
-      uses.some(isAtRisk) && !unpreparable.has(namesOf(uses)) && (await writer.transaction.allowsPrepared())
+  #mustSurvive(writer: Participant): boolean {
+    const { settings, router } = this.#parts;
+    return writer.writtenUses.some(
+      ({ collection, holders }) =>
+        (collection.writers !== undefined || holders.size > 0) &&
+        (collection.definition.replicationFactor ?? router.nodes.all.length) > 1 &&
+        (this.#isFenced || levelOf(collection, this.#plan.level, settings) !== 'one'),
     );
+  }
+
+  /**
+   * Asks a majority whether the nodes still hold the leases under which the transaction has locked rows. With two
+   * phases, the Raft log checks that.
+   */
+  async #requireLeases(): Promise<void> {
+    const needed = this.#shardLeases();
+    if (needed.length === 0) return;
+    const current = await this.#parts.leases
+      .read(needed.map(({ resource }) => resource))
+      .catch((cause: unknown) => {
+        throw isPgquorumError(cause)
+          ? aborted('node', `its leases could not be confirmed: ${cause.detail}`)
+          : cause;
+      });
+    const ended = needed.find(
+      ({ resource, generation }) => current.get(resource)?.generation?.epoch !== generation,
+    );
+    if (ended !== undefined) throw aborted('node', `node ${ended.holder} no longer holds ${ended.resource}`);
   }
 
   async #inOnePhase(writer: Participant): Promise<void> {
@@ -246,18 +276,23 @@ class Commit {
 
   async #prepare(): Promise<void> {
     try {
-      await awaitAll(
-        this.#writers.map(async ({ transaction }) => {
-          await transaction.prepare(this.#plan.uuid);
-          failpoint('transaction-part-prepared');
-        }),
-      );
+      await awaitAll(this.#writers.map((writer) => this.#preparePart(writer)));
     } catch (cause) {
       await this.#endAll('rollback');
-      if (this.#writers.length > 1 || !hasCondition(cause, 'feature_not_supported')) throw cause;
-      this.#parts.unpreparable.add(namesOf(this.#writers[0]!.writtenUses));
-      throw aborted('node', `${(cause as Error).message}, so a retry commits in one phase`, cause);
+      throw cause;
     }
+  }
+
+  async #preparePart({ node, transaction }: Participant): Promise<void> {
+    try {
+      await transaction.prepare(this.#plan.uuid);
+    } catch (cause) {
+      if (lacksPreparedSlot(cause)) throw noRoomToPrepare(node.name, cause);
+      if (hasCondition(cause, 'feature_not_supported') && !isStalePlan(cause))
+        throw cannotPrepare(node.name, cause as Error);
+      throw cause;
+    }
+    failpoint('transaction-part-prepared');
   }
 
   #leases(): NeededLease[] {
@@ -321,12 +356,6 @@ class Commit {
     return ended.flat();
   }
 }
-
-const namesOf = (uses: readonly Use[]): string =>
-  uses
-    .map(({ collection }) => collection.name)
-    .toSorted()
-    .join();
 
 const rowsOf = ({ node, uses }: Participant): CommittedRows[] =>
   [...uses.values()].flatMap(({ collection, written }) => {

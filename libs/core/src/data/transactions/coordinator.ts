@@ -197,7 +197,6 @@ export class Coordinator {
       ...given,
       chooser: new NodeChooser(router, settings.failureTimeoutMs),
       holders: new LeaseHolders(router.nodes, replicas),
-      unpreparable: new Set(),
     };
   }
 

@@ -1,6 +1,6 @@
 /** The errors of transactions. After `transaction_aborted` nothing was written, and a retry may succeed. */
 import { hasCode, isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
-import { isKind, isNodeFailure, isStalePlan, lacksPreparedSlot } from '../../postgres/classify.ts';
+import { isKind, isNodeFailure, isStalePlan } from '../../postgres/classify.ts';
 import { requestError } from '../../postgres/request-error.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
 
@@ -33,6 +33,31 @@ export const outcomeUnknown = (id: string, why: string): PgquorumError =>
     { extra: { transaction: id } },
   );
 
+/** `why` says what the transaction does that needs two phases. */
+export const preparingDisabled = (why: string, nodes: readonly string[]): PgquorumError =>
+  new PgquorumError(
+    'preflight_failed',
+    `the transaction ${why}, so it needs two phases, but max_prepared_transactions is 0 on ${nodes.join(', ')}; ` +
+      'nothing was written; raise that setting on all nodes as `pgquorum doctor` advises, and restart their servers',
+  );
+
+export const noRoomToPrepare = (node: string, cause: unknown): PgquorumError =>
+  aborted(
+    'node',
+    `node ${node} has no room for another prepared transaction (max_prepared_transactions); if that lasts, look for ` +
+      'old ones in pg_prepared_xacts, or raise the setting',
+    cause,
+  );
+
+/** Postgres refuses PREPARE TRANSACTION after NOTIFY, and after any use of a temporary table. */
+export const cannotPrepare = (node: string, cause: Error): PgquorumError =>
+  new PgquorumError(
+    'not_supported',
+    `the transaction needs two phases, but node ${node} cannot prepare it: ${cause.message}; nothing was written; ` +
+      'remove NOTIFY and temporary tables from the triggers of the written tables (a change stream can replace NOTIFY)',
+    { cause },
+  );
+
 /** Translates the cause of a rollback into the error for the caller. */
 export function failureOf(
   cause: unknown,
@@ -54,8 +79,6 @@ export function failureOf(
   if (isKind(cause, 'stale-leases')) return because('node', `${on} does not know the lease`);
   if (hasCondition(cause, 'too_many_connections'))
     return because('node', `${on} has no free connection (max_connections, or the limit of the role)`);
-  if (lacksPreparedSlot(cause))
-    return because('node', `${on} has no room for another prepared transaction (max_prepared_transactions)`);
   if (isNodeFailure(cause))
     return because(
       'node',

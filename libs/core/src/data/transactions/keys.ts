@@ -42,28 +42,21 @@ const recordOf = (
 const contentOf = ({ kind, content }: RequestRecord): Committed[] =>
   kind === 'commit' && content !== null ? [parseLossless(content) as Committed] : [];
 
-/**
- * Ranks the commits of one idempotency key. A commit in one phase may be superseded by a try under a later lease
- * (fenced.ts). Other commits are final, and rank highest.
- */
-const generationOf = ({ leases }: Committed): number =>
-  leases === undefined ? Number.MAX_SAFE_INTEGER : Math.max(0, ...leases.map(({ generation }) => generation));
-
 const find = (replicas: Replicas, key: KeyAtLevel, deadline: Deadline): Promise<RequestRecord[]> =>
   findRecords(replicas, key, {
     level: key.level,
     deadline,
-    isFinal: (record) => contentOf(record).some(({ leases }) => leases === undefined),
+    isFinal: (record) => contentOf(record).length > 0,
   });
 
 /**
- * Returns the latest commit among the records, or null. A commit that a replicator has redone from the Raft log has a
- * record without an answer.
+ * Returns the commit among the records, or null. A commit that a replicator has redone from the Raft log has a record
+ * without an answer.
  */
 function committedOf(records: readonly RequestRecord[], key: KeyAtLevel): Committed | null {
-  const [latest] = records.flatMap(contentOf).toSorted((a, b) => generationOf(b) - generationOf(a));
+  const [answered] = records.flatMap(contentOf);
   const record = records.find(({ kind }) => kind === 'commit');
-  return latest ?? (record ? { id: record.name.split(' ')[0]!, level: null, rows: [], key } : null);
+  return answered ?? (record ? { id: record.name.split(' ')[0]!, level: null, rows: [], key } : null);
 }
 
 /** Finds the transaction that has committed with this key. */

@@ -19,7 +19,6 @@ import type { CommittedWrite, LevelOptions } from '../writes/acknowledgement.ts'
 import { tokenText } from '../../replica/token.ts';
 import { tokenOfWrites } from '../writes/write-token.ts';
 import { outcomeUnknown } from './errors.ts';
-import { confirmCommit, type ShardLease } from './fenced.ts';
 import type { CommittedRows, OperationResult } from './operations.ts';
 import { levelOf, type TransactionParts } from './transaction.ts';
 import type { TransactionReplica } from './port.ts';
@@ -35,8 +34,6 @@ export interface Committed {
   readonly key?: KeyAtLevel;
   readonly results?: readonly OperationResult[] | undefined;
   readonly hasTwoPhases?: true;
-  /** The leases under which a fenced transaction has committed in one phase. */
-  readonly leases?: readonly ShardLease[];
   /** The nodes on which this request, and not an earlier try, has committed a part. */
   readonly visibleOn?: readonly string[];
 }
@@ -175,7 +172,6 @@ export async function acknowledge(
       });
     }),
   );
-  if (reached.some((one) => one.level !== 'one')) await confirmCommit(parts, committed, options.deadline);
   return {
     id,
     consistency: weakest(reached.map((one) => one.level)) ?? level ?? parts.settings.consistencyLevel,

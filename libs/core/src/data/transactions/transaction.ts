@@ -32,7 +32,7 @@ import { catchUpAll, keysBehind, needsCatchUp } from '../writes/catch-up.ts';
 import type { KeyItem, RequestIdentity } from '../../replica/writes.ts';
 import type { QuorumReplicator } from '../writes/quorum-replicator.ts';
 import type { NodeChooser, ShardOf } from './choose-nodes.ts';
-import { aborted, abortReasonOf, failureOf } from './errors.ts';
+import { aborted, abortReasonOf, failureOf, preparingDisabled } from './errors.ts';
 import type { Holder, LeaseHolders } from './lease-holders.ts';
 import {
   headOf,
@@ -66,8 +66,6 @@ export interface TransactionParts {
   readonly leases: Pick<LeaseReader, 'read'>;
   readonly chooser: NodeChooser;
   readonly holders: LeaseHolders;
-  /** The collections for which Postgres has refused PREPARE TRANSACTION, because a trigger used NOTIFY. */
-  readonly unpreparable: Set<string>;
 }
 
 export interface TransactionPlan {
@@ -379,13 +377,9 @@ export class Transaction {
     );
     if (writing.length < 2) return;
     const allowed = await awaitAll(writing.map((one) => one.transaction.allowsPrepared()));
-    const names = (some: readonly Participant[]): string => some.map(({ node }) => node.name).join(', ');
-    if (allowed.includes(false))
-      throw new PgquorumError(
-        'preflight_failed',
-        `the transaction writes on the nodes ${names(writing)}, so it needs two phases, but ` +
-          `max_prepared_transactions is 0 on ${names(writing.filter((_, at) => !allowed[at]))}; nothing was written`,
-      );
+    const names = writing.map(({ node }) => node.name);
+    const unable = names.filter((_, at) => !allowed[at]);
+    if (unable.length > 0) throw preparingDisabled(`writes on the nodes ${names.join(', ')}`, unable);
   }
 
   #levelOf(collection: CollectionRow): Consistency {

@@ -42,21 +42,7 @@ export interface EarlierWrite {
  */
 export type EarlierOutcome = 'won' | 'lost' | PgquorumError;
 
-/** For each shard: the lease that lets only one node write the shard, and the holder of that lease. */
-export interface Guard {
-  readonly resourceOf: (shard: ShardNumber) => string;
-  readonly holderOf: (shard: ShardNumber) => string | undefined;
-}
-
-const writersOf = ({ collection }: LevelContext): Guard | undefined =>
-  collection.writers && {
-    resourceOf: (shard) => shardLease(collection, shard),
-    holderOf: (shard) => collection.writers!.byShard[shard]?.node,
-  };
-
 export interface EarlierOptions {
-  /** Default: the leases of a leased collection. */
-  readonly guard?: Guard | undefined;
   /**
    * The id of the request. Set it if `writes` has all tries that the caller knows. If the nodes report that another try
    * has won, the outcome is then unknown instead of `lost`.
@@ -78,7 +64,7 @@ export async function earlierOutcomes(
   replicas: Replicas,
   context: LevelContext,
   writes: readonly EarlierWrite[],
-  { guard = writersOf(context), request }: EarlierOptions = {},
+  { request }: EarlierOptions = {},
 ): Promise<EarlierOutcome[]> {
   const [{ collection }, { nodes }] = [context, replicas];
   const replicasOf = ({ shard }: EarlierWrite): string[] =>
@@ -88,7 +74,7 @@ export async function earlierOutcomes(
     answers = await askFates(
       replicas,
       context,
-      writes.map((write) => ({ ...write, lease: guard?.resourceOf(write.shard) })),
+      writes.map((write) => ({ ...write, lease: collection.writers && shardLease(collection, write.shard) })),
       { request },
     );
   } catch (cause) {
@@ -103,7 +89,6 @@ export async function earlierOutcomes(
       evidence: replicasOf(write).flatMap((name) => answers.get(name)?.[at] ?? []),
       silent: replicasOf(write).filter((name) => !answers.has(name)),
       nodes,
-      guard,
     }),
   );
   return hasOtherTry ? outcomes.map((one) => (one === 'lost' ? otherTry() : one)) : outcomes;
@@ -144,15 +129,15 @@ function outcomeOf(
     readonly evidence: readonly Fate[];
     readonly silent: readonly string[];
     readonly nodes: RoutedNodes;
-    readonly guard: Guard | undefined;
   },
 ): EarlierOutcome {
-  const { evidence, silent, nodes, guard } = found;
+  const { evidence, silent, nodes } = found;
+  const { writers } = collection;
   const newest = evidence.flatMap(versionOf).toSorted(compareVersions).at(-1);
   const isNewest = newest !== undefined && sameDot(newest.dot, dot);
   const isSuperseded = evidence.some(({ hasSeen }) => hasSeen) && !covers(newest!.clock, dot);
   if (isSuperseded || (!isNewest && evidence.some(({ isLost }) => isLost))) return 'lost';
-  if (guard === undefined || level === 'one') return 'won';
+  if (writers === undefined || level === 'one') return 'won';
   const generation = Math.max(0, ...evidence.map((one) => one.generation ?? 0));
   // Whether the named node may have been the shard's writer since the newest known version. It may then have a write
   // of the row that will win when it arrives.
@@ -162,7 +147,7 @@ function outcomeOf(
     name !== nodes.nameOf(newest.dot.origin);
   const mayHaveNote = !isNewest && evidence.some(({ mayBeLost }) => mayBeLost);
   const needed = silent.find(
-    (name) => mayHaveNote || mayBeSupersededOn(name) || name === guard.holderOf(shard),
+    (name) => mayHaveNote || mayBeSupersededOn(name) || name === writers.byShard[shard]?.node,
   );
   if (needed === undefined) return 'won';
   return new PgquorumError(

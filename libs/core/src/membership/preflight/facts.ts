@@ -59,6 +59,8 @@ export interface CollectionFact {
    * reads may have used it.
    */
   readonly hasTwoPhases: boolean;
+  /** The triggers whose function's own text has NOTIFY or a temporary table. */
+  readonly unpreparableTriggers: readonly string[];
 }
 
 /** A row of pgquorum.transaction_in_doubt. */

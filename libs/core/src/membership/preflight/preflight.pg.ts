@@ -10,7 +10,7 @@ import { publicationNames } from '../../model/names.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { columnsFrom } from '../../postgres/columns.pg.ts';
 import { isConnectionError } from '../../postgres/classify.ts';
-import { quoteTable } from '../../postgres/identifier.ts';
+import { quoteTable, quoteText } from '../../postgres/identifier.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { monotonicMs, toWallClockMs } from '../../platform/runtime.ts';
 import { defineJob, type JobWork } from '../../jobs/job.ts';
@@ -196,6 +196,9 @@ const foreignTablesSql = `
       where a.relation = c.oid and t.typname in ('vector', 'halfvec', 'sparsevec'))
   order by 1`;
 
+/** Statements after which Postgres refuses PREPARE TRANSACTION. */
+const unpreparablePattern = String.raw`\m(pg_notify\s*\(|notify\s+\S+\s*[,;]|temp(orary)?\s+table\M)`;
+
 const collectionsSql = `
   select s.name, s.table_schema as schema, s.table_name as "table", t.relreplident as identity,
     pg_get_userbyid(t.relowner) = current_user as owned, greatest(0, t.reltuples)::float8 as rows,
@@ -208,7 +211,13 @@ const collectionsSql = `
     ) as "isMetadataIndexed",
     s.definition ->> 'writes' is not distinct from 'leased'
       or exists (select from pgquorum.shard_map p where p.collection = s.name)
-      or ${settingSql(neededGroupsSetting)} @> '"${groupText(sharedTransactions)}"' is true as "hasTwoPhases"
+      or ${settingSql(neededGroupsSetting)} @> '"${groupText(sharedTransactions)}"' is true as "hasTwoPhases",
+    array(
+      select g.tgname::text from pg_trigger g join pg_proc f on f.oid = g.tgfoid
+      where g.tgrelid = t.oid and g.tgenabled in ('O', 'A') and f.pronamespace <> 'pgquorum'::regnamespace
+        and f.prosrc ~* ${quoteText(unpreparablePattern)}
+      order by 1
+    ) as "unpreparableTriggers"
   from pgquorum.collection s join pg_namespace n on n.nspname = s.table_schema
     join pg_class t on t.relnamespace = n.oid and t.relname = s.table_name
     cross join lateral (

@@ -195,6 +195,7 @@ test('a large table that is read as a whole again and again gets advice to index
     isAttached: false,
     isMetadataIndexed: false,
     hasTwoPhases: false,
+    unpreparableTriggers: [],
   };
   const findings = (changed: Partial<typeof docs>) =>
     report([node(1, { collections: [{ ...docs, ...changed }] })]).findings;

@@ -756,8 +756,8 @@ const prepared: Rule = (inspection, needs) => {
   if (max > 0 && used === undefined) return [];
   const effect =
     max === 0
-      ? 'a transaction that writes on several nodes is refused, and one with locking reads may stand only in part ' +
-        'if its node fails before the commit is acknowledged'
+      ? 'a transaction that writes on several nodes is refused. At quorum and all, so is one that writes and has a ' +
+        'locking read, or that writes to a leased collection'
       : `each gateway may prepare ${want} transactions at once, and those that find no room must be retried`;
   const when =
     used === undefined
@@ -771,6 +771,20 @@ const prepared: Rule = (inspection, needs) => {
     }),
   ];
 };
+
+const unpreparableTriggers: Rule = (inspection) =>
+  inspection.facts.collections.flatMap((collection) =>
+    collection.unpreparableTriggers.map((trigger) =>
+      finding(inspection, 'unpreparable_trigger', collection.hasTwoPhases ? 'warning' : 'advice', {
+        seen: `trigger ${trigger} of collection ${collection.name} seems to use NOTIFY or a temporary table`,
+        why:
+          'Postgres cannot prepare a transaction that has used either, so a gateway transaction that fires the ' +
+          'trigger and needs two phases is refused. Change the trigger if you need such transactions; a change ' +
+          'stream can replace NOTIFY',
+        fix: null,
+      }),
+    ),
+  );
 
 const gib = (bytes: number): string => `${(bytes / 2 ** 30).toFixed(1)} GiB`;
 
@@ -886,6 +900,7 @@ const serverRules: readonly Rule[] = [
   (inspection) => failoverFindings(inspection.facts).map((found) => ({ node: inspection.name, ...found })),
   connections,
   prepared,
+  unpreparableTriggers,
   disk,
 ];
 

@@ -136,7 +136,7 @@ grant usage, create on schema public to ${role};
   ${optional.join(';\n  ')};
   alter system set wal_level = 'logical';
   \\if :no_prepared
-    -- For transactions that write on several nodes. Set the same value on the standbys of this server first.
+    -- For transactions that commit in two phases. Set the same value on the standbys of this server first.
     alter system set max_prepared_transactions = '${preparedTransactionsAdvised}';
   \\endif
   \\if :unlimited_wal

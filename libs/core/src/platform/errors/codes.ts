@@ -740,14 +740,6 @@ export const errorCodes = {
     'The transaction is already committed',
     'It cannot be continued or rolled back. Begin a new transaction.',
   ),
-  transaction_superseded: entry(
-    409,
-    'FAILED_PRECONDITION',
-    false,
-    'Later writes have replaced rows of the transaction',
-    'Do not repeat it. The replaced rows are in conflict records, and its other rows stand: read them, and correct ' +
-      'them. Set max_prepared_transactions above 0, so that a commit survives the failure of its node whole.',
-  ),
   transaction_too_large: entry(
     413,
     'RESOURCE_EXHAUSTED',
