@@ -1949,7 +1949,7 @@ export interface Health {
   readonly lostWrites?: readonly LostWrites[];
   /** How far the archive of changes reaches. Absent while none is known. */
   readonly archive?: ArchiveStatus;
-  /** Absent if there is none. They are a problem only after PGQUORUM_TRANSACTION_IN_DOUBT_MAX_MS. */
+  /** Absent if there is none. They are a problem only after 30 seconds. */
   readonly transactionsInDoubt?: InDoubtSummary;
   /** The tables of attached schemas that are not replicated. Absent if there is none. */
   readonly localTables?: readonly LocalTable[];

@@ -1,6 +1,8 @@
 /** A DNS server on loopback for tests. It answers over UDP with the records that the test gives it (RFC 1035). */
 import { createSocket } from 'node:dgram';
+import dns from 'node:dns';
 import { once } from 'node:events';
+import { isIP } from 'node:net';
 
 export type TestRecord = { readonly name: string } & (
   | { readonly type: 'A'; readonly address: string }
@@ -10,7 +12,7 @@ export type TestRecord = { readonly name: string } & (
 );
 
 export interface DnsServer extends Disposable {
-  /** The address of this server, as a value for PGQUORUM_DNS_SERVERS. */
+  /** The address of this server, as `ip:port`. */
   readonly address: string;
   /** The records that the server returns. If this is null, the server does not answer at all. */
   records: readonly TestRecord[] | null;
@@ -64,4 +66,41 @@ export async function startDnsServer(): Promise<DnsServer> {
     if (server.records !== null) socket.send(answerTo(message, server.records), port, address);
   });
   return server;
+}
+
+/**
+ * Makes Node.js in this process ask the server for names that end in `.test`, as if it were in /etc/resolv.conf, which
+ * a test cannot change.
+ */
+export function useAsSystemDns(server: string): Disposable {
+  const { lookup } = dns;
+  const { lookup: promisedLookup, Resolver } = dns.promises;
+  class TestResolver extends Resolver {
+    constructor(options?: dns.ResolverOptions) {
+      super(options);
+      this.setServers([server]);
+    }
+  }
+  const findAddresses = async (host: string): Promise<dns.LookupAddress[]> => {
+    const resolver = new TestResolver();
+    const answers = await Promise.all([resolver.resolve4(host), resolver.resolve6(host).catch(() => [])]);
+    return answers.flat().map((address) => ({ address, family: isIP(address) }));
+  };
+  Object.assign(dns.promises, {
+    Resolver: TestResolver,
+    lookup: (host: string, options: dns.LookupAllOptions) =>
+      host.endsWith('.test') ? findAddresses(host) : promisedLookup(host, options),
+  });
+  Object.assign(dns, {
+    lookup(host: string, options: dns.LookupOptions, done: (error: unknown) => void): void {
+      if (!host.endsWith('.test')) return lookup(host, options, done);
+      findAddresses(host).then(([first]) => lookup(first!.address, options, done), done);
+    },
+  });
+  return {
+    [Symbol.dispose]: () => {
+      Object.assign(dns, { lookup });
+      Object.assign(dns.promises, { lookup: promisedLookup, Resolver });
+    },
+  };
 }

@@ -18,7 +18,8 @@ const headers = { 'x-api-key': key };
 let cluster: Cluster;
 let gateway: TestGateway;
 
-const start = () => cluster.startGateway({ PGQUORUM_API_KEYS: key, PGQUORUM_TRANSACTION_BYTES_MAX: '65536' });
+const start = () =>
+  cluster.startGateway({ PGQUORUM_API_KEYS: key }, undefined, { transactionBytesMax: 65_536 });
 const base = (one = gateway): string => `http://127.0.0.1:${one.gateway.httpPort}`;
 
 beforeAll(async () => {

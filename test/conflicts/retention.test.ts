@@ -67,11 +67,13 @@ test('many records go in steps, all of them', async () => {
 test('the replicator forgets them on every node and counts the open ones by collection', async () => {
   await using cluster = await startCluster({ count: 2, collections: ['docs', 'quiet'], started: 'nodes' });
   for (const place of [0, 1]) await addRecords(cluster, place, [hour, 3 * hour]);
-  await cluster.replicator.start({
-    PGQUORUM_METRICS_PORT: '0',
-    PGQUORUM_CONFLICTS_KEPT_MS: String(2 * hour),
-    PGQUORUM_CONFLICTS_KEPT_MAX: '2',
-  });
+  await cluster.replicator.start(
+    {
+      PGQUORUM_METRICS_PORT: '0',
+      PGQUORUM_CONFLICTS_KEPT_MS: String(2 * hour),
+    },
+    { conflictsKeptMax: 2 },
+  );
 
   for (const place of [0, 1])
     await eventually('old records are forgotten', async () => {

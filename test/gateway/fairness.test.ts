@@ -112,8 +112,8 @@ test('slow reads leave connections to others', async () => {
 });
 
 test('unfinished bodies hold up nobody, also without keys, and only so many are kept', async () => {
-  const env = { PGQUORUM_REQUESTS_MAX: '4', PGQUORUM_REQUESTS_WAIT_MS: '20000' };
-  await using open = await freshGateway({ count: 1, env });
+  const env = { PGQUORUM_REQUESTS_MAX: '4' };
+  await using open = await freshGateway({ count: 1, env, tuning: { requestsWaitMs: 20_000 } });
   await open.send('PUT', '/v1/collections/docs', { body: { dimension: 1 } });
   const answers: string[] = [];
   const sockets = ['collections/docs/vectors', 'leases/a'].flatMap((path) =>

@@ -5,6 +5,7 @@ import { once } from 'node:events';
 import { createConnection } from 'node:net';
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import pg from 'pg';
+import type { Tuning } from '#core/platform/config/tuning.ts';
 import { eventually } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { type TestGateway } from '../support/gateway-fixture.ts';
@@ -19,8 +20,12 @@ afterAll(async () => cluster[Symbol.asyncDispose]());
 /** Callers that send one request each. */
 const crowd = ['one', 'two', 'three', 'four', 'five', 'six'];
 
-const start = (env: Record<string, string>): Promise<TestGateway> =>
-  cluster.startGateway({ PGQUORUM_API_KEYS: ['alice', 'bob', ...crowd].join(','), ...env });
+const start = (env: Record<string, string>, tuning?: Partial<Tuning>): Promise<TestGateway> =>
+  cluster.startGateway(
+    { PGQUORUM_API_KEYS: ['alice', 'bob', ...crowd].join(','), ...env },
+    undefined,
+    tuning,
+  );
 
 const as = (who: string) => ({ headers: { 'x-api-key': who } });
 const write = (gateway: TestGateway, id: string, who = 'alice') =>
@@ -61,11 +66,7 @@ async function lock(table: string): Promise<AsyncDisposable> {
 describe('a gateway that works on three requests at once and has two wait', () => {
   let gateway: TestGateway;
   beforeAll(async () => {
-    gateway = await start({
-      PGQUORUM_REQUESTS_MAX: '3',
-      PGQUORUM_REQUESTS_WAITING_MAX: '2',
-      PGQUORUM_REQUESTS_WAIT_MS: '20000',
-    });
+    gateway = await start({ PGQUORUM_REQUESTS_MAX: '3' }, { requestsWaitingMax: 2, requestsWaitMs: 20_000 });
     await gateway.send('PUT', '/v1/collections/docs', { ...as('alice'), body: { dimension: 1 } });
   });
   afterAll(async () => gateway[Symbol.asyncDispose]());
@@ -168,11 +169,13 @@ describe('a gateway that works on three requests at once and has two wait', () =
 });
 
 test('requests that wait for other zones leave the slots to those that do not', async () => {
-  await using gateway = await start({
-    PGQUORUM_ZONE: cluster.nodes[0]!.zone,
-    PGQUORUM_REQUESTS_MAX: '2',
-    PGQUORUM_REQUESTS_WAIT_MS: '60000',
-  });
+  await using gateway = await start(
+    {
+      PGQUORUM_ZONE: cluster.nodes[0]!.zone,
+      PGQUORUM_REQUESTS_MAX: '2',
+    },
+    { requestsWaitMs: 60_000 },
+  );
   for (const name of ['docs', 'free'])
     await gateway.send('PUT', `/v1/collections/${name}`, { ...as('alice'), body: { dimension: 1 } });
   const vectors = [{ id: 'stuck', embedding: [1] }];
@@ -205,10 +208,10 @@ test('requests that wait for other zones leave the slots to those that do not', 
 });
 
 test('each caller has a rate of its own, over HTTP and gRPC together', async () => {
-  await using gateway = await start({ PGQUORUM_RATE_LIMIT_PER_S: '1', PGQUORUM_RATE_LIMIT_BURST: '3' });
+  await using gateway = await start({ PGQUORUM_RATE_LIMIT_PER_S: '1' });
   const list = (who: string) => gateway.send('GET', '/v1/collections', as(who));
+  expect(await call(gateway, 'one')).toBeNull();
   expect((await list('alice')).status).toBe(200);
-  expect(await call(gateway, 'alice')).toBeNull();
   const refused = await eventually('the burst is over', async () => {
     const answer = await list('alice');
     return answer.status === 200 ? null : answer;

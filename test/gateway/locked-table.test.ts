@@ -32,8 +32,8 @@ test('changes of other collections are applied, and those of the locked one when
 
 test('a replicator that looks at the table can be stopped', async () => {
   await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
-  const env = { PGQUORUM_VERIFY_INTERVAL_MS: '200' };
-  const replicator = cluster.program('replicator', { env, isChild: true });
+  const tuning = { verifyIntervalMs: 200 };
+  const replicator = cluster.program('replicator', { tuning, isChild: true });
   const user = await cluster.session(1);
   // The verification of a small collection reads only its versions.
   await user.query('begin; lock table docs, pgquorum.version_docs in access exclusive mode');

@@ -58,10 +58,10 @@ test.each(logs)(
       children: 'all',
       replicatorEnv: { PGQUORUM_REPLICATOR_NODES: 'n2,n3' },
       started: 'nodes',
+      tuning: { requestsWaitingMax: 16 },
       env: {
         PGQUORUM_CONNECTIONS_PER_NODE: String(connectionsPerNode),
         PGQUORUM_REQUESTS_MAX: '64',
-        PGQUORUM_REQUESTS_WAITING_MAX: '16',
         NODE_OPTIONS: `--trace-warnings --expose-gc --import=${usage}`,
       },
     });

@@ -21,7 +21,7 @@ test.each(await changeLogs())('without privileges, through %s, kills lose nothin
     replicators: 'each',
     children: 'all',
     // Verification runs all the time. It must not copy the writes of a server that is briefly down.
-    env: { PGQUORUM_VERIFY_INTERVAL_MS: '1000' },
+    tuning: { verifyIntervalMs: 1000 },
   });
   await cluster.ready();
   const run = await Run.start(cluster, [contended({ truncates: true }), shop], {

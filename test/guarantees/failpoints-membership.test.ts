@@ -121,10 +121,8 @@ test('an attach and a statement on all nodes are finished by whoever comes next'
 test('purging that is cut off deletes no tombstone that somebody needs, and brings no row back', async () => {
   await using cluster = await startCluster({
     ...options,
-    env: {
-      PGQUORUM_VERIFY_INTERVAL_MS: '500',
-      PGQUORUM_TOMBSTONE_GRACE_MS: '0',
-    },
+    tuning: { verifyIntervalMs: 500 },
+    env: { PGQUORUM_TOMBSTONE_GRACE_MS: '0' },
   });
   for (const name of ['docs', 'busy']) await cluster.create(name, definition);
   const [first, second] = cluster.replicators as [Program, Program];

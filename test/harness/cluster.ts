@@ -25,6 +25,7 @@ import { readMap } from '#core/collections/shard-map.pg.ts';
 import { initCluster } from '#core/membership/startup/initialize.pg.ts';
 import type { ShardMap } from '#core/model/shards/entry.ts';
 import type { NodeAddress } from '#core/platform/config/settings.ts';
+import type { Tuning } from '#core/platform/config/tuning.ts';
 import { isPgquorumError } from '#core/platform/errors/error.ts';
 import type { Failpoint } from '#core/platform/faults/failpoint.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
@@ -84,6 +85,8 @@ export interface ClusterOptions extends FreshNodesOptions {
   readonly env?: Env;
   /** Further settings of the replicators. */
   readonly replicatorEnv?: Env;
+  /** Other values for the limits and intervals that users cannot set, in all programs. */
+  readonly tuning?: Partial<Tuning>;
   /**
    * How much is started. The test can start the rest itself. Default: everything.
    * - `gateways`: all but the replicators.
@@ -99,6 +102,7 @@ export interface ProgramChoice {
   /** The node that a replicator serves. Default: all. With regions, the program runs in the region of this node. */
   readonly beside?: number;
   readonly env?: Env;
+  readonly tuning?: Partial<Tuning>;
   readonly isChild?: boolean;
   /** Runs the program from the build in this folder, instead of the current build. */
   readonly root?: string;
@@ -304,7 +308,10 @@ export class Cluster implements AsyncDisposable {
   }
 
   /** Defines an additional program without starting it. The program ends with the cluster. */
-  program(app: 'gateway' | 'replicator', { beside, env, isChild, root }: ProgramChoice = {}): Program {
+  program(
+    app: 'gateway' | 'replicator',
+    { beside, env, tuning, isChild, root }: ProgramChoice = {},
+  ): Program {
     const { children, replicatorEnv, supervised = false } = this.#options;
     const node = beside === undefined ? undefined : this.nodes[beside]!.name;
     const own = app === 'replicator' && {
@@ -316,6 +323,7 @@ export class Cluster implements AsyncDisposable {
       app,
       name,
       env: () => ({ ...this.env(beside), ...own, ...env }),
+      tuning: { ...this.#options.tuning, ...tuning },
       logFile: join(this.folder, `${name}.log`),
       isChild: isChild ?? (children === 'all' || children === `${app}s`),
       isSupervised: supervised,
@@ -326,8 +334,8 @@ export class Cluster implements AsyncDisposable {
   }
 
   /** Starts an additional gateway in this process. It ends with the cluster at the latest. */
-  async startGateway(env?: Env, beside?: number): Promise<TestGateway> {
-    const program = this.program('gateway', { env, beside, isChild: false });
+  async startGateway(env?: Env, beside?: number, tuning?: Partial<Tuning>): Promise<TestGateway> {
+    const program = this.program('gateway', { env, beside, tuning, isChild: false });
     await program.start();
     return { ...program.gateway, [Symbol.asyncDispose]: () => program[Symbol.asyncDispose]() };
   }

@@ -7,8 +7,10 @@ import { appendFileSync } from 'node:fs';
 import { on, once } from 'node:events';
 import { join } from 'node:path';
 import { projectRoot } from '#core/platform/config/project-root.ts';
+import type { Tuning } from '#core/platform/config/tuning.ts';
 
 const node = join(projectRoot, 'node_modules/.bin/node');
+const tunedMain = join(projectRoot, 'dist/libs/testing/tuned-main.js');
 
 type App = 'replicator' | 'gateway' | 'cli';
 
@@ -60,9 +62,14 @@ export class AppProcess {
   }
 
   /** Starts the process. `more` is added to its environment this time only. */
-  start(more: Readonly<Record<string, string>> = {}): void {
+  start(more: Readonly<Record<string, string>> = {}, tuning: Partial<Tuning> = {}): void {
+    const folder = join(this.#root, `dist/apps/${this.#app}/src`);
+    const entry =
+      Object.keys(tuning).length === 0
+        ? [join(folder, 'main.js')]
+        : [tunedMain, join(folder, 'process.js'), JSON.stringify(tuning)];
     const args = this.#app === 'cli' ? ['up'] : [];
-    const child = spawn(node, [join(this.#root, `dist/apps/${this.#app}/src/main.js`), ...args], {
+    const child = spawn(node, [...entry, ...args], {
       env: cleanEnvironment({ ...this.#env, ...more }),
       stdio: ['ignore', 'pipe', 'pipe', 'ipc'],
       detached: true, // see priority.ts

@@ -6,6 +6,7 @@
 import { appendFileSync, existsSync, readFileSync } from 'node:fs';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { loadSettings } from '#core/platform/config/settings.ts';
+import type { Tuning } from '#core/platform/config/tuning.ts';
 import type { Failpoint } from '#core/platform/faults/failpoint.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
 import { eventually } from '#testing/wait.ts';
@@ -20,6 +21,7 @@ export interface ProgramOptions {
   readonly name: string;
   /** Called at each start, because the nodes of the cluster may have changed. */
   readonly env: () => Env;
+  readonly tuning?: Partial<Tuning>;
   readonly logFile: string;
   readonly isChild: boolean;
   /** Starts the child again if it crashes, or if it cannot start because a node is down. */
@@ -75,14 +77,14 @@ export class Program {
   }
 
   /**
-   * Resolves when the program is ready, or when the test has ended it. `more` is added to its settings for this start
-   * only.
+   * Resolves when the program is ready, or when the test has ended it. `more` and `tuning` are added to its settings
+   * for this start only.
    */
-  async start(more: Env = {}): Promise<void> {
+  async start(more: Env = {}, tuning: Partial<Tuning> = {}): Promise<void> {
     if (this.isAwake) throw new Error(`${this.name} runs already`);
     const { signal } = (this.#run = new AbortController());
-    if (this.#options.isChild) await this.#startChild(more, signal);
-    else await (this.#embedded = this.#startEmbedded(more));
+    if (this.#options.isChild) await this.#startChild(more, tuning, signal);
+    else await (this.#embedded = this.#startEmbedded(more, { ...this.#options.tuning, ...tuning }));
     this.isAwake = !signal.aborted;
   }
 
@@ -150,11 +152,11 @@ export class Program {
     return 0;
   }
 
-  async #startEmbedded(more: Env): Promise<AsyncDisposable> {
+  async #startEmbedded(more: Env, tuning: Partial<Tuning>): Promise<AsyncDisposable> {
     const env = { ...this.#options.env(), ...more };
-    const settings = loadSettings(env);
+    const settings = { ...loadSettings(env), ...tuning };
     if (this.#options.app === 'gateway') {
-      this.#gateway = await startGateway({ nodes: settings.nodes!, cluster: settings.cluster, env });
+      this.#gateway = await startGateway({ nodes: settings.nodes!, cluster: settings.cluster, env, tuning });
       this.url = `http://127.0.0.1:${this.#gateway.gateway.httpPort}`;
       return this.#gateway;
     }
@@ -166,10 +168,10 @@ export class Program {
     return { [Symbol.asyncDispose]: () => loops.close() };
   }
 
-  async #startChild(more: Env, run: AbortSignal): Promise<void> {
+  async #startChild(more: Env, tuning: Partial<Tuning>, run: AbortSignal): Promise<void> {
     const { app, isSupervised } = this.#options;
     for (; !run.aborted; await sleep(restartPauseMs)) {
-      const child = this.#spawn(more);
+      const child = this.#spawn(more, tuning);
       const started = await child.started();
       if (started !== null) {
         if (app === 'gateway') this.url = `http://127.0.0.1:${started.http}`;
@@ -181,10 +183,10 @@ export class Program {
     }
   }
 
-  #spawn(more: Env): AppProcess {
+  #spawn(more: Env, tuning: Partial<Tuning> = {}): AppProcess {
     const { app, env, logFile, root } = this.#options;
     this.#child = new AppProcess(app, env(), logFile, { root });
-    this.#child.start(more);
+    this.#child.start(more, { ...this.#options.tuning, ...tuning });
     return this.#child;
   }
 

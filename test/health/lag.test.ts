@@ -14,7 +14,6 @@ import { metricIn, metricsAt, metricsPortIn } from '../support/metric-lines.ts';
 const env = {
   PGQUORUM_HEARTBEAT_INTERVAL_MS: '200',
   PGQUORUM_LAG_READY_MAX_MS: '6000',
-  PGQUORUM_LAG_EXCEEDED_MS: '5000',
   PGQUORUM_METRICS_PORT: '0',
 };
 let gateway: TestGateway;
@@ -193,8 +192,8 @@ test('a stuck edge has growing lag, and all stay ready; when it moves again, it 
     await user.query('begin; lock table pgquorum.progress in exclusive mode');
     await gateway.sql(0, `insert into docs (id) select 'stuck' || i from generate_series(1, 7) i`);
     const exceeded = await reportedOf('lag-exceeded', { from: 'n1', to: 'n2', happened: 'exceeded' });
-    expect(exceeded.body).toMatchObject({ limitMs: 5000, ms: expect.any(Number), bytes: expect.any(Number) });
-    expect(exceeded.body['ms']).toBeGreaterThan(5000);
+    expect(exceeded.body).toMatchObject({ limitMs: 2000, ms: expect.any(Number), bytes: expect.any(Number) });
+    expect(exceeded.body['ms']).toBeGreaterThan(2000);
     await eventually('it is stuck', async () => (await statuses())[1] === 'lagging');
     await reportedOf('replica-status', { replica: 'n2', status: 'lagging', was: 'active' });
     const first = await edge('n2');

@@ -21,8 +21,14 @@ const logs = await changeLogs(['wal']);
 const shards = 2;
 
 async function putBack(log: LogName): Promise<void> {
-  const env = { ...impatient, PGQUORUM_VERIFY_INTERVAL_MS: '1000', PGQUORUM_TOMBSTONE_GRACE_MS: '0' };
-  await using cluster = await startCluster({ servers: true, log, gateways: 0, env });
+  const env = { ...impatient, PGQUORUM_TOMBSTONE_GRACE_MS: '0' };
+  await using cluster = await startCluster({
+    servers: true,
+    log,
+    gateways: 0,
+    env,
+    tuning: { verifyIntervalMs: 1000 },
+  });
   const { replicator, servers } = cluster;
   const [first, second, third] = servers as [TestServer, TestServer, TestServer];
   const nodes = cluster.addresses();

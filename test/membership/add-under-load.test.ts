@@ -16,7 +16,7 @@ async function prepared(log: LogName): Promise<Cluster> {
     log,
     count: 2,
     spare: 1,
-    env: { PGQUORUM_RESYNC_KEYS_PER_S: '400' },
+    tuning: { resyncKeysPerS: 400 },
     children: 'replicators',
   });
   await cluster.call('PUT', '/v1/collections/docs', { dimension: 3, shards: 4, rangeFields: ['n'] });

@@ -8,7 +8,7 @@ import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { listedNodes } from '#core/membership/discovery/discover.pg.ts';
 import { openCluster } from '#core/membership/startup/open-cluster.pg.ts';
 import { loadSettings } from '#core/platform/config/settings.ts';
-import { type DnsServer, startDnsServer, type TestRecord } from '#testing/dns-server.ts';
+import { type DnsServer, startDnsServer, useAsSystemDns, type TestRecord } from '#testing/dns-server.ts';
 import { Guard } from '#embedded/guard.ts';
 import { query } from '#testing/query.pg.ts';
 import { type Servers, startServers } from '#testing/servers.pg.ts';
@@ -23,30 +23,42 @@ const srv = `postgres+srv://${login}@_pg._tcp.test/pgquorum`;
 const hosts = ['berlin', 'tokyo', 'lima'];
 let servers: Servers;
 let dns: DnsServer;
+let systemDns: Disposable;
 
 beforeAll(async () => {
   [servers, dns] = await Promise.all([startServers({ count: 3 }), startDnsServer()]);
+  systemDns = useAsSystemDns(dns.address);
   for (const { superUrl } of servers.nodes)
     await query({ url: superUrl }, `alter role pgquorum password '${password}'`);
 });
 
 afterAll(async () => {
+  systemDns[Symbol.dispose]();
   dns[Symbol.dispose]();
   await servers[Symbol.asyncDispose]();
 });
 
+/** The cluster stores the names of the hosts, so they resolve also while no SRV record names them. */
+const hostRecords = hosts.map((host): TestRecord => ({
+  name: `${host}.test`,
+  type: 'A',
+  address: '127.0.0.1',
+}));
+
 function announce(...places: number[]): void {
-  dns.records = places.flatMap((at): TestRecord[] => [
-    { name: '_pg._tcp.test', type: 'SRV', target: `${hosts[at]}.test`, port: servers.nodes[at]!.port },
-    { name: `${hosts[at]}.test`, type: 'A', address: '127.0.0.1' },
-  ]);
+  const services = places.map((at): TestRecord => ({
+    name: '_pg._tcp.test',
+    type: 'SRV',
+    target: `${hosts[at]}.test`,
+    port: servers.nodes[at]!.port,
+  }));
+  dns.records = [...services, ...hostRecords];
 }
 
 const sql = <T extends object>(at: number, text: string): Promise<T[]> =>
   query<T>({ url: servers.nodes[at]!.superUrl }, text);
 const environment = (more: Record<string, string> = {}): Record<string, string> => ({
   PGQUORUM_DISCOVERY: srv,
-  PGQUORUM_DNS_SERVERS: dns.address,
   ...more,
 });
 
@@ -72,9 +84,6 @@ test('no records, no answer and a wrong password each have their own message', a
   await expect(open({ PGQUORUM_DISCOVERY: 'postgres+dns://u@all.test/d' })).rejects.toMatchObject(
     refusal('discovery_failed', 'no A or AAAA records for all.test'),
   );
-  await expect(open({ PGQUORUM_DNS_SERVERS: 'dns.test' })).rejects.toMatchObject(
-    refusal('settings_invalid', 'must be an IP address'),
-  );
   dns.records = null;
   await expect(open()).rejects.toMatchObject(refusal('discovery_failed', 'no answer for _pg._tcp.test'));
   announce(0);
@@ -96,7 +105,7 @@ test('an incomplete answer initializes nothing', async () => {
 
 test('programs that start together initialize one cluster from SRV records, and replicate in it', async () => {
   announce(1, 0);
-  const config = { discovery: { url: srv, initialNodes: 2, dnsServers: [dns.address] } };
+  const config = { discovery: { url: srv, initialNodes: 2 } };
   const programs = ['berlin', 'tokyo'].map((name) => new Replicator({ ...config, serves: [name] }));
   try {
     await Promise.all(programs.map((program) => program.start()));
@@ -117,6 +126,7 @@ test('programs that start together initialize one cluster from SRV records, and 
 
 test('A and AAAA records of one node are enough: it says its name, and its password opens the others', async () => {
   dns.records = [
+    ...hostRecords,
     { name: 'all.test', type: 'A', address: '127.0.0.1' },
     { name: 'all.test', type: 'AAAA', address: '0:0:0:0:0:ffff:7f00:1' },
   ];
@@ -143,7 +153,14 @@ test('npm start finds the cluster in DNS, and so do its gateway and its replicat
   const folder = mkdtempSync(join(tmpdir(), 'pgquorum-discovery-'));
   const [dataDir, logFile] = [join(folder, 'data'), join(folder, 'said')];
   const ports = { PGQUORUM_HTTP_PORT: '0', PGQUORUM_GRPC_PORT: '0' };
-  const up = new AppProcess('cli', environment({ ...ports, PGQUORUM_DATA_DIR: dataDir }), logFile);
+  const helper = new URL('../../dist/libs/testing/dns-server.js', import.meta.url);
+  const preload = `import { useAsSystemDns } from "${helper.href}"; useAsSystemDns("${dns.address}")`;
+  const NODE_OPTIONS = `--import=data:text/javascript,${encodeURIComponent(preload)}`;
+  const up = new AppProcess(
+    'cli',
+    environment({ ...ports, NODE_OPTIONS, PGQUORUM_DATA_DIR: dataDir }),
+    logFile,
+  );
   const guard = new Guard();
   up.start();
   guard.add(up.pid!, dataDir);

@@ -213,8 +213,8 @@ async function loseWhileLeaving(): Promise<void> {
 
 /** A joining node copies from a node that is then lost. It must continue with another source. */
 async function loseWhileJoining(): Promise<void> {
-  const env = { PGQUORUM_RESYNC_KEYS_PER_S: '100' };
-  await using cluster = await startCluster({ count: 2, spare: 1, servers: true, env });
+  const tuning = { resyncKeysPerS: 100 };
+  await using cluster = await startCluster({ count: 2, spare: 1, servers: true, tuning });
   await cluster.call('PUT', '/v1/collections/docs', { dimension: 3, shards: 4 });
   await cluster.query(
     1,

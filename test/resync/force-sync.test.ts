@@ -60,7 +60,8 @@ test('a requested sync copies all states from all others while users write and i
     count: 2,
     collections: { docs: { shards: 4 } },
     children: 'replicators',
-    replicatorEnv: { PGQUORUM_RESYNC_KEYS_PER_S: String(keysPerSecond), PGQUORUM_METRICS_PORT: '0' },
+    tuning: { resyncKeysPerS: keysPerSecond },
+    replicatorEnv: { PGQUORUM_METRICS_PORT: '0' },
   });
   const { gateway } = cluster;
   await gateway.sql(

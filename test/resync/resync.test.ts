@@ -43,8 +43,8 @@ const resyncs = async (cluster: Cluster, target: number, happened: string): Prom
     )
   )[0]!.count;
 
-/** With this setting, a copy does not end before the test has seen it, even on a very busy machine. */
-const slow = { PGQUORUM_RESYNC_KEYS_PER_S: '12' };
+/** At this rate, a copy does not end before the test has seen it, even on a very busy machine. */
+const slow = { resyncKeysPerS: 12 };
 
 /** Kills the slow replicator of a node when one of its edges is copying. A quick one continues. */
 async function killWhileCopying(cluster: Cluster, target: number): Promise<void> {
@@ -116,7 +116,7 @@ async function invalidate(cluster: Cluster): Promise<void> {
     await client.query('alter system reset max_slot_wal_keep_size');
     await client.query('select pg_reload_conf()');
   });
-  await cluster.replicators[2]!.start(slow);
+  await cluster.replicators[2]!.start({}, slow);
   await eventually('the loss is noticed', async () => (await resyncs(cluster, 2, 'started')) > 1);
   await killWhileCopying(cluster, 2);
   await cluster.ready();
@@ -131,7 +131,7 @@ test('lost, recreated and invalidated slots and publications are repaired under 
     started: 'nodes',
   });
   const users = startUsers(cluster, collection, { truncates: true, pauseMs: 70, writesMin: 200 });
-  await Promise.all(cluster.replicators.map((one, place) => one.start(place === 1 ? slow : {})));
+  await Promise.all(cluster.replicators.map((one, place) => one.start({}, place === 1 ? slow : {})));
   await loseAndRemake(cluster);
   await invalidate(cluster);
   await users.audit();

@@ -44,7 +44,7 @@ beforeAll(async () => {
   cluster = await startApplication({
     count: 2,
     spare: 1,
-    env: { PGQUORUM_TRANSACTION_BYTES_MAX: String(256 * 1024) },
+    tuning: { transactionBytesMax: 256 * 1024 },
   });
 });
 afterAll(() => cluster[Symbol.asyncDispose]());

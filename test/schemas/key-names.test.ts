@@ -284,13 +284,13 @@ test('a backup and its archive restore rows, and a table that was dropped', asyn
 });
 
 test('tombstones are purged', async () => {
-  const env = { PGQUORUM_VERIFY_INTERVAL_MS: '500', PGQUORUM_TOMBSTONE_GRACE_MS: '0' };
+  const env = { PGQUORUM_TOMBSTONE_GRACE_MS: '0' };
   const before = await everything();
   const tombstones = async () =>
     (await cluster.everywhere('select from pgquorum.version_board where deleted')).flat();
   expect(await tombstones()).not.toEqual([]);
   await whileStopped(async () => {
-    await using eager = cluster.program('replicator', { env });
+    await using eager = cluster.program('replicator', { env, tuning: { verifyIntervalMs: 500 } });
     await eager.start();
     await eventually('no node has a tombstone', async () => (await tombstones()).length === 0, longWait);
   });

@@ -29,7 +29,7 @@ describe.each(await changeLogs())('schema changes through %s', (log) => {
       log,
       count: 2,
       spare: 1,
-      env: { PGQUORUM_TRANSACTION_BYTES_MAX: String(64 * 1024) },
+      tuning: { transactionBytesMax: 64 * 1024 },
     });
   });
   afterAll(() => cluster[Symbol.asyncDispose]());

@@ -284,8 +284,8 @@ const reachedByGroup = ({ nodes }: TestGateway): Promise<number[]> =>
   });
 
 test('an index that misses rows is rebuilt, gives way to other work meanwhile, and leaves nothing behind', async () => {
-  const env = { PGQUORUM_INDEX_CHECK_INTERVAL_MS: '300' };
-  await using cluster = await startCluster({ count: 2, env, started: 'gateways' });
+  const tuning = { indexCheckIntervalMs: 300 };
+  await using cluster = await startCluster({ count: 2, tuning, started: 'gateways' });
   const few = cluster.gateway;
   expect(
     (await few.send('PUT', '/v1/collections/groups', { body: { dimension: 16, index: { type: 'hnsw' } } }))

@@ -121,7 +121,7 @@ const indexOf = async (place: number, name: string): Promise<string> =>
     [rows, questions] = [embeddings.slice(20), embeddings.slice(0, 20)];
     cluster = await startCluster({
       servers: true,
-      replicatorEnv: { PGQUORUM_INDEX_CHECK_INTERVAL_MS: '1000' },
+      tuning: { indexCheckIntervalMs: 1000 },
     });
     gateway = cluster.gateway;
   }, 600_000);

@@ -51,10 +51,9 @@ test.each(logs)(
 test('a node that is restored to a time before a move hands over what only it has, but no purged row', async () => {
   const purges = {
     PGQUORUM_TOMBSTONE_GRACE_MS: '1000',
-    PGQUORUM_VERIFY_INTERVAL_MS: '3000',
     PGQUORUM_REQUEST_RETENTION_MS: '60000',
   };
-  await using cluster = await startWithDocs({ spare: 3, env: purges });
+  await using cluster = await startWithDocs({ spare: 3, env: purges, tuning: { verifyIntervalMs: 3000 } });
   const [api, restored] = [cluster.client(), cluster.servers[2]!];
   await api.vectors.upsert('docs', rowsOf('k', 60), { consistency: 'all' });
   const [backup, before] = [`${restored.dataDir}-backup`, await identityOf(restored)];

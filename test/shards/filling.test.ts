@@ -23,7 +23,7 @@ import { readMap } from '#core/collections/shard-map.pg.ts';
 
 let cluster: ShardedCluster;
 beforeAll(async () => {
-  cluster = await shardedCluster({ env: { PGQUORUM_RESYNC_KEYS_PER_S: '50', PGQUORUM_ZONE: 'z3' } });
+  cluster = await shardedCluster({ tuning: { resyncKeysPerS: 50 }, env: { PGQUORUM_ZONE: 'z3' } });
 });
 afterEach(() => dropCollections(cluster));
 afterAll(async () => cluster?.[Symbol.asyncDispose]());

@@ -78,15 +78,14 @@ class Clients {
 
 test('a rebalance and a move survive kills under load, and searches miss nothing meanwhile', async () => {
   // Each copy takes two seconds, so that the kills happen during moves.
-  const env = {
-    PGQUORUM_RESYNC_KEYS_PER_S: '20',
-    PGQUORUM_VERIFY_ROWS_PER_S: '0',
-  };
+  const tuning = { resyncKeysPerS: 20 };
+  const env = { PGQUORUM_VERIFY_ROWS_PER_S: '0' };
   await using cluster = await startCluster({
     count: 6,
     servers: true,
     replicators: 'each',
     env,
+    tuning,
     children: 'replicators',
   });
   const nodes = cluster.addresses();

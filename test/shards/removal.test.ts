@@ -55,7 +55,7 @@ test('a shard is not moved to a node that is being removed', async () => {
 });
 
 test('a node that is removed while it still takes its share leaves nothing behind in the map', async () => {
-  await using cluster = await startCluster({ spare: 1, env: { PGQUORUM_RESYNC_KEYS_PER_S: '100' } });
+  await using cluster = await startCluster({ spare: 1, tuning: { resyncKeysPerS: 100 } });
   await cluster.call('PUT', '/v1/collections/docs', { ...definition, shards: 12, replicationFactor: 1 });
   await cluster.call('PUT', '/v1/collections/whole', definition);
   const vectors = Array.from({ length: 200 }, (_, at) => ({ id: `k${at}`, embedding: [at + 1, 1, 1] }));

@@ -41,10 +41,7 @@ const env = {
   // Records expire after minutes instead of days. Otherwise an hour could not show that they are deleted.
   PGQUORUM_REQUEST_RETENTION_MS: '600000',
   PGQUORUM_CONFLICTS_KEPT_MS: '600000',
-  PGQUORUM_EVENTS_KEPT_MS: '600000',
   PGQUORUM_TOMBSTONE_GRACE_MS: '120000',
-  // Compare the replicas often: a tombstone is purged only after three comparisons that no fault has disturbed.
-  PGQUORUM_VERIFY_INTERVAL_MS: '240000',
   PGQUORUM_SNAPSHOT_THRESHOLD: '200',
   // With the default timeouts and two cores, each busy moment would start an election or end a lease.
   PGQUORUM_HEARTBEAT_INTERVAL_MS: String(heartbeatMs),
@@ -72,6 +69,8 @@ test(
       brokers: 'regional',
       shape: (links) => distances.forEach(({ between, ms }) => links.shape({ roundTripMs: ms }, between)),
       env,
+      // Compare the replicas often: a tombstone is purged only after three comparisons that no fault has disturbed.
+      tuning: { verifyIntervalMs: 240_000 },
     });
     for (const broker of cluster.ownBrokers) preferBroker(broker);
     const run = await Run.start(cluster, [growth(heartbeatMs), ...workloads], { slowdown: 6, purges: true });

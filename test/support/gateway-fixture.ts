@@ -1,6 +1,7 @@
 /** Runs a gateway inside the test's process, with a client that knows only HTTP. */
 import type pg from 'pg';
 import { loadSettings, type Settings } from '#core/platform/config/settings.ts';
+import type { Tuning } from '#core/platform/config/tuning.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
 import { exchangeProblem } from '#testing/openapi-exchange.ts';
 import { query } from '#testing/query.pg.ts';
@@ -57,12 +58,13 @@ export interface GatewayOptions {
   readonly nodes: readonly NodeUrl[];
   readonly cluster: string;
   readonly env?: Record<string, string>;
+  readonly tuning?: Partial<Tuning>;
 }
 
-export async function startGateway({ nodes, cluster, env }: GatewayOptions): Promise<TestGateway> {
+export async function startGateway({ nodes, cluster, env, tuning }: GatewayOptions): Promise<TestGateway> {
   const log: string[] = [];
   const gateway = await createGateway(
-    settingsFor(nodes, cluster, env),
+    { ...settingsFor(nodes, cluster, env), ...tuning },
     createLogger({ app: 'test', level: 'debug', write: (line) => log.push(line) }),
   );
   const base = `http://127.0.0.1:${gateway.httpPort}`;

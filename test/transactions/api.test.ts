@@ -28,7 +28,6 @@ const env = {
   PGQUORUM_BATCH_ITEMS_MAX: '50',
   // One caller may use half of this limit, so two requests at a time.
   PGQUORUM_REQUESTS_MAX: '4',
-  PGQUORUM_REQUESTS_WAIT_MS: '60000',
 };
 
 let cluster: Cluster;
@@ -40,7 +39,7 @@ let grpc: GrpcClient;
 const urlOf = (one: TestGateway): string => `http://127.0.0.1:${one.gateway.httpPort}`;
 
 beforeAll(async () => {
-  cluster = await startCluster({ count: 1, env, started: 'gateways' });
+  cluster = await startCluster({ count: 1, env, tuning: { requestsWaitMs: 60_000 }, started: 'gateways' });
   ({ gateway } = cluster);
   proxy = await FaultyProxy.open(urlOf(gateway));
   client = new PgquorumClient({ url: proxy.url, apiKey: 'root-key' });
@@ -247,7 +246,7 @@ describe('over HTTP', () => {
   });
 
   test('an operation above the rate limit rolls back, over HTTP and gRPC', async () => {
-    const rate = { PGQUORUM_RATE_LIMIT_PER_S: '1', PGQUORUM_RATE_LIMIT_BURST: '2' };
+    const rate = { PGQUORUM_RATE_LIMIT_PER_S: '2' };
     await using limited = await cluster.startGateway(rate);
     const http = new PgquorumClient({ url: urlOf(limited), apiKey: 'root-key' }).transactions;
     using rpc = new GrpcClient(limited.gateway.grpcPort, 'both-key');

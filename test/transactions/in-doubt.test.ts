@@ -29,7 +29,6 @@ import pg from 'pg';
 const env = {
   PGQUORUM_HEARTBEAT_INTERVAL_MS: '500',
   PGQUORUM_FAILURE_TIMEOUT_MS: '2000',
-  PGQUORUM_TRANSACTION_IN_DOUBT_MAX_MS: '1000',
 };
 let cluster: Cluster;
 let gateway: TestGateway;
@@ -38,7 +37,12 @@ let url: string;
 let pool: pg.Pool;
 
 beforeAll(async () => {
-  cluster = await startCluster({ servers: true, env, replicatorEnv: { PGQUORUM_METRICS_PORT: '0' } });
+  cluster = await startCluster({
+    servers: true,
+    env,
+    tuning: { transactionInDoubtMaxMs: 1000 },
+    replicatorEnv: { PGQUORUM_METRICS_PORT: '0' },
+  });
   ({ gateway } = cluster);
   ({ url } = cluster.gateways[0]!);
   client = new PgquorumClient({ url });

@@ -15,13 +15,13 @@ test.each(logs)(
 
 async function run(log: LogName): Promise<void> {
   const env = {
-    PGQUORUM_VERIFY_INTERVAL_MS: '500',
     PGQUORUM_TOMBSTONE_GRACE_MS: '0',
     PGQUORUM_METRICS_PORT: '0',
   };
   await using cluster = await startCluster({
     log,
     env,
+    tuning: { verifyIntervalMs: 500 },
     collections: ['docs'],
     children: 'replicators',
     gateways: 0,

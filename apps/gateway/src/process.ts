@@ -1,6 +1,7 @@
 /** Runs the gateway as a process. Reads settings from the environment and pgquorum.yaml. SIGTERM and SIGINT stop it. */
 import { existsSync, readFileSync } from 'node:fs';
 import { loadSettings, type Settings } from '#core/platform/config/settings.ts';
+import type { Tuning } from '#core/platform/config/tuning.ts';
 import { isPgquorumError } from '#core/platform/errors/error.ts';
 import { armFaults } from '#core/platform/faults/arm.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
@@ -18,8 +19,8 @@ function readSettings(): Settings {
   return loadSettings(process.env, existsSync(settingsFile) ? readFileSync(settingsFile, 'utf8') : undefined);
 }
 
-async function run(): Promise<void> {
-  const settings = readSettings();
+async function run(tuning: Partial<Tuning>): Promise<void> {
+  const settings = { ...readSettings(), ...tuning };
   const logger = createLogger({ app: 'gateway', level: settings.logLevel });
   const faults = armFaults(process.env);
   if (faults !== null) logger.warn({ faults }, 'failpoints or delays are active, for a test');
@@ -48,8 +49,8 @@ async function run(): Promise<void> {
   process.on('disconnect', () => close('disconnect'));
 }
 
-export function runProcess(): void {
-  run().catch((cause: unknown) => {
+export function runProcess(tuning: Partial<Tuning> = {}): void {
+  run(tuning).catch((cause: unknown) => {
     const known = isPgquorumError(cause);
     createLogger({ app: 'gateway', level: 'info' })[known ? 'fatal' : 'error'](
       { err: cause },

@@ -20,8 +20,6 @@ export interface ReplicationConfig {
     readonly url: string;
     /** A new cluster is initialized only if DNS names exactly this many databases. Default: never initialize one. */
     readonly initialNodes?: number;
-    /** `ip` or `ip:port`. Default: those of the system. */
-    readonly dnsServers?: readonly string[];
   };
   readonly cluster?: string;
   /** On how many nodes each shard of a new collection is stored. Default: all nodes. */
@@ -54,7 +52,6 @@ export function settingsOf(config: ReplicationConfig): Settings {
     PGQUORUM_NODES: nodes && JSON.stringify(nodes),
     PGQUORUM_DISCOVERY: discovery?.url,
     PGQUORUM_DISCOVERY_INITIAL_NODES: discovery?.initialNodes?.toString(),
-    PGQUORUM_DNS_SERVERS: discovery?.dnsServers?.join(','),
     PGQUORUM_CLUSTER: config.cluster,
     PGQUORUM_CONSISTENCY_LEVEL: config.consistencyLevel,
     PGQUORUM_SYNC_INTERVAL_MS: config.syncIntervalMs?.toString(),

@@ -63,7 +63,7 @@ async function forget({ settings }: Replication, client: pg.Client, logger: Logg
     keptMax: settings.conflictsKeptMax,
     keptMs: settings.conflictsKeptMs,
   });
-  const events = await pruneEvents(client, settings.eventsKeptMs);
+  const events = await pruneEvents(client, settings.requestRetentionMs);
   const jobs = await pruneJobs(client, jobsKept);
   const markers = await pruneMarkers(client);
   if (requests + conflicts + events + jobs + markers > 0)

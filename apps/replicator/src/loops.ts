@@ -185,7 +185,7 @@ const ofNode: readonly Kind<[ClusterNode]>[] = [
           board: r.view.board,
           led: () =>
             [...r.members].some(({ name, raft }) => name === node.name && raft.isLeader) ? r.nodes : [],
-          lagExceededMs: r.settings.lagExceededMs,
+          lagExceededMs: Math.round(r.settings.lagReadyMaxMs / 3),
           inDoubtMaxMs: r.settings.transactionInDoubtMaxMs,
           samplePeriodMs: samplePeriodMs(r.settings.heartbeatIntervalMs),
         },
@@ -313,7 +313,6 @@ const ofNode: readonly Kind<[ClusterNode]>[] = [
     name: 'indexes',
     everyMs: (settings) => settings.indexCheckIntervalMs,
     does: 'checks vector indexes after each vacuum, and rebuilds those that miss rows',
-    when: ({ settings }) => settings.indexCheckIntervalMs > 0,
     run: checkIndexes,
   },
 ];

@@ -4,7 +4,9 @@
  */
 import 'reflect-metadata';
 import { existsSync, readFileSync } from 'node:fs';
+import { setFlagsFromString } from 'node:v8';
 import { loadSettings } from '#core/platform/config/settings.ts';
+import type { Tuning } from '#core/platform/config/tuning.ts';
 import { armFaults } from '#core/platform/faults/arm.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
 import { setTimer } from '#core/platform/runtime.ts';
@@ -18,8 +20,8 @@ import { REPLICATION, type Replication } from './tokens.ts';
 const stopWithinMs = 30_000;
 const yaml = existsSync('pgquorum.yaml') ? readFileSync('pgquorum.yaml', 'utf8') : undefined;
 
-async function main(): Promise<void> {
-  const settings = loadSettings(process.env, yaml);
+async function main(tuning: Partial<Tuning>): Promise<void> {
+  const settings = { ...loadSettings(process.env, yaml), ...tuning };
   const logger = createLogger({ app: 'replicator', level: settings.logLevel });
   const faults = armFaults(process.env);
   if (faults !== null) logger.warn({ faults }, 'failpoints or delays are active, for a test');
@@ -52,8 +54,15 @@ async function main(): Promise<void> {
   process.send?.({ kind: 'started' });
 }
 
-export function runProcess(): void {
-  main().catch((error: unknown) => {
+export function runProcess(tuning: Partial<Tuning> = {}): void {
+  // Limits V8's young generation. Applied rows become garbage at once, and by default V8 lets 100 MB of them pile up
+  // before it frees any (bench/large-transaction.bench.ts). Set these flags only after everything is loaded: V8 keeps
+  // the size that the young generation reached while loading. If it stayed at its initial 1 MB, garbage collection
+  // would take a fifth of the time spent on applying changes.
+  setFlagsFromString('--max-semi-space-size=8');
+  setFlagsFromString('--semi-space-growth-factor=1');
+
+  main(tuning).catch((error: unknown) => {
     process.stderr.write(`${error instanceof Error ? error.message : String(error)}\n`);
     process.exit(1);
   });

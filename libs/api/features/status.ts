@@ -128,9 +128,7 @@ export const health = shows<Health>()(
         })
         .meta({ id: 'InDoubtSummary' })
         .optional()
-        .describe(
-          'Absent if there is none. They are a problem only after PGQUORUM_TRANSACTION_IN_DOUBT_MAX_MS.',
-        ),
+        .describe('Absent if there is none. They are a problem only after 30 seconds.'),
       localTables: z
         .array(
           z

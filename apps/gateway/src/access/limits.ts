@@ -10,13 +10,7 @@ import { clearTimer, monotonicMs, setTimer } from '#core/platform/runtime.ts';
 
 export type LimitSettings = Pick<
   Settings,
-  | 'rateLimitPerS'
-  | 'rateLimitBurst'
-  | 'requestsMax'
-  | 'requestsWaitingMax'
-  | 'requestsWaitMs'
-  | 'openTransactionsMax'
-  | 'zone'
+  'rateLimitPerS' | 'requestsMax' | 'requestsWaitingMax' | 'requestsWaitMs' | 'openTransactionsMax' | 'zone'
 >;
 
 export interface HeldSlot extends Slot {
@@ -43,7 +37,7 @@ export class Limits {
   readonly #slowQueue: AdmissionQueue;
   readonly #rates: CallRates | null;
 
-  constructor({ rateLimitPerS: perS, rateLimitBurst, ...settings }: LimitSettings) {
+  constructor({ rateLimitPerS: perS, ...settings }: LimitSettings) {
     const { requestsMax, requestsWaitingMax: waitingMax, requestsWaitMs: waitMs } = settings;
     const limits = { runningMax: requestsMax, waitingMax, waitMs };
     this.#queue = new AdmissionQueue(limits);
@@ -53,7 +47,7 @@ export class Limits {
     // transaction: a caller then gets a slot even if all open transactions wait for locks.
     const runningMax = requestsMax + 2 * settings.openTransactionsMax;
     this.#transactionQueue = new AdmissionQueue({ runningMax, waitingMax, waitMs });
-    this.#rates = perS === undefined ? null : new CallRates({ perS, burst: rateLimitBurst ?? perS });
+    this.#rates = perS === undefined ? null : new CallRates({ perS, burst: perS });
   }
 
   get running(): number {

@@ -28,11 +28,11 @@ export async function listedNodes(
   settings: Settings,
   say: (line: string) => void,
 ): Promise<readonly NodeAddress[]> {
-  const { nodes, discovery, dnsServers, cluster, discoveryInitialNodes: initialNodes } = settings;
+  const { nodes, discovery, cluster, discoveryInitialNodes: initialNodes } = settings;
   if (nodes !== undefined) return nodes;
   if (discovery === undefined)
     throw new PgquorumError('settings_invalid', 'PGQUORUM_NODES or PGQUORUM_DISCOVERY: one is required');
-  const records = await findRecords(discovery, dnsServers);
+  const records = await findRecords(discovery);
   const found = namedNodes(await Promise.all(records.map(identify)), { cluster, initialNodes });
   for (const one of found.ignored) say(`DNS names ${placeOf(one)}, which is left out: ${one.problem}`);
   return found.nodes;

@@ -1,6 +1,5 @@
 /** Asks DNS for the addresses of databases (PGQUORUM_DISCOVERY). Only discover.pg.ts calls this. */
-import { ADDRCONFIG } from 'node:dns';
-import { lookup, Resolver } from 'node:dns/promises';
+import dns from 'node:dns';
 import { isIPv6 } from 'node:net';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import type { DnsRecord } from './named-nodes.ts';
@@ -18,55 +17,34 @@ async function answerTo<T>(name: string, query: Promise<T[]>): Promise<T[]> {
     if (codeOf(cause) === 'ENOTFOUND' || codeOf(cause) === 'ENODATA') return [];
     throw new PgquorumError(
       'discovery_failed',
-      `the DNS server gives no answer for ${name} (${codeOf(cause)}): check the server, or set PGQUORUM_DNS_SERVERS`,
+      `the DNS server gives no answer for ${name} (${codeOf(cause)}): check the server, or use PGQUORUM_NODES`,
       { cause },
     );
   }
 }
 
 /** Returns the records sorted by host and port. Throws `discovery_failed` if there is none. */
-export async function findRecords(
-  discovery: string,
-  servers: readonly string[] | undefined,
-): Promise<DnsRecord[]> {
-  const { protocol, hostname: name, port } = new URL(discovery);
-  const resolver = new Resolver(patience);
-  try {
-    if (servers !== undefined) resolver.setServers(servers);
-  } catch (cause) {
-    throw new PgquorumError(
-      'settings_invalid',
-      'PGQUORUM_DNS_SERVERS: each server must be an IP address, with or without a port',
-      { cause },
-    );
-  }
-  const addressesOf = async (host: string): Promise<string[]> => {
-    // Only the resolver of the system knows the hosts file and the search domains.
-    if (servers === undefined)
-      return (await answerTo(host, lookup(host, { all: true, hints: ADDRCONFIG }))).map((one) => one.address);
-    const both = [resolver.resolve4(host), resolver.resolve6(host)].map((one) => answerTo(host, one));
-    return (await Promise.all(both)).flatMap((addresses) => addresses.toSorted());
-  };
-  const recordOf = (host: string, at: number, address = host): DnsRecord => {
+export async function findRecords(discovery: string): Promise<DnsRecord[]> {
+  const { protocol, hostname: name, port: namedPort } = new URL(discovery);
+  const recordOf = (host: string, port: number): DnsRecord => {
     const url = new URL(discovery.replace(/^[^:]+/, 'postgres'));
-    url.host = `${isIPv6(address) ? `[${address}]` : address}:${at}`;
-    return { host, port: at, url: url.href };
+    url.host = `${isIPv6(host) ? `[${host}]` : host}:${port}`;
+    return { host, port, url: url.href };
   };
-  const services = async (): Promise<DnsRecord[]> => {
+  const findServices = async (): Promise<DnsRecord[]> => {
+    const targets = await answerTo(name, new dns.promises.Resolver(patience).resolveSrv(name));
     // The target "." says that there is no such service.
-    const targets = (await answerTo(name, resolver.resolveSrv(name))).filter((one) => /[^.]/.test(one.name));
-    // If DNS servers are set, resolve the targets here. Connections use the resolver of the system, which may not know
-    // the names of another DNS server.
-    return Promise.all(
-      targets.map(async (one) =>
-        recordOf(one.name.toLowerCase(), one.port, servers && (await addressesOf(one.name))[0]),
-      ),
-    );
+    return targets
+      .filter((target) => /[^.]/.test(target.name))
+      .map((target) => recordOf(target.name.toLowerCase(), target.port));
+  };
+  const findAddresses = async (): Promise<DnsRecord[]> => {
+    // Unlike a Resolver, `lookup` knows the hosts file and the search domains.
+    const addresses = await answerTo(name, dns.promises.lookup(name, { all: true, hints: dns.ADDRCONFIG }));
+    return addresses.map(({ address }) => recordOf(address, Number(namedPort || defaultPort)));
   };
   const isService = protocol === 'postgres+srv:';
-  const records = isService
-    ? await services()
-    : (await addressesOf(name)).map((address) => recordOf(address, Number(port || defaultPort)));
+  const records = isService ? await findServices() : await findAddresses();
   if (records.length === 0)
     throw new PgquorumError(
       'discovery_failed',

@@ -71,20 +71,7 @@ const usual = entries(
 );
 
 /** Timeouts and limits that tests shorten. Their defaults fit nearly every cluster. */
-const rare = entries(
-  'heartbeatIntervalMs',
-  'snapshotThreshold',
-  'resumeAfterMs',
-  'indexCheckIntervalMs',
-  'resyncKeysPerS',
-  'transactionBytesMax',
-  'transactionInDoubtMaxMs',
-  'requestsWaitingMax',
-  'requestsWaitMs',
-  'eventsKeptMs',
-  'verifyIntervalMs',
-  'dnsServers',
-);
+const rare = entries('heartbeatIntervalMs', 'snapshotThreshold', 'resumeAfterMs');
 
 /** The groups of settings that have their own heading in the document. */
 const parts: Readonly<Record<string, object>> = {

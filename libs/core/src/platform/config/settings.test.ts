@@ -14,6 +14,11 @@ function mistakes(env: Record<string, string>, yaml?: string): string[] {
   return [];
 }
 
+test('the memory of capture follows the largest whole transaction', () => {
+  const largest = loadSettings({ PGQUORUM_WHOLE_TRANSACTION_BYTES_MAX: String(2 ** 29) });
+  expect([loadSettings({}).transactionBytesMax, largest.transactionBytesMax]).toEqual([2 ** 26, 2 ** 32]);
+});
+
 describe('without any setting', () => {
   test('every setting has its default', () => {
     const settings = loadSettings({});

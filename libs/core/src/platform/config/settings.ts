@@ -14,6 +14,7 @@ import { PgquorumError } from '../errors/error.ts';
 import { parsePlace, placeForm } from './backup-place.ts';
 import { levels, placementKinds } from './choices.ts';
 import { parseRoundTrips } from './round-trips.ts';
+import { tuningFor, type Tuning } from './tuning.ts';
 
 const text = (pattern?: RegExp) =>
   pattern ? z.string().regex(pattern, `must match ${pattern.source}`) : z.string().min(1);
@@ -195,36 +196,16 @@ export const limitSettings = {
     integer(1, 1_000_000),
     undefined,
     'How many requests per second each caller may send to a gateway. Further requests fail with rate_limited. ' +
-      'If unset, no limit.',
-    { unit: 'requests' },
-  ),
-  rateLimitBurst: setting(
-    'PGQUORUM_RATE_LIMIT_BURST',
-    integer(1, 1_000_000),
-    undefined,
-    'How many requests a caller may send at once after a pause. If unset, the requests of one second.',
+      'After a pause, a caller may send as many at once. If unset, no limit.',
     { unit: 'requests' },
   ),
   requestsMax: setting(
     'PGQUORUM_REQUESTS_MAX',
     integer(1, 100_000),
     256,
-    'How many requests a gateway processes at the same time. Streams have their own limit.',
+    'How many requests a gateway processes at the same time. Up to 1,024 more wait for up to 5 seconds, and ' +
+      'others fail with overloaded. Streams have their own limit.',
     { unit: 'requests' },
-  ),
-  requestsWaitingMax: setting(
-    'PGQUORUM_REQUESTS_WAITING_MAX',
-    integer(0, 1_000_000),
-    1024,
-    'How many further requests may wait in the queue. Requests beyond that fail with overloaded.',
-    { unit: 'requests' },
-  ),
-  requestsWaitMs: setting(
-    'PGQUORUM_REQUESTS_WAIT_MS',
-    integer(0, 60_000),
-    5000,
-    'How long a request may wait in the queue. Then it fails with overloaded.',
-    { unit: 'ms' },
   ),
 } as const;
 
@@ -361,30 +342,15 @@ export const replicationSettings = {
     integer(64 * 1024, 512 * MIB),
     8 * MIB,
     'The largest transaction that other nodes apply whole. A row counts with its values and 200 bytes. A larger ' +
-      'transaction becomes visible row by row, as does one above PGQUORUM_TRANSACTION_BYTES_MAX.',
+      'transaction becomes visible row by row. Capture holds up to eight times as much of a transaction in memory.',
     { unit: 'bytes' },
-  ),
-  transactionBytesMax: setting(
-    'PGQUORUM_TRANSACTION_BYTES_MAX',
-    integer(64 * 1024, 4096 * MIB),
-    64 * MIB,
-    'How many rows of one transaction capture holds in memory. For larger transactions it reads the rows again ' +
-      'from the table.',
-    { unit: 'bytes' },
-  ),
-  resyncKeysPerS: setting(
-    'PGQUORUM_RESYNC_KEYS_PER_S',
-    integer(1, 10_000_000),
-    200_000,
-    'Largest number of keys per second that the resync of an edge copies.',
-    { unit: 'keys' },
   ),
   requestRetentionMs: setting(
     'PGQUORUM_REQUEST_RETENTION_MS',
     integer(60_000, 2_592_000_000),
     86_400_000,
     'How long a node remembers the idempotency keys of requests. Repeating a request with its Idempotency-Key ' +
-      'is safe for that long.',
+      'is safe for that long. A node keeps its events equally long, so that clients can resume event streams.',
     { unit: 'ms' },
   ),
   lostWritesMax: setting(
@@ -394,25 +360,12 @@ export const replicationSettings = {
     'If a collection loses more writes than this in conflicts within 5 minutes, health reports a problem.',
     { unit: 'writes' },
   ),
-  conflictsKeptMax: setting(
-    'PGQUORUM_CONFLICTS_KEPT_MAX',
-    integer(0, 100_000_000),
-    1_000_000,
-    'How many closed conflict records a node keeps. It deletes the oldest first. It always keeps open conflicts.',
-    { unit: 'records' },
-  ),
   conflictsKeptMs: setting(
     'PGQUORUM_CONFLICTS_KEPT_MS',
     integer(60_000, 315_360_000_000),
     7_776_000_000,
-    'How long a node keeps closed conflict records. It always keeps open conflicts.',
-    { unit: 'ms' },
-  ),
-  eventsKeptMs: setting(
-    'PGQUORUM_EVENTS_KEPT_MS',
-    integer(60_000, 2_592_000_000),
-    86_400_000,
-    'How long a node keeps events. A client can resume an event stream for that long.',
+    'How long a node keeps closed conflict records, of which it keeps the newest million at most. ' +
+      'It always keeps open conflicts.',
     { unit: 'ms' },
   ),
   changesKeptBytes: setting(
@@ -467,15 +420,8 @@ export const replicationSettings = {
     'PGQUORUM_LAG_READY_MAX_MS',
     integer(100, 3_600_000),
     30_000,
-    'If an edge lags more than this, or a change is parked for longer, health reports a problem.',
-    { unit: 'ms' },
-  ),
-  lagExceededMs: setting(
-    'PGQUORUM_LAG_EXCEEDED_MS',
-    integer(100, 86_400_000),
-    10_000,
-    'If an edge lags more than this, an event `lag-exceeded` is recorded, and another event when it lags less ' +
-      'than half of this.',
+    'If an edge lags more than this, or a change is parked for longer, health reports a problem. The event ' +
+      '`lag-exceeded` is recorded at a third of this lag, and again when the lag falls below a sixth.',
     { unit: 'ms' },
   ),
   verifyRowsPerS: setting(
@@ -483,29 +429,14 @@ export const replicationSettings = {
     integer(0, 10_000_000),
     2000,
     'Average number of versions per second that the replicator of each node compares for ' +
-      'anti-entropy; 0 = no anti-entropy, and tombstones are never purged.',
+      'anti-entropy; 0 = no anti-entropy, and tombstones are never purged. A shard is compared at most once an hour.',
     { unit: 'versions/s' },
-  ),
-  verifyIntervalMs: setting(
-    'PGQUORUM_VERIFY_INTERVAL_MS',
-    integer(100, 2_592_000_000),
-    3_600_000,
-    'Shortest time between two verifications of a shard.',
-    { unit: 'ms' },
   ),
   tombstoneGraceMs: setting(
     'PGQUORUM_TOMBSTONE_GRACE_MS',
     integer(0, 31_536_000_000),
     604_800_000,
     'Shortest time that a node keeps tombstones. After that, it removes a tombstone once every node has it.',
-    { unit: 'ms' },
-  ),
-  indexCheckIntervalMs: setting(
-    'PGQUORUM_INDEX_CHECK_INTERVAL_MS',
-    integer(0, 86_400_000),
-    60_000,
-    'How often to look for vector indexes that no longer reach all rows after a vacuum, and to rebuild them; 0 ' +
-      '= never.',
     { unit: 'ms' },
   ),
   clockDriftMaxMs: setting(
@@ -604,12 +535,6 @@ export const settingsTable = {
     integer(1, 1000),
     undefined,
     'A new cluster is initialized only if DNS names exactly this many databases. If unset, none is.',
-  ),
-  dnsServers: setting(
-    'PGQUORUM_DNS_SERVERS',
-    commaList,
-    undefined,
-    'Comma-separated list of ip or ip:port, which PGQUORUM_DISCOVERY asks. If unset, the DNS servers of the system.',
   ),
   cluster: setting(
     'PGQUORUM_CLUSTER',
@@ -834,13 +759,6 @@ export const settingsTable = {
     'How many transactions may be open in a gateway. Each holds a connection to the nodes that it uses, beside the ' +
       'other connections of the gateway. One caller gets at most two thirds of them.',
   ),
-  transactionInDoubtMaxMs: setting(
-    'PGQUORUM_TRANSACTION_IN_DOUBT_MAX_MS',
-    integer(1000, 3_600_000),
-    30_000,
-    'If a transaction with two phases is in doubt for longer, health reports a problem.',
-    { unit: 'ms' },
-  ),
   transactionLockTimeoutMs: setting(
     'PGQUORUM_TRANSACTION_LOCK_TIMEOUT_MS',
     integer(10, 300_000),
@@ -852,7 +770,7 @@ export const settingsTable = {
 
 type Table = typeof settingsTable;
 /** Settings whose default is `undefined` may be undefined; all others are present. */
-export type Settings = {
+export type Settings = Tuning & {
   readonly [K in keyof Table]: K extends UnsetKey
     ? z.infer<Table[K]['schema']> | undefined
     : z.infer<Table[K]['schema']>;
@@ -861,7 +779,6 @@ type UnsetKey =
   | 'nodes'
   | 'discovery'
   | 'discoveryInitialNodes'
-  | 'dnsServers'
   | 'zone'
   | 'metricsPort'
   | 'url'
@@ -876,7 +793,6 @@ type UnsetKey =
   | Exclude<keyof typeof accessSettings, 'jwtClaim'>
   | Exclude<keyof typeof backupSettings, 'backupS3Addressing'>
   | 'rateLimitPerS'
-  | 'rateLimitBurst'
   | 'replicatorNodes'
   | 'embedders'
   | 'resolversDir';
@@ -915,7 +831,8 @@ export function loadSettings(
         'PGQUORUM_DISCOVERY',
     );
   if (mistakes.length > 0) throw new PgquorumError('settings_invalid', mistakes.join('; '));
-  return result as Settings;
+  const chosen = result as Omit<Settings, keyof Tuning>;
+  return { ...chosen, ...tuningFor(chosen) };
 }
 
 function readValue(key: string, entry: Setting<z.ZodType>, raw: unknown, mistakes: string[]): unknown {

@@ -1,0 +1,27 @@
+/**
+ * Limits and intervals that users cannot set. The programs receive them with their settings, so that a test can start a
+ * program with other values instead of waiting an hour or writing a million rows.
+ */
+
+export const tuningFor = (settings: { readonly wholeTransactionBytesMax: number }) => ({
+  /** How many requests may wait in a queue of a gateway, and for how long. Then they fail with `overloaded`. */
+  requestsWaitingMax: 1024,
+  requestsWaitMs: 5000,
+  /** Health reports a transaction that is in doubt for longer. */
+  transactionInDoubtMaxMs: 30_000,
+  /** How many closed conflict records a node keeps. */
+  conflictsKeptMax: 1_000_000,
+  /** The fastest that a resync or a move copies. Operators slow it down with the bandwidth limits. */
+  resyncKeysPerS: 200_000,
+  /** The shortest time between two verifications of a shard. */
+  verifyIntervalMs: 3_600_000,
+  /** How often to look for vector indexes that a vacuum may have split. */
+  indexCheckIntervalMs: 60_000,
+  /**
+   * How much of one transaction capture holds in memory. Beyond that, it reads the rows again from the table. It must
+   * hold every transaction that is to be applied whole, and it counts more bytes for a row than an applier does.
+   */
+  transactionBytesMax: 8 * settings.wholeTransactionBytesMax,
+});
+
+export type Tuning = Readonly<ReturnType<typeof tuningFor>>;
