@@ -44,13 +44,12 @@ async function applyEach(session: ApplySession, batches: readonly LogBatch[], pa
     const writes = all.filter((change) => change.kind === 'write');
     if (writes.length === 0 || position === null) continue;
     const changes = path === 'slow' ? writes.map(withoutBase) : writes;
-    const watermarks = [
-      { stream: 0, position, commitLsn, commitTimeMs: Date.now(), changes: changes.length },
-    ];
+    const watermark = { position, commitLsn, commitTimeMs: Date.now(), changes: changes.length };
     const began = performance.now();
     const counts = await applyTransaction(session, {
+      kind: 'log',
       changes,
-      progress: { origin: origin.number, log: 'wal', watermarks },
+      progress: { origin: origin.number, log: 'wal', watermark },
       lockTimeoutMs: 1000,
       flushedLater: true,
     });

@@ -12,7 +12,7 @@ create table pgquorum.source (
   state text collate "C" not null,
   slot text collate "C",
   publication oid,
-  generation text collate "C" not null,
+  log_id text collate "C" not null,
   synced bigint not null default 0,
   gap text collate "C" not null default '',
   problem text collate "C",
@@ -28,7 +28,7 @@ create table pgquorum.source (
 comment on table pgquorum.source is
   'The change logs that this node reads, one for each of its peers. With Kafka also its own WAL (log = capture), which'
   ' it sends to its topic.';
-comment on column pgquorum.source.generation is
+comment on column pgquorum.source.log_id is
   'Identifies the slot or topic, together with slot and publication: another one may have the same name.';
 comment on column pgquorum.source.synced is
   'Counts how often reading began at a new position. A process that reports a lost position passes this count, so that'
@@ -50,15 +50,14 @@ comment on column pgquorum.source.problem is 'Why nothing is applied from this l
 create table pgquorum.progress (
   origin smallint not null,
   log text collate "C" not null,
-  stream integer not null,
   position bigint not null,
   commit_lsn bigint,
   commit_time timestamptz,
   changes bigint not null default 0,
-  constraint progress_pkey primary key (origin, log, stream)
+  constraint progress_pkey primary key (origin, log)
 ) with (fillfactor = 50);
 comment on table pgquorum.progress is
-  'How far each stream of a log is applied. Written in the transaction that applied the changes.';
+  'How far each log is applied. Written in the transaction that applied the changes.';
 comment on column pgquorum.progress.commit_lsn is 'The last commit of the origin before the position.';
 comment on column pgquorum.progress.commit_time is 'The time of that commit, by the clock of the origin.';
 
@@ -198,7 +197,6 @@ create table pgquorum.dead_letter (
   id bigint generated always as identity,
   origin smallint not null,
   log text collate "C" not null,
-  stream integer not null,
   position bigint,
   change text collate "C",
   commit_time timestamptz,
@@ -289,11 +287,10 @@ comment on table pgquorum.sent is
 create table pgquorum.published (
   format text collate "C" not null,
   age smallint not null,
-  stream integer not null,
-  generation text collate "C" not null,
+  log_id text collate "C" not null,
   position bigint not null,
   log_end text collate "C" not null,
-  constraint published_pkey primary key (format, age, stream)
+  constraint published_pkey primary key (format, age)
 ) with (fillfactor = 50);
 comment on table pgquorum.published is
   'With Kafka: how far the changes in this node''s topic were published again in another format, for other programs.';
@@ -304,7 +301,7 @@ comment on column pgquorum.published.log_end is 'Where the topic of the other fo
 create table pgquorum.change_anchor (
   only_row boolean not null default true,
   slot text collate "C" not null,
-  generation text collate "C" not null,
+  log_id text collate "C" not null,
   publication oid not null,
   used_at timestamptz not null,
   constraint change_anchor_pkey primary key (only_row),
@@ -313,7 +310,7 @@ create table pgquorum.change_anchor (
 comment on table pgquorum.change_anchor is
   'Without Kafka: the slot that keeps the changes of this node for programs that follow them. Each stream reads a copy'
   ' of it. The first stream makes the slot; it is dropped when no stream was open for long.';
-comment on column pgquorum.change_anchor.generation is 'Positions are valid only for the slot with this generation.';
+comment on column pgquorum.change_anchor.log_id is 'Positions are valid only for the slot with this id.';
 
 -- Applying changes in one pipeline
 --

@@ -66,8 +66,8 @@ begin
         order by d.collection, d.origin, d.position nulls first limit 1) n
     ), facts (origin, collection, obstacle, at) as (
       select s.origin, null::text collate "C", case when s.state = 'resync' then 'resync' end,
-        (select min(g.commit_time) from pgquorum.progress g where g.origin = s.origin and g.log = s.log
-          having s.state = 'ready' and count(g.commit_time) = count(*))
+        (select g.commit_time from pgquorum.progress g where g.origin = s.origin and g.log = s.log
+          and s.state = 'ready')
       from pgquorum.source s where s.log <> 'capture'
       union all
       select p.origin, p.collection, 'parked', p.at - interval '1 ms' from parked p

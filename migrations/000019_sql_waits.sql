@@ -36,7 +36,7 @@ begin
       )
     ) then 9223372036854775807
     else (
-      select max((select min(case g.log when 'kafka' then coalesce(g.commit_lsn, 0) else g.position end)
+      select max((select case g.log when 'kafka' then coalesce(g.commit_lsn, 0) else g.position end
         from pgquorum.progress g where g.origin = s.origin and g.log = s.log))
       from pgquorum.source s where s.origin = of_origin and s.state = 'ready'
         and (s.read_kind = 'full' or s.kind = 'thin' and t.placed >= edges_index)

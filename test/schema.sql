@@ -143,7 +143,7 @@ begin
       )
     ) then 9223372036854775807
     else (
-      select max((select min(case g.log when 'kafka' then coalesce(g.commit_lsn, 0) else g.position end)
+      select max((select case g.log when 'kafka' then coalesce(g.commit_lsn, 0) else g.position end
         from pgquorum.progress g where g.origin = s.origin and g.log = s.log))
       from pgquorum.source s where s.origin = of_origin and s.state = 'ready'
         and (s.read_kind = 'full' or s.kind = 'thin' and t.placed >= edges_index)
@@ -4134,8 +4134,8 @@ begin
         order by d.collection, d.origin, d.position nulls first limit 1) n
     ), facts (origin, collection, obstacle, at) as (
       select s.origin, null::text collate "C", case when s.state = 'resync' then 'resync' end,
-        (select min(g.commit_time) from pgquorum.progress g where g.origin = s.origin and g.log = s.log
-          having s.state = 'ready' and count(g.commit_time) = count(*))
+        (select g.commit_time from pgquorum.progress g where g.origin = s.origin and g.log = s.log
+          and s.state = 'ready')
       from pgquorum.source s where s.log <> 'capture'
       union all
       select p.origin, p.collection, 'parked', p.at - interval '1 ms' from parked p
@@ -7018,7 +7018,7 @@ COMMENT ON COLUMN pgquorum.archive.received IS 'The last value of pgquorum.heart
 CREATE TABLE pgquorum.change_anchor (
     only_row boolean DEFAULT true NOT NULL,
     slot text NOT NULL COLLATE pg_catalog."C",
-    generation text NOT NULL COLLATE pg_catalog."C",
+    log_id text NOT NULL COLLATE pg_catalog."C",
     publication oid NOT NULL,
     used_at timestamp with time zone NOT NULL,
     CONSTRAINT change_anchor_only_row CHECK (only_row)
@@ -7031,10 +7031,10 @@ CREATE TABLE pgquorum.change_anchor (
 COMMENT ON TABLE pgquorum.change_anchor IS 'Without Kafka: the slot that keeps the changes of this node for programs that follow them. Each stream reads a copy of it. The first stream makes the slot; it is dropped when no stream was open for long.';
 
 --
--- Name: COLUMN change_anchor.generation; Type: COMMENT; Schema: pgquorum; Owner: -
+-- Name: COLUMN change_anchor.log_id; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON COLUMN pgquorum.change_anchor.generation IS 'Positions are valid only for the slot with this generation.';
+COMMENT ON COLUMN pgquorum.change_anchor.log_id IS 'Positions are valid only for the slot with this id.';
 
 --
 -- Name: changed_table; Type: VIEW; Schema: pgquorum; Owner: -
@@ -7274,7 +7274,6 @@ CREATE TABLE pgquorum.dead_letter (
     id bigint NOT NULL,
     origin smallint NOT NULL,
     log text NOT NULL COLLATE pg_catalog."C",
-    stream integer NOT NULL,
     "position" bigint,
     change text COLLATE pg_catalog."C",
     commit_time timestamp with time zone,
@@ -8498,7 +8497,6 @@ COMMENT ON COLUMN pgquorum.process.version IS 'The highest cluster version that 
 CREATE TABLE pgquorum.progress (
     origin smallint NOT NULL,
     log text NOT NULL COLLATE pg_catalog."C",
-    stream integer NOT NULL,
     "position" bigint NOT NULL,
     commit_lsn bigint,
     commit_time timestamp with time zone,
@@ -8510,7 +8508,7 @@ WITH (fillfactor='50');
 -- Name: TABLE progress; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON TABLE pgquorum.progress IS 'How far each stream of a log is applied. Written in the transaction that applied the changes.';
+COMMENT ON TABLE pgquorum.progress IS 'How far each log is applied. Written in the transaction that applied the changes.';
 
 --
 -- Name: COLUMN progress.commit_lsn; Type: COMMENT; Schema: pgquorum; Owner: -
@@ -8548,8 +8546,7 @@ COMMENT ON TABLE pgquorum.proposal IS 'Commands that processes want decided. The
 CREATE TABLE pgquorum.published (
     format text NOT NULL COLLATE pg_catalog."C",
     age smallint NOT NULL,
-    stream integer NOT NULL,
-    generation text NOT NULL COLLATE pg_catalog."C",
+    log_id text NOT NULL COLLATE pg_catalog."C",
     "position" bigint NOT NULL,
     log_end text NOT NULL COLLATE pg_catalog."C"
 )
@@ -9196,7 +9193,7 @@ CREATE TABLE pgquorum.source (
     state text NOT NULL COLLATE pg_catalog."C",
     slot text COLLATE pg_catalog."C",
     publication oid,
-    generation text NOT NULL COLLATE pg_catalog."C",
+    log_id text NOT NULL COLLATE pg_catalog."C",
     synced bigint DEFAULT 0 NOT NULL,
     gap text DEFAULT ''::text NOT NULL COLLATE pg_catalog."C",
     problem text COLLATE pg_catalog."C",
@@ -9216,10 +9213,10 @@ CREATE TABLE pgquorum.source (
 COMMENT ON TABLE pgquorum.source IS 'The change logs that this node reads, one for each of its peers. With Kafka also its own WAL (log = capture), which it sends to its topic.';
 
 --
--- Name: COLUMN source.generation; Type: COMMENT; Schema: pgquorum; Owner: -
+-- Name: COLUMN source.log_id; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON COLUMN pgquorum.source.generation IS 'Identifies the slot or topic, together with slot and publication: another one may have the same name.';
+COMMENT ON COLUMN pgquorum.source.log_id IS 'Identifies the slot or topic, together with slot and publication: another one may have the same name.';
 
 --
 -- Name: COLUMN source.synced; Type: COMMENT; Schema: pgquorum; Owner: -
@@ -10205,7 +10202,7 @@ ALTER TABLE ONLY pgquorum.process
 --
 
 ALTER TABLE ONLY pgquorum.progress
-    ADD CONSTRAINT progress_pkey PRIMARY KEY (origin, log, stream);
+    ADD CONSTRAINT progress_pkey PRIMARY KEY (origin, log);
 
 --
 -- Name: proposal proposal_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -
@@ -10219,7 +10216,7 @@ ALTER TABLE ONLY pgquorum.proposal
 --
 
 ALTER TABLE ONLY pgquorum.published
-    ADD CONSTRAINT published_pkey PRIMARY KEY (format, age, stream);
+    ADD CONSTRAINT published_pkey PRIMARY KEY (format, age);
 
 --
 -- Name: pulse pulse_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -

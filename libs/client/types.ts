@@ -1432,7 +1432,7 @@ export interface TransactionPlace {
   readonly index: number;
   readonly last: boolean;
   /** Why the transaction does not come exactly as it was committed. */
-  readonly rowByRow?: 'size' | 'partitions' | 'fetched' | 'incomplete';
+  readonly rowByRow?: 'size' | 'fetched' | 'incomplete';
 }
 
 export interface Leader {

@@ -4,12 +4,11 @@
  */
 import { changeCodec, eventId, header, PROTOBUF } from '#core/changelog/encoding/codec.ts';
 import { changeJson } from '#core/changelog/encoding/change-json.ts';
-import { CLOUD_EVENT } from '#core/changelog/encoding/cloud-event.ts';
 import { formatTopicName, topicName } from '#core/model/names.ts';
 import { versionOrder } from '#core/model/versioning/version.ts';
 import type { Metadata, TransactionPlace } from '../client/types.ts';
 
-export type ChangeFormat = 'protobuf' | 'cloudevents' | 'debezium' | 'debezium-schema';
+export type ChangeFormat = 'protobuf' | 'debezium' | 'debezium-schema';
 
 /** Matches the topics of all nodes of a cluster in one format. */
 export function topicsOf(cluster: string, format: ChangeFormat = 'protobuf'): RegExp {
@@ -49,6 +48,7 @@ interface AboutRow {
   readonly origin: string;
   readonly committedAt: string;
   readonly lsn: string;
+  /** Missing in a JSON topic with several partitions, which have no common order. */
   readonly transaction?: TransactionPlace;
 }
 
@@ -198,12 +198,10 @@ type Content =
 function contentOf(value: Buffer, message: ReceivedMessage): Content {
   const type = headerOf(message, header.contentType);
   if (type === PROTOBUF) return fromProtobuf(value);
-  if (type !== CLOUD_EVENT && type !== 'application/json')
+  if (type !== 'application/json')
     throw new Error(`this version does not know the content type ${JSON.stringify(type ?? '')}`);
   const json = parseJson(utf8.decode(value));
-  if (type !== CLOUD_EVENT) return fromDebezium(json as Envelope | { payload: Envelope }, message);
-  const { id, data } = json as { id: string; data: Content };
-  return { ...data, id };
+  return fromDebezium(json as Envelope | { payload: Envelope }, message);
 }
 
 function fromProtobuf(value: Buffer): Content {
@@ -226,7 +224,7 @@ interface Envelope {
     Record<'origin_number' | 'tx_index', number> & {
       readonly table: string;
       readonly tx_last: boolean;
-      readonly row_by_row: NonNullable<TransactionPlace['rowByRow']> | null;
+      readonly row_by_row: NonNullable<TransactionPlace['rowByRow']> | 'partitions' | null;
       readonly later_columns: string[] | null;
     };
 }
@@ -234,7 +232,7 @@ interface Envelope {
 /** Converts a Debezium message. The column values stay as Debezium encodes them. */
 function fromDebezium(json: Envelope | { payload: Envelope }, message: ReceivedMessage): Content {
   const { op, after, ts_ms: timeMs, source } = 'payload' in json ? json.payload : json;
-  const { id, key, shard, origin, origin_number: originNumber, row_by_row: rowByRow } = source;
+  const { id, key, shard, origin, origin_number: originNumber } = source;
   const [epoch, hlc, counter] = [String(source.epoch), String(source.hlc), String(source.counter)];
   return {
     id,
@@ -245,10 +243,16 @@ function fromDebezium(json: Envelope | { payload: Envelope }, message: ReceivedM
     origin,
     committedAt: new Date(timeMs).toISOString(),
     lsn: headerOf(message, header.lsn) ?? '',
-    transaction: { index: source.tx_index, last: source.tx_last, ...(rowByRow === null ? {} : { rowByRow }) },
+    ...transactionOf(source),
     version: { text: `${originNumber}.${counter}`, epoch, hlc, originNumber, counter },
     ...(source.later_columns === null ? {} : { laterColumns: source.later_columns }),
   };
+}
+
+function transactionOf(source: Envelope['source']): Pick<AboutRow, 'transaction'> {
+  const { tx_index: index, tx_last: last, row_by_row: rowByRow } = source;
+  if (rowByRow === 'partitions') return {};
+  return { transaction: { index, last, ...(rowByRow === null ? {} : { rowByRow }) } };
 }
 
 const utf8 = new TextDecoder('utf-8', { fatal: true });

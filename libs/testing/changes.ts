@@ -84,7 +84,7 @@ export const places = fc.option(
     {
       index: fc.nat(),
       last: fc.boolean(),
-      rowByRow: fc.constantFrom('size', 'partitions', 'fetched', 'incomplete'),
+      rowByRow: fc.constantFrom('size', 'fetched', 'incomplete'),
     },
     { requiredKeys: ['index', 'last'] },
   ),

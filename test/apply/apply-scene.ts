@@ -6,7 +6,7 @@ import type { HlcValue, NodeNumber } from '#core/model/clocks/dot.ts';
 import { hlcFromMs } from '#core/model/clocks/hlc.ts';
 import type { Epoch, ShardNumber, Version } from '#core/model/versioning/version.ts';
 import { ApplySession } from '#core/replication/apply/target/session.pg.ts';
-import { applyTransaction, type ApplyRequest } from '#core/replication/apply/transaction/transaction.pg.ts';
+import { applyTransaction, type LogRequest } from '#core/replication/apply/transaction/transaction.pg.ts';
 import type { Cluster } from '../harness/cluster.ts';
 
 export const originNumber = 9 as NodeNumber;
@@ -100,8 +100,15 @@ export class ApplyScene implements AsyncDisposable {
     return { ...changeOf(this.image, key, version, content ?? { note: '' }), base };
   }
 
-  apply(changes: readonly WriteChange[], more: Partial<ApplyRequest> = {}) {
-    return applyTransaction(this.session, { changes, progress: null, lockTimeoutMs: 300_000, ...more });
+  apply(changes: readonly WriteChange[], more: Partial<LogRequest> = {}) {
+    return applyTransaction(this.session, {
+      kind: 'log',
+      changes,
+      progress: null,
+      flushedLater: false,
+      lockTimeoutMs: 300_000,
+      ...more,
+    });
   }
 
   /** Replaces `$rows`, `$versions` and `$name` by the table, the version table and the name of the collection. */

@@ -5,7 +5,7 @@
 import { expect, test } from '@jest/globals';
 import { ConcurrentLocalWrite } from '#core/replication/apply/target/outcomes.ts';
 import { ApplySession } from '#core/replication/apply/target/session.pg.ts';
-import { applyTransaction, type ApplyRequest } from '#core/replication/apply/transaction/transaction.pg.ts';
+import { applyTransaction, type SendStatements } from '#core/replication/apply/transaction/transaction.pg.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { SlotReading } from '../harness/slot-reading.ts';
 
@@ -17,11 +17,7 @@ const openSession = (cluster: Cluster): Promise<ApplySession> =>
   });
 
 /** Writes rows on the first node, and tries to apply their changes to the second one. */
-async function applyRows(
-  cluster: Cluster,
-  count: number,
-  also: NonNullable<ApplyRequest['also']>,
-): Promise<unknown> {
+async function applyRows(cluster: Cluster, count: number, sendStatements: SendStatements): Promise<unknown> {
   await using reading = await SlotReading.start(cluster);
   await cluster.query(
     0,
@@ -39,7 +35,13 @@ async function applyRows(
   );
   const session = await openSession(cluster);
   try {
-    await applyTransaction(session, { changes, progress: null, lockTimeoutMs: 1000, also });
+    await applyTransaction(session, {
+      kind: 'retry',
+      changes,
+      actions: 'wait',
+      lockTimeoutMs: 1000,
+      sendStatements,
+    });
     return null;
   } catch (cause) {
     return cause;

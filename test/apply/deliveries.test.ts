@@ -143,7 +143,7 @@ test('the number of lanes may change between runs: the edge has one position', a
     cluster.edges.startAll({ lanes });
     await settled(cluster);
     await cluster.edges.stop();
-    expect(await cluster.query(1, 'select stream from pgquorum.progress')).toEqual([{ stream: 0 }]);
+    expect(await cluster.query(1, 'select from pgquorum.progress')).toHaveLength(1);
     await expectAlike(cluster);
   }
   expect((await cluster.query(1, 'select from docs')).length).toBe(500);

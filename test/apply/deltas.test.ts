@@ -59,7 +59,13 @@ async function write(origin: number, text: string): Promise<WriteChange[]> {
 /** Returns `applied`, or one word for each delta that lacks its base row: `wait` for that row, or `fetch` it. */
 async function apply(target: number, changes: readonly WriteChange[]): Promise<string> {
   try {
-    await applyTransaction(sessions[target]!, { changes, progress: null, lockTimeoutMs: 10_000 });
+    await applyTransaction(sessions[target]!, {
+      kind: 'log',
+      changes,
+      progress: null,
+      flushedLater: false,
+      lockTimeoutMs: 10_000,
+    });
     return 'applied';
   } catch (cause) {
     const failure = classifyFailure(cause);

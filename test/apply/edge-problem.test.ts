@@ -53,7 +53,7 @@ test('what an edge has received before its log breaks off is applied, and its pr
       return Promise.resolve({
         origin: log.origin,
         read,
-        confirm: (stream, position) => log.confirm(stream, position),
+        confirm: (position) => log.confirm(position),
         positions: () => log.positions(),
         close: () => log.close(),
       });

@@ -288,7 +288,14 @@ test('a pipeline that waits for a gateway to deliver the same writes causes no e
         pipeline = send(scene, [change]);
         await waitsForLock(scene);
       };
-      await applyTransaction(gateway, { changes: [state], progress: null, lockTimeoutMs: 1000, turn });
+      await applyTransaction(gateway, {
+        kind: 'log',
+        changes: [state],
+        progress: null,
+        flushedLater: false,
+        lockTimeoutMs: 1000,
+        turn,
+      });
       expect(await pipeline).toMatchObject({ path: 'fast' });
     }
   } finally {

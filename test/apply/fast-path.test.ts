@@ -1,6 +1,6 @@
 /** The usual batch is applied in one pipeline, and the result is that of `mergeStates`. */
 import { randomBytes, randomUUID } from 'node:crypto';
-import { afterAll, beforeAll, expect, jest, test } from '@jest/globals';
+import { afterAll, beforeAll, beforeEach, expect, jest, test } from '@jest/globals';
 import fc from 'fast-check';
 import type { WriteChange } from '#core/model/changes/change.ts';
 import { sameClock } from '#core/model/clocks/clock.ts';
@@ -18,12 +18,13 @@ let cluster: Cluster;
 beforeAll(async () => {
   cluster = await startCluster({ count: 1, started: 'nodes' });
 });
+beforeEach(() => cluster.query(0, 'delete from pgquorum.progress'));
 afterAll(() => cluster[Symbol.asyncDispose]());
 
-const progressAt = (position: bigint, stream: number) => ({
+const progressAt = (position: bigint) => ({
   origin: originNumber,
   log: 'wal',
-  watermarks: [{ stream, position, commitLsn: position, commitTimeMs: 1, changes: 1 }],
+  watermark: { position, commitLsn: position, commitTimeMs: 1, changes: 1 },
 });
 const withoutBase = ({ base: _, ...change }: WriteChange): WriteChange => change;
 const numbered = (count: number): string[] => Array.from({ length: count }, (_, at) => `n${at}`);
@@ -39,7 +40,7 @@ test('the usual batch and its progress take one round trip and five statements; 
   const costOf = async (changes: readonly WriteChange[]) => {
     query.mockClear();
     proxy.clearTraffic();
-    const { path } = await scene.apply(changes, { progress: progressAt((position += 1n), 1) });
+    const { path } = await scene.apply(changes, { progress: progressAt((position += 1n)) });
     const texts = query.mock.calls.map(([statement]) => (statement as unknown as { text: string }).text);
     const copies = texts.filter((text) => text.startsWith('copy')).length;
     return { path, statements: texts.length, copies, roundTrips: proxy.traffic.get(scene.name)!.roundTrips };
@@ -64,9 +65,7 @@ test('the usual batch and its progress take one round trip and five statements; 
   const many = numbered(40).map((key) => scene.write(key, { vector: 7, note: 'many' }));
   expect(await costOf([...many, scene.write('f')])).toMatchObject({ path: 'fast', statements: 7, copies: 2 });
   expect(await scene.rows()).toHaveLength(44);
-  expect(await scene.query('select position::int from pgquorum.progress where stream = 1')).toEqual([
-    { position: 5 },
-  ]);
+  expect(await scene.query('select position::int from pgquorum.progress')).toEqual([{ position: 5 }]);
   expect(scene.errors).toEqual([]);
 });
 
@@ -111,9 +110,9 @@ test('a batch that waits for its turn shows nothing before it, and nothing if th
   const changes = [scene.write('a', { vector: 1, note: 'first' })];
   const shown = async () => [
     ...(await scene.rows()),
-    ...(await scene.query('select from pgquorum.progress where stream = 2')),
+    ...(await scene.query('select from pgquorum.progress')),
   ];
-  const progress = progressAt(1n, 2);
+  const progress = progressAt(1n);
   await expect(
     scene.apply(changes, { progress, turn: () => Promise.reject(new Error('no turn')) }),
   ).rejects.toThrow('no turn');
@@ -132,15 +131,13 @@ test('a refused batch takes the slow path, and further conflicts do not each cau
     const found = [];
     for (const key of numbered(20))
       found.push(
-        await scene.apply([scene.write(key, { vector: 1, note: 'theirs' })], { progress: progressAt(1n, 3) }),
+        await scene.apply([scene.write(key, { vector: 1, note: 'theirs' })], { progress: progressAt(1n) }),
       );
     expect(found.map(({ path }) => path)).toEqual(['refused', ...numbered(19).map(() => 'slow')]);
     expect(found.map(({ conflicts }) => conflicts)).toEqual(found.map(() => 1));
     expect(scene.refusals).toHaveLength(1);
     expect(scene.errors).toEqual([]);
-    expect(await scene.query('select changes::int from pgquorum.progress where stream = 3')).toEqual([
-      { changes: 20 },
-    ]);
+    expect(await scene.query('select changes::int from pgquorum.progress')).toEqual([{ changes: 20 }]);
     now.mockReturnValue(performance.now() + 1000);
     expect((await scene.apply([scene.write('new', { vector: 1, note: 'new' })])).path).toBe('fast');
   } finally {

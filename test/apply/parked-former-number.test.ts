@@ -14,7 +14,7 @@ const former = 9 as NodeNumber;
 /** The log of a node that had another number when it wrote. */
 const ofFormer = (reader: ChangeLogReader): ChangeLogReader => ({
   origin: reader.origin,
-  confirm: (stream, position) => reader.confirm(stream, position),
+  confirm: (position) => reader.confirm(position),
   positions: () => reader.positions(),
   close: () => reader.close(),
   async *read(options) {

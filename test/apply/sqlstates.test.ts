@@ -161,7 +161,13 @@ test('no error leaks into the next transaction of its session', async () => {
       await reading.until('both', ({ writes }) => writes.length === 3 * (at + 1));
       const [withBad, bad, after] = reading.writes.slice(-3);
       const apply = (changes: typeof reading.writes) =>
-        applyTransaction(session, { changes, progress: null, lockTimeoutMs: 300 });
+        applyTransaction(session, {
+          kind: 'log',
+          changes,
+          progress: null,
+          flushedLater: false,
+          lockTimeoutMs: 300,
+        });
       await expect(apply([withBad!, bad!])).rejects.toMatchObject({ code: state });
       expect(await settings()).toEqual(before);
       await apply([after!]);

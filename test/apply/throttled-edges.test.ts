@@ -38,7 +38,6 @@ describe.each(logs)('through %s', (log) => {
       count: 2,
       log,
       collections: ['docs'],
-      env: { PGQUORUM_KAFKA_PARTITIONS: '2' },
       replicatorEnv: { PGQUORUM_METRICS_PORT: String(port) },
     });
     const { gateway, replicator } = cluster;
@@ -54,8 +53,8 @@ describe.each(logs)('through %s', (log) => {
     await eventually('the edge moves', async () => (await arrived(gateway)) === 1);
     expect((await put(gateway, { bytesPerSecond: limit })).status).toBe(200);
     await limited();
-    // A broker returns complete batches. For each of the two partitions this can be one batch more than requested.
-    const ahead = log === 'kafka' ? 2 * 512 * 1024 : 0;
+    // A broker returns complete batches. This can be one batch more than requested.
+    const ahead = log === 'kafka' ? 512 * 1024 : 0;
     const rows = 130 + 2 * Math.ceil(ahead / rowBytes);
     const started = performance.now();
     await write(gateway, 'a', rows);

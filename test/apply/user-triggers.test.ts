@@ -232,7 +232,7 @@ const replay = (batches: readonly LogBatch[], origin: NodeNumber): ChangeLogRead
     await once(signal, 'abort');
   },
   confirm: () => undefined,
-  positions: () => Promise.resolve(new Map()),
+  positions: () => Promise.resolve({ first: 0n, end: 0n }),
   close: () => Promise.resolve(),
 });
 

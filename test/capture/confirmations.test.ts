@@ -47,13 +47,13 @@ test('a commit that begins exactly at the confirmed position is delivered after 
   let found = await adjacent();
   while (found.second.commitLsn !== found.first.position) {
     from = found.second.position!;
-    found.reading.log.confirm(0, from);
+    found.reading.log.confirm(from);
     await found.reading.stop();
     if (round > 200) throw new Error('no two commits were adjacent');
     found = await adjacent();
   }
   const held = found.first.position!;
-  found.reading.log.confirm(0, held);
+  found.reading.log.confirm(held);
   await eventually('the server has it', async () => (await confirmed(cluster)) === held);
   await found.reading.stop();
   expect(await confirmed(cluster)).toBe(held);
@@ -79,8 +79,8 @@ test('the server is never told more than was confirmed, also by its own question
   expect(reading.failure).toBeNull();
   expect(await confirmed(cluster)).toBe(before);
   const tenth = reading.batches.filter((batch) => batch.changes.length > 0)[9]!;
-  reading.log.confirm(0, tenth.position!);
-  reading.log.confirm(0, before); // has no effect, because the position only advances
+  reading.log.confirm(tenth.position!);
+  reading.log.confirm(before); // has no effect, because the position only advances
   await eventually('the server has it', async () => (await confirmed(cluster)) === tenth.position);
   await reading.stop();
   expect(await confirmed(cluster)).toBe(tenth.position);

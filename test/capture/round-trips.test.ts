@@ -16,7 +16,7 @@ let from: bigint;
 beforeAll(async () => {
   cluster = await startCluster({ count: 2, started: 'nodes' });
   await cluster.create('docs', { dimension, conflicts: { strategy: 'crdt', crdt: { n: 'g-counter' } } });
-  from = (await startOf(cluster, 0, 1)).from.get(0)!;
+  from = (await startOf(cluster, 0, 1)).from;
   await cluster.query(
     0,
     `insert into docs select k::text, (select array_agg(sin(n * k)) from generate_series(1, ${dimension}) n)::vector
@@ -35,7 +35,7 @@ async function read(count: number) {
   const far = { ...origin, address: { ...origin.address, url: link.through(origin.address.url) } };
   const log = openWal(far, await startOf(cluster, 0, 1), { deltas: true });
   const batches: LogBatch[] = [];
-  for await (const batch of log.read({ from: new Map([[0, from]]), signal: new AbortController().signal }))
+  for await (const batch of log.read({ from, signal: new AbortController().signal }))
     if (batch.changes.some(isDataChange) && batches.push(batch) === count) break;
   from = batches.at(-1)!.position!;
   return { batches, ...totalTraffic([...link.traffic.values()]) };

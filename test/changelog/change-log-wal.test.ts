@@ -34,7 +34,6 @@ async function openWalLog(): Promise<ChangeLogHarness> {
   let writes = 0;
   return {
     collection,
-    streams: 1,
     write: async (ops) => {
       writes += 1;
       await writer.query('begin');
@@ -58,7 +57,7 @@ async function openWalLog(): Promise<ChangeLogHarness> {
         transactionBytesMax,
         aheadBytesMax,
       }),
-    beginning: async () => new Map([[0, beginning]]),
+    beginning: async () => beginning,
     forget: async () => {
       await cluster.dropSlot(0, slot);
       await makeSlot();

@@ -2,12 +2,12 @@
  * The contract of a change log (libs/core/src/changelog/port.ts) as a test suite. Each implementation provides a
  * harness and has to pass all tests.
  *
- * The suite writes rows through the harness. Then it checks which writes readers return, and in which stream and order.
+ * The suite writes rows through the harness. Then it checks which writes readers return, and in which order.
  */
 import { afterEach, beforeEach, describe, expect, jest, test } from '@jest/globals';
 import { setTimeout as delay } from 'node:timers/promises';
 import type { LogBatch, Position } from '#core/model/changes/change.ts';
-import type { ChangeLogReader, HeldPositions, Positions } from '#core/changelog/port.ts';
+import type { ChangeLogReader } from '#core/changelog/port.ts';
 import { isPgquorumError } from '#core/platform/errors/error.ts';
 import { dotText } from '#core/model/clocks/dot.ts';
 import { mixedHistory, type WriteOp } from './write-history.ts';
@@ -15,13 +15,12 @@ import { mixedHistory, type WriteOp } from './write-history.ts';
 /** The log of one origin. Each test gets a new one. */
 export interface ChangeLogHarness {
   readonly collection: string;
-  readonly streams: number;
   /** Writes one transaction on the origin. Resolves when the log has it durably. A key may occur only once. */
   write(ops: readonly WriteOp[]): Promise<void>;
   /** Returns a new reader. */
   openReader(): Promise<ChangeLogReader>;
-  /** The positions from which a new reader starts. */
-  beginning(): Promise<Positions>;
+  /** The position from which a new reader starts. */
+  beginning(): Promise<Position>;
   /** Removes everything from the log, as expiry or the loss of a slot does. */
   forget(): Promise<void>;
   /** How many bytes the reader has buffered for its consumer. */
@@ -36,7 +35,6 @@ interface SeenWrite {
   readonly kind: 'put' | 'delete';
   readonly dot: string;
   readonly counter: number;
-  readonly stream: number;
 }
 
 const deadlineMs = 300_000;
@@ -68,14 +66,14 @@ export function changeLogContract(
       batches.flatMap((batch) => writesOfBatch(batch, log.collection));
 
     /** Reads with a new reader until this many different writes were returned. */
-    async function readWrites(count: number, from: Positions): Promise<LogBatch[]> {
+    async function readWrites(count: number, from: Position): Promise<LogBatch[]> {
       const reader = await openReader();
       const batches = await readUntil(reader, from, (found) => distinct(writesOf(found)).length >= count);
       await reader.close();
       return batches;
     }
 
-    test('delivers the writes of a key in commit order, always on the same stream', async () => {
+    test('delivers the writes of a key in commit order', async () => {
       const history = mixedHistory();
       for (const ops of history) await log.write(ops);
       const seen = distinct(writesOf(await readWrites(history.flat().length, await log.beginning())));
@@ -90,11 +88,10 @@ export function changeLogContract(
         expect(ofKey.map(({ counter }) => counter)).toEqual(
           ofKey.map(({ counter }) => counter).toSorted((a, b) => a - b),
         );
-        expect(new Set(ofKey.map(({ stream }) => stream)).size).toBe(1);
       }
     });
 
-    test('has positions that only grow along a stream', async () => {
+    test('has positions that only grow', async () => {
       for (const ops of mixedHistory()) await log.write(ops);
       const reading = readUntil(await openReader(), await log.beginning(), (found) =>
         writesOf(found).some(({ key }) => key === 'last'),
@@ -102,10 +99,8 @@ export function changeLogContract(
       await delay(500); // idle, as a log usually is
       await log.write([{ key: 'last', kind: 'put' }]);
       const batches = await reading;
-      for (const [, ofStream] of groupBy(batches, ({ stream }) => stream)) {
-        const positions = ofStream.map(({ position }) => position).filter((position) => position !== null);
-        positions.slice(1).forEach((position, at) => expect(position > positions[at]!).toBe(true));
-      }
+      const positions = batches.map(({ position }) => position).filter((position) => position !== null);
+      positions.slice(1).forEach((position, at) => expect(position > positions[at]!).toBe(true));
     });
 
     test('can be resumed after any batch, without a gap', async () => {
@@ -125,8 +120,6 @@ export function changeLogContract(
 
     test('delivers what is written while it is being read', async () => {
       const reader = await openReader();
-      // Wait for both writes in any order. They may be in different streams, and streams have no order relative to each
-      // other.
       const reading = readUntil(
         reader,
         await log.beginning(),
@@ -135,11 +128,7 @@ export function changeLogContract(
       await log.write([{ key: 'first', kind: 'put' }]);
       await delay(50);
       await log.write([{ key: 'last', kind: 'put' }]);
-      expect(
-        distinct(writesOf(await reading))
-          .map(({ key }) => key)
-          .toSorted(),
-      ).toEqual(['first', 'last']);
+      expect(distinct(writesOf(await reading)).map(({ key }) => key)).toEqual(['first', 'last']);
     });
 
     test('goes at the pace of its consumer and holds a bounded number of bytes ahead of it', async () => {
@@ -227,7 +216,7 @@ export function changeLogContract(
       expect(new Set([...heldDots, ...writesOf(rest).map(({ dot }) => dot)]).size).toBe(3_001);
     }, 120_000);
 
-    test('ends each transaction with its only position, or says that several streams go row by row', async () => {
+    test('ends each transaction with its only position', async () => {
       // The transaction with 1,200 keys needs several requests, fetches and batches.
       const written = [3, 1, 1_200, 2].map((count, number) =>
         Array.from({ length: count }, (_, at) => `t${number}-${at}`),
@@ -235,11 +224,6 @@ export function changeLogContract(
       for (const keys of written) await log.write(keys.map((key) => ({ key, kind: 'put', size: 500 })));
       const batches = await readWrites(written.flat().length, await log.beginning());
       const filled = batches.filter((batch) => writesOf([batch]).length > 0);
-      if (log.streams > 1) {
-        for (const batch of filled)
-          expect([batch.rowByRow, typeof batch.position]).toEqual(['partitions', 'bigint']);
-        return;
-      }
       const transactions: string[][] = [[]];
       for (const batch of batches) {
         transactions.at(-1)!.push(...writesOf([batch]).map(({ key }) => key));
@@ -263,9 +247,7 @@ export function changeLogContract(
         beginning,
         (found) => distinct(writesOf(found)).length >= 2,
         undefined,
-        (held) => {
-          for (const [stream, position] of held) reader.confirm(stream, position);
-        },
+        (held) => reader.confirm(held),
       );
       await reader.close();
       await log.write([{ key: 'c', kind: 'put' }]);
@@ -280,9 +262,9 @@ export function changeLogContract(
       await log.write([{ key: 'a', kind: 'put' }]);
       await readWrites(1, await log.beginning());
       const reader = await openReader();
-      const ends = endsOf(await reader.positions());
+      const { end } = await reader.positions();
       await log.write([{ key: 'b', kind: 'put' }]);
-      const found = await readUntil(reader, ends, (batches) =>
+      const found = await readUntil(reader, end, (batches) =>
         writesOf(batches).some(({ key }) => key === 'b'),
       );
       expect(writesOf(found).map(({ key }) => key)).toEqual(['b']);
@@ -338,7 +320,7 @@ export function changeLogContract(
   });
 }
 
-function writesOfBatch({ changes, stream }: LogBatch, collection: string): SeenWrite[] {
+function writesOfBatch({ changes }: LogBatch, collection: string): SeenWrite[] {
   return changes.flatMap((change) =>
     change.kind === 'write' && change.collection === collection
       ? [
@@ -347,7 +329,6 @@ function writesOfBatch({ changes, stream }: LogBatch, collection: string): SeenW
             kind: change.version.deleted ? 'delete' : 'put',
             dot: `${change.key[0]!} ${dotText(change.version.dot)}`,
             counter: change.version.dot.counter,
-            stream,
           },
         ]
       : [],
@@ -366,10 +347,10 @@ function distinct(writes: readonly SeenWrite[]): SeenWrite[] {
  */
 async function readUntil(
   reader: ChangeLogReader,
-  from: Positions,
+  from: Position,
   enough: (batches: readonly LogBatch[]) => boolean,
   each?: () => Promise<void>,
-  atEnd?: (held: Positions) => void,
+  atEnd?: (held: Position) => void,
 ): Promise<LogBatch[]> {
   const batches: LogBatch[] = [];
   if (enough(batches)) return batches;
@@ -392,16 +373,14 @@ async function readUntil(
   );
 }
 
-async function collect(reader: ChangeLogReader, from: Positions, into: LogBatch[]): Promise<void> {
+async function collect(reader: ChangeLogReader, from: Position, into: LogBatch[]): Promise<void> {
   const signal = AbortSignal.timeout(deadlineMs);
   for await (const batch of reader.read({ from, signal })) into.push(batch);
 }
 
-/** The positions of a consumer that has these batches. */
-function heldAfter(batches: readonly LogBatch[], from: Positions): Positions {
-  const held = new Map<number, Position>(from);
-  for (const { stream, position } of batches) if (position !== null) held.set(stream, position);
-  return held;
+/** The position of a consumer that has these batches. */
+function heldAfter(batches: readonly LogBatch[], from: Position): Position {
+  return batches.findLast(({ position }) => position !== null)?.position ?? from;
 }
 
 /**
@@ -409,15 +388,4 @@ function heldAfter(batches: readonly LogBatch[], from: Positions): Positions {
  * so the earlier batches count only once that one has arrived.
  */
 const heldBatches = (batches: readonly LogBatch[]): LogBatch[] =>
-  batches.filter(({ stream }, at) =>
-    batches.slice(at).some((later) => later.stream === stream && later.position !== null),
-  );
-
-const endsOf = (held: HeldPositions): Positions =>
-  new Map([...held].map(([stream, { end }]) => [stream, end]));
-
-function groupBy<T, K>(values: readonly T[], keyOf: (value: T) => K): Map<K, T[]> {
-  const groups = new Map<K, T[]>();
-  for (const value of values) groups.set(keyOf(value), [...(groups.get(keyOf(value)) ?? []), value]);
-  return groups;
-}
+  batches.slice(0, batches.findLastIndex(({ position }) => position !== null) + 1);

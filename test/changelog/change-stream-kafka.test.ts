@@ -20,8 +20,7 @@ describeWithKafka('streams of changes from Kafka', () => {
   const base = (): string => cluster.gateways[0]!.url;
 
   beforeAll(async () => {
-    const env = { PGQUORUM_KAFKA_PARTITIONS: '3' };
-    cluster = await startCluster({ count: 2, log: 'kafka', collections: ['docs'], env });
+    cluster = await startCluster({ count: 2, log: 'kafka', collections: ['docs'] });
   });
   afterAll(() => cluster?.[Symbol.asyncDispose]());
 
@@ -59,8 +58,9 @@ describeWithKafka('streams of changes from Kafka', () => {
     await insert(1, ['e']);
     await first.until(21);
     expect(first.keys.toSorted()).toEqual([...ids, 'e'].toSorted());
-    for (const { transaction } of first.changes)
-      expect(transaction).toEqual({ index: 0, last: true, rowByRow: 'partitions' });
+    expect(first.changes.filter(({ key }) => key !== 'e').map(({ transaction }) => transaction)).toEqual(
+      ids.map((_, index) => ({ index, last: index === ids.length - 1 })),
+    );
     await first.close();
     await cluster.gateways[0]!.stop();
     await cluster.gateways[0]!.start();
@@ -88,7 +88,7 @@ describeWithKafka('streams of changes from Kafka', () => {
     await admin.deleteTopics({ topics: [topic] });
     await eventually('it is gone', async () => !(await admin.listTopics()).includes(topic));
     await eventually('another one is there', async () => {
-      await admin.createTopics({ topics: [{ topic, numPartitions: 3 }], waitForLeaders: false });
+      await admin.createTopics({ topics: [{ topic, numPartitions: 1 }], waitForLeaders: false });
       return (await admin.listTopics()).includes(topic);
     });
     await admin.disconnect();

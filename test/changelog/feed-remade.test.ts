@@ -15,7 +15,7 @@ test('a reader is in resync before it applies a change from beyond the gap, and 
     started: 'nodes',
   });
   const [origin, target] = [cluster.numbered[0]!, cluster.numbered[1]!];
-  const log = new MemoryLog({ origin: origin.number, streams: 1 });
+  const log = new MemoryLog({ origin: origin.number });
   const feed = (signal: AbortSignal): Promise<void> =>
     runResyncedFeed(
       {

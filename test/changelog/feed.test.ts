@@ -33,7 +33,7 @@ async function withFeed(work: (fed: Fed) => Promise<void>): Promise<void> {
   await cluster.create('docs');
   const [origin] = cluster.numbered;
   const client = await cluster.session(0);
-  const log = new MemoryLog({ origin: origin!.number, streams: 1 });
+  const log = new MemoryLog({ origin: origin!.number });
   const running: (() => Promise<unknown>)[] = [];
   try {
     await work({
@@ -79,11 +79,11 @@ async function withFeed(work: (fed: Fed) => Promise<void>): Promise<void> {
 
 async function keysIn(log: MemoryLog): Promise<string[]> {
   const reader = log.reader();
-  const { end } = (await reader.positions()).get(0) ?? { end: -1n };
+  const { first, end } = await reader.positions();
   const keys: string[] = [];
   const done = new AbortController();
   if (end < 0n) return keys;
-  for await (const batch of reader.read({ from: new Map(), signal: done.signal })) {
+  for await (const batch of reader.read({ from: first, signal: done.signal })) {
     for (const change of batch.changes) if (change.kind === 'write') keys.push(change.key[0]!);
     if (batch.position === end) done.abort();
   }
@@ -131,7 +131,6 @@ test('after an append that the log refused no later one moves the position', asy
     const first = feed((writer) => ({
       end: writer.end,
       lacks: (end) => writer.lacks(end),
-      positions: () => writer.positions(),
       close: () => writer.close(),
       // Refuses the batch with key b but accepts later batches. No real writer may behave this badly.
       append: async (batches: readonly LogBatch[]) => {
@@ -197,7 +196,7 @@ test('messages that the log has lost are sent again, and readers learn what the 
 test('what a topic for others has lost is published again', async () => {
   await withFeed(async ({ client, origin, log, feed, keys }) => {
     feed();
-    const published = new MemoryLog({ origin: origin.number, streams: 1 });
+    const published = new MemoryLog({ origin: origin.number });
     const publish = async (expected: readonly string[]) => {
       const stop = new AbortController();
       const ended = runRepublish(
@@ -206,7 +205,6 @@ test('what a topic for others has lost is published again', async () => {
           format: 'debezium',
           openReader: () => log.reader(),
           openWriter: () => Promise.resolve(published.writer()),
-          kinds: new Set(['write']),
         },
         stop.signal,
       );

@@ -31,7 +31,6 @@ export class BatchSource {
     const commit = this.#counter;
     return {
       origin: this.origin,
-      stream: 0,
       changes,
       position: BigInt(commit),
       commitTimeMs: firstCommitMs + commit,

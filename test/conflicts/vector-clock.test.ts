@@ -10,7 +10,7 @@ import { metricIn, metricsAt, metricsPortIn } from '../support/metric-lines.ts';
 
 const logs = await changeLogs();
 /** Writes are at ONE, so that only the change log brings them to the other nodes. */
-const env = { PGQUORUM_CONSISTENCY_LEVEL: 'one', PGQUORUM_KAFKA_PARTITIONS: '2' };
+const env = { PGQUORUM_CONSISTENCY_LEVEL: 'one' };
 const all = [0, 1, 2];
 
 interface Read {

@@ -21,7 +21,7 @@ interface Sums {
 describe.each(logs)('through %s', (log) => {
   test('what clients on all nodes do to the fields adds up, whatever else is written', async () => {
     // At the level `one`, the change log brings the operations of the gateway to the other nodes.
-    const env = { PGQUORUM_KAFKA_PARTITIONS: '2', PGQUORUM_CONSISTENCY_LEVEL: 'one' };
+    const env = { PGQUORUM_CONSISTENCY_LEVEL: 'one' };
     await using cluster = await startCluster({ log, env });
     const { gateway, replicator } = cluster;
     await gateway.send('PUT', '/v1/collections/docs', {

@@ -42,13 +42,12 @@ export class SlotReading implements AsyncDisposable {
   static async start(cluster: Cluster, options: ReadingOptions = {}): Promise<SlotReading> {
     const { origin = 0, target = 1, from } = options;
     const start = await startOf(cluster, origin, target);
-    return new SlotReading(openWal(cluster.numbered[origin]!, start, options), from ?? start.from.get(0)!);
+    return new SlotReading(openWal(cluster.numbered[origin]!, start, options), from ?? start.from);
   }
 
   async #read(from: bigint): Promise<void> {
     try {
-      for await (const batch of this.log.read({ from: new Map([[0, from]]), signal: this.#abort.signal }))
-        this.batches.push(batch);
+      for await (const batch of this.log.read({ from, signal: this.#abort.signal })) this.batches.push(batch);
     } catch (cause) {
       this.failure = cause;
     }

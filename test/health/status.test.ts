@@ -91,11 +91,11 @@ test('bytes are those that the origin has written and the edge has not confirmed
   expect((await body<Lag>('/v1/replication/lag')).edges[0]!.bytes! - before).toBeGreaterThan(100_000);
 });
 
-test('the slowest stream is what counts, and a stream that has applied nothing', async () => {
+test('an edge lags by the age of its last commit, and is syncing if it has applied nothing', async () => {
+  const [before] = await gateway.sql(0, 'select position::text from pgquorum.progress where origin = 2');
   await gateway.sql(
     0,
-    `insert into pgquorum.progress (origin, log, stream, position, commit_time)
-      values (2, 'wal', 1, 0, clock_timestamp() - interval '20 s')`,
+    `update pgquorum.progress set position = 0, commit_time = clock_timestamp() - interval '20 s' where origin = 2`,
   );
   try {
     const late = await body<Lag>('/v1/replication/lag');
@@ -103,11 +103,15 @@ test('the slowest stream is what counts, and a stream that has applied nothing',
     expect(late.edges[0]!.ms).toBeGreaterThan(19_000);
     expect(await body('/v1/cluster/health')).toMatchObject({ problems: [{ code: 'edge_lagging' }] });
     expect((await gateway.send('GET', '/readyz')).status).toBe(200);
-    await gateway.sql(0, 'update pgquorum.progress set commit_time = null where stream = 1');
+    await gateway.sql(0, 'update pgquorum.progress set commit_time = null where origin = 2');
     await delay(260);
     expect((await body<Lag>('/v1/replication/lag')).edges[0]).toMatchObject({ ms: null, state: 'syncing' });
   } finally {
-    await gateway.sql(0, 'delete from pgquorum.progress where stream = 1');
+    await gateway.sql(
+      0,
+      `update pgquorum.progress set position = $1, commit_time = clock_timestamp() where origin = 2`,
+      [before!['position']],
+    );
   }
 });
 

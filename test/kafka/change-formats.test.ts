@@ -1,7 +1,4 @@
-/**
- * Reads topics in other formats: with Kafka Connect and Debezium's transform, with Debezium's own deserializer, and as
- * CloudEvents.
- */
+/** Reads topics in other formats: with Kafka Connect and Debezium's transform, and with Debezium's own deserializer. */
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import { readFileSync, writeFileSync } from 'node:fs';
 import { spawn } from 'node:child_process';
@@ -38,13 +35,14 @@ const rowsOf = async (url: string, statement: string): Promise<unknown[]> =>
   (await withClient(url, (client) => client.query(statement))).rows;
 
 interface Message {
+  readonly partition: number;
   readonly key: string;
   readonly value: string;
   readonly headers: Record<string, string>;
 }
 
 describeWithConnect('topics in the formats of others', () => {
-  const formats = ['debezium', 'debezium-schema', 'cloudevents'] as const;
+  const formats = ['debezium', 'debezium-schema'] as const;
   let brokers: string[];
   let cluster: Cluster;
   let folder: string;
@@ -58,7 +56,7 @@ describeWithConnect('topics in the formats of others', () => {
   const sql = (node: number, statement: string) => cluster.query(node, statement);
 
   beforeAll(async () => {
-    const replicatorEnv = { PGQUORUM_KAFKA_PARTITIONS: '2', PGQUORUM_METRICS_PORT: '0' };
+    const replicatorEnv = { PGQUORUM_METRICS_PORT: '0' };
     cluster = await startCluster({
       log: 'kafka',
       collections: ['docs', 'notes'],
@@ -70,6 +68,12 @@ describeWithConnect('topics in the formats of others', () => {
     await cluster.everywhere(`alter table docs add column n int8, add column price numeric(10,2),
       add column on_day date, add column at timestamptz, add column ok boolean, add column f float4,
       add column raw bytea`);
+    const admin = new Kafka({ brokers, logLevel: logLevel.NOTHING }).admin();
+    const topics = cluster.nodes.flatMap(({ name }) =>
+      formats.map((format) => ({ topic: formatTopicName(cluster.name, name, format), numPartitions: 2 })),
+    );
+    await admin.createTopics({ topics });
+    await admin.disconnect();
     for (const format of formats) await replicate(format);
     await sql(0, `insert into docs (id, embedding, metadata) values ('first', '[1,0.1,-2]', '{"a": 1}')`);
     await sql(
@@ -95,9 +99,10 @@ describeWithConnect('topics in the formats of others', () => {
     await consumer.connect();
     await consumer.subscribe({ topic, fromBeginning: true });
     await consumer.run({
-      eachMessage: async ({ message }) => {
+      eachMessage: async ({ partition, message }) => {
         const headers = Object.entries(message.headers ?? {}).map(([name, value]) => [name, String(value)]);
         found.push({
+          partition,
           key: String(message.key),
           value: String(message.value),
           headers: Object.fromEntries(headers) as Record<string, string>,
@@ -156,40 +161,34 @@ describeWithConnect('topics in the formats of others', () => {
     ]);
   });
 
-  test('CloudEvents: content type and id are those of the change, and numbers keep their digits', async () => {
-    const found = await messages('cloudevents', 3);
-    const full = found.find(({ key }) => key === 'docs\0full')!;
-    expect(full.headers['content-type']).toBe('application/cloudevents+json; charset=UTF-8');
-    expect(full.value).toContain('"metadata":{"long": 12345678901234567890}');
-    expect(full.value).toContain('"n":9007199254740993');
-    expect(JSON.parse(full.value)).toMatchObject({
-      specversion: '1.0',
-      id: full.headers['id'],
-      source: `/pgquorum/${cluster.name}/n1`,
-      type: 'pgquorum.change.upsert',
-      subject: 'docs/full',
-      time: expect.stringMatching(/Z$/),
-      datacontenttype: 'application/json',
-      data: {
-        op: 'upsert',
-        origin: 'n1',
-        row: { id: 'full', price: 12.5, on_day: '2026-06-01', ok: true, f: 0.1 },
-      },
-    });
-    const deletion = found.find(({ headers }) => headers['op'] === 'delete')!;
-    expect(JSON.parse(deletion.value)).toMatchObject({
-      type: 'pgquorum.change.delete',
-      data: { key: 'first', row: null },
-    });
-  });
-
   test('a replicator that starts again goes on where it was', async () => {
     await stopReplicators();
     await sql(0, `insert into docs (id, embedding) values ('later', '[1,2,3]')`);
-    await replicate('cloudevents');
-    const found = await messages('cloudevents', 4);
-    expect(found.map(({ key }) => key).filter((key) => key === 'docs\0later')).toHaveLength(1);
+    await replicate('debezium');
+    const found = await messages('debezium', 4);
+    expect(
+      found.map(({ key }) => key).filter((key) => key === '{"__collection":"docs","id":"later"}'),
+    ).toHaveLength(1);
     expect(new Set(found.map(({ headers }) => headers['id'])).size).toBe(4);
+  });
+
+  test('a topic for other consumers uses all its partitions, and the changes of a row share one', async () => {
+    await sql(
+      0,
+      `insert into notes (id, embedding) select 'p' || n, '[1,2,3]' from generate_series(1, 20) n`,
+    );
+    await sql(0, 'delete from notes');
+    const published = (await messages('debezium', 44)).filter(
+      ({ headers }) => headers['collection'] === 'notes',
+    );
+    expect(new Set(published.map(({ partition }) => partition))).toEqual(new Set([0, 1]));
+    expect(new Set(published.map(({ partition, key }) => `${partition} ${key}`)).size).toBe(20);
+    for (const { value } of published)
+      expect(JSON.parse(value).source).toMatchObject({
+        tx_index: 0,
+        tx_last: true,
+        row_by_row: 'partitions',
+      });
   });
 
   /**

@@ -1,5 +1,5 @@
 /** Properties of the Kafka change log beyond the contract of all change logs (test/changelog/change-log.ts). */
-import { describe, expect, test } from '@jest/globals';
+import { describe, expect, jest, test } from '@jest/globals';
 import { once } from 'node:events';
 import net from 'node:net';
 import { setTimeout as delay } from 'node:timers/promises';
@@ -18,7 +18,6 @@ import {
   newLog,
   openReader,
   openWriter,
-  partitions,
   read,
   withAdmin,
 } from './kafka-log-fixture.ts';
@@ -61,7 +60,7 @@ describeWithKafka('the topic of an origin', () => {
       'compression.type': 'producer',
     });
     const { topics } = await withAdmin(log, (admin) => admin.fetchTopicMetadata({ topics: [log.topic] }));
-    expect(topics[0]!.partitions.length).toBe(partitions);
+    expect(topics[0]!.partitions.length).toBe(1);
   });
 
   test('gets those settings when somebody else made it, but for those chosen for it, which are reported', async () => {
@@ -70,7 +69,7 @@ describeWithKafka('the topic of an origin', () => {
       admin.createTopics({
         waitForLeaders: true,
         topics: [
-          { topic: log.topic, numPartitions: 2, configEntries: [{ name: 'retention.ms', value: '60000' }] },
+          { topic: log.topic, numPartitions: 1, configEntries: [{ name: 'retention.ms', value: '60000' }] },
         ],
       }),
     );
@@ -109,30 +108,59 @@ describeWithKafka('the topic of an origin', () => {
     expect(await codeOf(openWriter(log))).toBe('preflight_failed');
   });
 
-  test('has a heartbeat in every partition, so that none looks idle', async () => {
+  test.each(['from its creation', 'later'])(
+    'that has several partitions %s keeps whole transactions in the first, and is reported',
+    async (when) => {
+      const log = await newLog();
+      const { topic } = log;
+      const transactions = ['a', 'b', 'c'].map((name) =>
+        Array.from({ length: 20 }, (_, at) => `${name}${at}`),
+      );
+      const batches = transactions.map((keys) => log.source.batch(keys.map((key) => ({ key, kind: 'put' }))));
+      const ends = async (): Promise<string[]> => {
+        const offsets = await withAdmin(log, (admin) => admin.fetchTopicOffsets(topic));
+        return offsets.toSorted((a, b) => a.partition - b.partition).map(({ high }) => high);
+      };
+      if (when !== 'later')
+        await withAdmin(log, (admin) => admin.createTopics({ topics: [{ topic, numPartitions: 3 }] }));
+      const running = await openWriter(log);
+      await running.append([batches[0]!]);
+      if (when === 'later')
+        await withAdmin(log, (admin) => admin.createPartitions({ topicPartitions: [{ topic, count: 3 }] }));
+      await eventually('the topic has three partitions', async () => (await ends()).length === 3);
+      await running.append([batches[1]!]);
+      await running.close();
+
+      const unusedPartitions = jest.fn();
+      const restarted = await openWriter(log, { observer: { unusedPartitions } });
+      expect(restarted.lacks(running.end)).toBe(false);
+      await restarted.append([batches[2]!]);
+      expect(await ends()).toEqual(['60', '0', '0']);
+      const delivered = await read(openReader(log, { observer: { unusedPartitions } }), 60);
+      expect(delivered.map((batch) => [keysOf([batch]), batch.rowByRow])).toEqual(
+        transactions.map((keys) => [keys, undefined]),
+      );
+      const report = [{ topic, partitions: 3 }];
+      expect(unusedPartitions.mock.calls).toEqual([report, report]);
+    },
+  );
+
+  test('has the heartbeats, so that it does not look idle', async () => {
     const log = await newLog();
     const writer = await openWriter(log);
     await writer.append([log.source.heartbeat()]);
-    const batches = await read(openReader(log), partitions);
-    expect(batches.map(({ stream }) => stream).toSorted((a, b) => a - b)).toEqual([0, 1, 2, 3]);
-    expect(batches.flatMap(({ changes }) => changes)).toEqual(
-      Array.from({ length: partitions }, () => ({ kind: 'heartbeat' })),
-    );
-    expect([...(await writer.positions()).values()]).toEqual(
-      Array.from({ length: partitions }, () => ({ first: -1n, end: 0n })),
-    );
+    const reader = openReader(log);
+    expect((await read(reader, 1)).flatMap(({ changes }) => changes)).toEqual([{ kind: 'heartbeat' }]);
+    expect(await reader.positions()).toEqual({ first: -1n, end: 0n });
   });
 
-  test('names its latest gap to the reader of every partition', async () => {
+  test('names its latest gap to the reader', async () => {
     const log = await newLog();
     const writer = await openWriter(log);
     const before = log.source.heartbeat();
     await writer.append([before, { ...before, commitLsn: before.commitLsn + 1n, afterGap: '0/1A' }]);
-    const batches = await read(openReader(log), 2 * partitions);
-    const gapsIn = (partition: number) =>
-      batches.filter(({ stream }) => stream === partition).map(({ afterGap }) => afterGap);
-    for (let partition = 0; partition < partitions; partition++)
-      expect(gapsIn(partition)).toEqual([undefined, '0/1A']);
+    const batches = await read(openReader(log), 2);
+    expect(batches.map(({ afterGap }) => afterGap)).toEqual([undefined, '0/1A']);
   });
 
   test.each(codecs.filter((codec) => codec !== 'none'))(
@@ -154,21 +182,16 @@ describeWithKafka('the topic of an origin', () => {
     },
   );
 
-  test('keeps together what a transaction wrote to a partition', async () => {
+  test('keeps together what a transaction wrote', async () => {
     const log = await newLog();
     const writer = await openWriter(log);
     const ops = Array.from({ length: 100 }, (_, at) => ({ key: `k${at}`, kind: 'put' as const }));
     const batch = log.source.batch(ops);
     await writer.append([batch]);
     const batches = await read(openReader(log), 100);
-    expect(batches.length).toBe(partitions);
-    for (const found of batches)
-      expect(found).toMatchObject({
-        origin: 1,
-        rowByRow: 'partitions',
-        commitLsn: batch.commitLsn,
-        commitTimeMs: batch.commitTimeMs,
-      });
+    expect(batches).toMatchObject([
+      { origin: 1, commitLsn: batch.commitLsn, commitTimeMs: batch.commitTimeMs },
+    ]);
   });
 });
 
@@ -250,9 +273,7 @@ describeWithKafka('the writer', () => {
     const next = await openWriter(log);
     expect(next.lacks(writer.end)).toBe(false);
     await next.append([change]);
-    expect(await codeOf(read(openReader(log, { generation: reader.generation }), 1, held))).toBe(
-      'position_lost',
-    );
+    expect(await codeOf(read(openReader(log, { logId: reader.logId }), 1, held))).toBe('position_lost');
     expect(keysOf(await read(openReader(log), 1))).toEqual(['b']);
   });
 });
@@ -281,16 +302,16 @@ describeWithKafka('the reader', () => {
     await writer.append([log.source.batch(ops)]);
     const reader = openReader(log);
     const held = heldAfter(await read(reader, 40));
-    const { generation } = reader;
-    expect(generation).toMatch(/^[0-9a-f-]{36}$/);
+    const { logId } = reader;
+    expect(logId).toMatch(/^[0-9a-f-]{36}$/);
     await writer.close();
     await withAdmin(log, (admin) => admin.deleteTopics({ topics: [log.topic] }));
     const anew = await openWriter(log);
     await anew.append([log.source.batch(ops), log.source.batch(ops)]);
-    expect(await codeOf(read(openReader(log, { generation }), 1, held))).toBe('position_lost');
+    expect(await codeOf(read(openReader(log, { logId }), 1, held))).toBe('position_lost');
     const fresh = openReader(log);
     await read(fresh, 80);
-    expect(fresh.generation).not.toBe(generation);
+    expect(fresh.logId).not.toBe(logId);
   });
 
   test('notices while it reads that the topic was made anew', async () => {
@@ -318,11 +339,10 @@ describeWithKafka('the reader', () => {
     expect(seen).toEqual(['a']);
   });
 
-  test('finds positions beyond the end of a topic lost, also without knowing its generation', async () => {
+  test('finds positions beyond the end of a topic lost, also without knowing its id', async () => {
     const log = await newLog();
     await openWriter(log);
-    expect(await codeOf(read(openReader(log), 1, new Map([[0, 5n]])))).toBe('position_lost');
-    expect(await codeOf(read(openReader(log), 1, new Map([[9, 0n]])))).toBe('position_lost');
+    expect(await codeOf(read(openReader(log), 1, 5n))).toBe('position_lost');
   });
 
   test('stops at a message that it does not understand and names its place', async () => {
@@ -332,12 +352,10 @@ describeWithKafka('the reader', () => {
     await producer.connect();
     await producer.send({
       topic: log.topic,
-      messages: [{ partition: 2, key: 'k', value: '{}', headers: { 'content-type': 'application/json' } }],
+      messages: [{ key: 'k', value: '{}', headers: { 'content-type': 'application/json' } }],
     });
     await producer.disconnect();
-    await expect(read(openReader(log), 1)).rejects.toThrow(
-      /not_supported: partition 2, offset 0: .*application\/json/,
-    );
+    await expect(read(openReader(log), 1)).rejects.toThrow(/not_supported: offset 0: .*application\/json/);
   });
 
   test('ends within a second when the broker accepts connections and never answers', async () => {

@@ -12,7 +12,7 @@ import { sharedKafka } from '#testing/broker.kafka.ts';
 import { kafkaAvailable } from '#testing/kafka-jars.ts';
 import { eventually } from '#testing/wait.ts';
 import { BatchSource } from '../changelog/log-batches.ts';
-import { codeOf, heldAfter, keysOf, read } from './kafka-log-fixture.ts';
+import { beginning, codeOf, heldAfter, keysOf, read } from './kafka-log-fixture.ts';
 
 const availability = await kafkaAvailable();
 const describeWithKafka = availability.kind === 'available' ? describe : describe.skip;
@@ -34,7 +34,7 @@ describeWithKafka('a topic that is compacted behind our back', () => {
       origin: source.origin,
       originName: 'eu',
       codec: changeCodec(),
-      settings: { partitions: 1 },
+      settings: {},
     };
     const writer = await KafkaLogWriter.open(options);
     const reader = () => new KafkaLogReader(options);
@@ -63,7 +63,7 @@ describeWithKafka('a topic that is compacted behind our back', () => {
       'messages are gone',
       async () => {
         await put([`later-${(rounds += 1)}`]);
-        return (await codeOf(read(reader(), 1, new Map(), 5000))) === 'position_lost';
+        return (await codeOf(read(reader(), 1, beginning, 5000))) === 'position_lost';
       },
       { everyMs: 300 },
     );

@@ -5,6 +5,7 @@ import { Kafka, logLevel, type Admin } from 'kafkajs';
 import { codecs } from '#core/changelog/encoding/record-batch.ts';
 import type { ConflictRecord } from '#core/model/changes/change.ts';
 import { changeFormats } from '#core/platform/config/settings.ts';
+import { formatTopicName } from '#core/model/names.ts';
 import { sharedKafka } from '#testing/broker.kafka.ts';
 import { kafkaAvailable } from '#testing/kafka-jars.ts';
 import { eventually } from '#testing/wait.ts';
@@ -160,8 +161,14 @@ describeWithKafka('consumeChanges', () => {
   });
 
   test('one member of a group gets all changes of a row, and another one takes over without loss', async () => {
-    const nodes = [await node(1, { partitions: 3 }), await node(2, { partitions: 3 })];
-    const members = [follow(), follow()];
+    const format = 'debezium';
+    const topics = ['n1', 'n2'].map((name) => ({
+      topic: formatTopicName(cluster, name, format),
+      numPartitions: 3,
+    }));
+    await admin.createTopics({ topics });
+    const nodes = [await node(1, { format }), await node(2, { format })];
+    const members = [follow({ format }), follow({ format })];
     await eventually('both are members', async () => (await membersOfGroup()) === 2);
     const keys = (name: string): string[] => [0, 1, 2].map((shard) => `${name}${shard}`);
     const write = (at: number, name: string, hlc: bigint): Promise<void> =>

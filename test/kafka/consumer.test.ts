@@ -96,13 +96,12 @@ describeWithKafka('a consumer with kafkajs and the .proto file', () => {
       origin,
       originName: 'asia',
       codec: changeCodec(),
-      settings: { partitions: 3 },
+      settings: {},
     });
     for (let counter = 1; counter <= total; counter += 10) {
       const changes = Array.from({ length: 10 }, (_, at) => write(counter + at, isDelete(counter + at)));
       const batch: LogBatch = {
         origin,
-        stream: 0,
         changes,
         position: BigInt(counter),
         commitTimeMs: commitTimeMs + counter,
@@ -114,7 +113,6 @@ describeWithKafka('a consumer with kafkajs and the .proto file', () => {
     await writer.append([
       {
         origin,
-        stream: 0,
         changes: [{ kind: 'heartbeat' }],
         position: 9_999n,
         commitTimeMs,
@@ -123,7 +121,7 @@ describeWithKafka('a consumer with kafkajs and the .proto file', () => {
       },
     ]);
     await writer.close();
-    messages = await consume(kafka.brokers, topic, total + 3);
+    messages = await consume(kafka.brokers, topic, total + 1);
     const { root } = await protobuf.load('libs/core/proto/pgquorum/v1/change.proto');
     const type = root.lookupType('pgquorum.v1.Change');
     decoded = messages.map(

@@ -57,7 +57,7 @@ describeKafka('with Kafka as the change log', () => {
     await arrives(servers[1]!, missed);
     await broker.kill9();
     await broker.loseData();
-    const reason = /created again|has no partition|no longer has partition|ends before/;
+    const reason = /created again|ends before/;
     expect(await has(servers[2]!, missed)).toBe(false);
     // The third replicator must run. Otherwise its edges show as down, and that status hides the resync.
     await showsAndRepairs(writing, { from: 'n1', to: 1, reason }, async () => {

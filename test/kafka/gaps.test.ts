@@ -70,13 +70,11 @@ describeWithKafka('with Kafka as the change log', () => {
     await replicators[2]!.kill();
     const missed = await written(writers[0]!);
     await arrives(servers[1]!, missed);
-    const generation = (await sourceOn(servers[1]!, 'n1')).generation;
-    await showsAndRepairs(
-      writing,
-      { from: 'n1', to: 1, reason: /created again|has no partition|no longer has partition|ends before/ },
-      () => admin.deleteTopics({ topics: [topicName(cluster.name, 'n1')] }),
+    const logId = (await sourceOn(servers[1]!, 'n1')).logId;
+    await showsAndRepairs(writing, { from: 'n1', to: 1, reason: /created again|ends before/ }, () =>
+      admin.deleteTopics({ topics: [topicName(cluster.name, 'n1')] }),
     );
-    expect((await sourceOn(servers[1]!, 'n1')).generation).not.toBe(generation);
+    expect((await sourceOn(servers[1]!, 'n1')).logId).not.toBe(logId);
     expect(await has(servers[2]!, missed)).toBe(false);
     await showsAndRepairs(writing, { from: 'n1', to: 2, reason: /created again/ }, () =>
       replicators[2]!.start(),

@@ -21,7 +21,7 @@ import { metricsPortIn } from '../support/metric-lines.ts';
 
 /** Three nodes, each with a replicator and a writer. */
 export async function startWithKafka(brokers: ClusterOptions['brokers'] = 'shared'): Promise<WrittenCluster> {
-  const replicatorEnv = { ...impatient, PGQUORUM_KAFKA_PARTITIONS: '3', PGQUORUM_METRICS_PORT: '0' };
+  const replicatorEnv = { ...impatient, PGQUORUM_METRICS_PORT: '0' };
   const writing = await startWriting({
     brokers,
     replicators: 'each',
@@ -49,9 +49,9 @@ export const happened = async (server: TestServer, what: string): Promise<number
 
 /** The row that a node has stored about the topic of `origin`. */
 export async function sourceOn(server: TestServer, origin: string) {
-  const sql = `select s.generation, s.state from pgquorum.source s join pgquorum.member m on m.number = s.origin
+  const sql = `select s.log_id as "logId", s.state from pgquorum.source s join pgquorum.member m on m.number = s.origin
     where s.log = 'kafka' and m.name = $1 and not m.retired`;
-  return (await query<{ generation: string; state: string }>(server, sql, [origin]))[0]!;
+  return (await query<{ logId: string; state: string }>(server, sql, [origin]))[0]!;
 }
 
 export interface Gap {

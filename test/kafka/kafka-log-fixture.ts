@@ -5,9 +5,8 @@
 import { afterEach } from '@jest/globals';
 import { randomUUID } from 'node:crypto';
 import { Kafka, logLevel, type Admin } from 'kafkajs';
-import type { LogBatch } from '#core/model/changes/change.ts';
+import { beforeAll, type LogBatch, type Position } from '#core/model/changes/change.ts';
 import type { KafkaObserver } from '#core/changelog/kafka/client.kafka.ts';
-import type { Positions } from '#core/changelog/port.ts';
 import { KafkaLogReader } from '#core/changelog/kafka/reader.kafka.ts';
 import { changeCodec } from '#core/changelog/encoding/codec.ts';
 import { KafkaLogWriter, type KafkaLogWriterOptions } from '#core/changelog/kafka/writer.kafka.ts';
@@ -15,8 +14,7 @@ import { isPgquorumError } from '#core/platform/errors/error.ts';
 import { sharedKafka } from '#testing/broker.kafka.ts';
 import { BatchSource } from '../changelog/log-batches.ts';
 
-export const partitions = 4;
-export const beginning: Positions = new Map();
+export const beginning = beforeAll;
 
 export interface Log {
   readonly kafka: { readonly brokers: string[] };
@@ -46,7 +44,7 @@ export async function openWriter(
     origin: source.origin,
     originName: 'eu',
     codec: changeCodec(),
-    settings: { partitions },
+    settings: {},
     ...extra,
   });
   closing.push(() => writer.close());
@@ -55,7 +53,7 @@ export async function openWriter(
 
 export function openReader(
   { kafka, topic, source }: Log,
-  extra: { observer?: KafkaObserver; generation?: string | null } = {},
+  extra: { observer?: KafkaObserver; logId?: string | null } = {},
 ): KafkaLogReader {
   const reader = new KafkaLogReader({ kafka, topic, origin: source.origin, codec: changeCodec(), ...extra });
   closing.push(() => reader.close());
@@ -76,7 +74,7 @@ export async function withAdmin<T>({ kafka }: Log, use: (admin: Admin) => Promis
 export async function read(
   reader: KafkaLogReader,
   count: number,
-  from: Positions = beginning,
+  from: Position = beginning,
   deadlineMs = 300_000,
 ): Promise<LogBatch[]> {
   const batches: LogBatch[] = [];
@@ -93,8 +91,7 @@ export const keysOf = (batches: readonly LogBatch[]): string[] =>
   batches
     .flatMap(({ changes }) => changes)
     .flatMap((change) => (change.kind === 'write' ? [change.key[0]!] : []));
-export const heldAfter = (batches: readonly LogBatch[]): Positions =>
-  new Map(batches.map(({ stream, position }) => [stream, position!]));
+export const heldAfter = (batches: readonly LogBatch[]): Position => batches.at(-1)!.position!;
 
 export async function codeOf(work: Promise<unknown>): Promise<string | null> {
   return work.then(

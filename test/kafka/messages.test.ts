@@ -87,12 +87,12 @@ test('heartbeats and unknown operations are skipped, and gaps are not', () => {
   expect(received(beat)).toEqual({ op: 'skip' });
   expect(received({ ...beat, headers: { op: 'truncate' } })).toEqual({ op: 'skip' });
   const gap = { collection: 'docs', reason: 'why' };
-  for (const format of ['protobuf', 'cloudevents'] as const)
-    expect(received(sent({ kind: 'gap', ...gap }, format))).toMatchObject({
-      op: 'gap',
-      origin: 'eu',
-      ...gap,
-    });
+
+  expect(received(sent({ kind: 'gap', ...gap }))).toMatchObject({
+    op: 'gap',
+    origin: 'eu',
+    ...gap,
+  });
 });
 
 test.each(changeFormats)(

@@ -1,5 +1,4 @@
 /** Simulates a node without Postgres. Writes rows with chosen versions to its topic, with the replicator's writer. */
-import { CloudEventEncoder } from '#core/changelog/encoding/cloud-event.ts';
 import { changeCodec, type ChangeEncoder } from '#core/changelog/encoding/codec.ts';
 import { DebeziumEncoder } from '#core/changelog/encoding/debezium.ts';
 import type { Codec } from '#core/changelog/encoding/record-batch.ts';
@@ -24,7 +23,6 @@ export interface OriginOptions {
   readonly cluster: string;
   readonly name: string;
   readonly number: number;
-  readonly partitions?: number;
   /** How often each batch is appended. 2 simulates the duplicates after a crash. */
   readonly copies?: number;
   readonly compression?: Codec;
@@ -67,7 +65,6 @@ export function writeOf(write: Write, origin = 1, counter = 1): WriteChange {
 
 export function encoderOf(format: ChangeFormat, cluster: string, name: string): ChangeEncoder {
   if (format === 'protobuf') return changeCodec();
-  if (format === 'cloudevents') return new CloudEventEncoder({ cluster, nameOf: () => name });
   const withSchema = format === 'debezium-schema';
   return new DebeziumEncoder({
     name: topicName(cluster, name),
@@ -84,7 +81,7 @@ export class Origin {
   #counter = 0;
 
   static async open(options: OriginOptions): Promise<Origin> {
-    const { brokers, cluster, name, number, partitions = 1, compression, format = 'protobuf' } = options;
+    const { brokers, cluster, name, number, compression, format = 'protobuf' } = options;
     const topic = format === 'protobuf' ? topicName(cluster, name) : formatTopicName(cluster, name, format);
     const writer = await KafkaLogWriter.open({
       kafka: { brokers },
@@ -92,7 +89,7 @@ export class Origin {
       origin: number as NodeNumber,
       originName: name,
       codec: encoderOf(format, cluster, name),
-      settings: { partitions },
+      settings: { usesAllPartitions: format !== 'protobuf' },
       compression,
     });
     return new Origin(options, topic, writer);
@@ -115,7 +112,7 @@ export class Origin {
     const { number, copies = 1 } = this.#options;
     const lsn = BigInt((this.#counter += 1));
     const commit = { origin: number as NodeNumber, commitTimeMs: Date.now(), commitLsn: lsn };
-    const batch = { ...commit, stream: 0, changes, position: lsn, bytes: 0 };
+    const batch = { ...commit, changes, position: lsn, bytes: 0 };
     return this.#writer.append(Array.from({ length: copies }, () => batch));
   }
 

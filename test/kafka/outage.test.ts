@@ -87,18 +87,18 @@ describeWithKafka('while the broker is killed and comes back', () => {
     const keys = (name: string, count: number) => Array.from({ length: count }, (_, at) => `${name}${at}`);
     const put = (writer: KafkaLogWriter, names: readonly string[]) =>
       writer.append([log.source.batch(names.map((key) => ({ key, kind: 'put', size: 500 })))]);
-    const wentBack: number[] = [];
-    const observer: KafkaObserver = { wentBack: ({ partition }) => wentBack.push(partition) };
+    const wentBack: bigint[][] = [];
+    const observer: KafkaObserver = { wentBack: ({ from, to }) => wentBack.push([from, to]) };
 
     const writer = await openWriter(log);
     await put(writer, keys('kept', 40));
     const kept = writer.end;
     const first = openReader(log);
     const behind = heldAfter(await read(first, 40));
-    const { generation } = first;
+    const { logId } = first;
     const sizes = broker.logSizes(log.topic);
     await put(writer, keys('lost', 100));
-    const upToDate = heldAfter(await read(openReader(log, { generation }), 100, behind));
+    const upToDate = heldAfter(await read(openReader(log, { logId }), 100, behind));
     const lost = writer.end;
     await broker.kill9();
     broker.loseSince(sizes);
@@ -112,10 +112,10 @@ describeWithKafka('while the broker is killed and comes back', () => {
     const after = [...keys('lost', 100), ...keys('later', 400)];
     await put(next, after);
     for (const from of [behind, upToDate]) {
-      const found = keysOf(await read(openReader(log, { generation, observer }), after.length, from));
+      const found = keysOf(await read(openReader(log, { logId, observer }), after.length, from));
       expect(found.toSorted()).toEqual(after.toSorted());
     }
-    expect(wentBack.toSorted((a, b) => a - b)).toEqual([0, 1, 2, 3]);
+    expect(wentBack).toEqual([[140n, 40n]]);
   });
 
   test('consumeChanges reports a topic that has lost its end, also if it has grown again', async () => {

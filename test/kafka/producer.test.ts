@@ -7,8 +7,9 @@ import { writeBatchHeader, writeRecords } from '#core/changelog/encoding/record-
 import { ensureTopic } from '#core/changelog/kafka/topic.kafka.ts';
 import { kafkaAvailable } from '#testing/kafka-jars.ts';
 import { eventually } from '#testing/wait.ts';
-import { closing, newLog, openWriter, partitions, withAdmin } from './kafka-log-fixture.ts';
+import { closing, newLog, openWriter, withAdmin } from './kafka-log-fixture.ts';
 
+const partitions = 4;
 const availability = await kafkaAvailable();
 const describeWithKafka = availability.kind === 'available' ? describe : describe.skip;
 
@@ -36,17 +37,17 @@ async function newTopic(
       topics: [{ topic: log.topic, numPartitions: partitions, configEntries }],
     }),
   );
-  const writer = await openWriter(log);
+  const inspect = () => ensureTopic(log.kafka, log.topic, { usesAllPartitions: true });
   const producer = new KafkaProducer(
     log.kafka,
     log.topic,
-    new AcknowledgedOffsets(log.topic, await ensureTopic(log.kafka, log.topic, { partitions })),
+    new AcknowledgedOffsets(log.topic, await inspect()),
   );
   closing.push(async () => producer.disconnect());
   const ends = async () => {
     // A broker that has just become the leader of a new topic may answer for a moment that it is not the leader.
-    const held = await eventually('the topic can be asked', () => writer.positions());
-    return Array.from({ length: partitions }, (_, partition) => held.get(partition)!.end + 1n);
+    const extent = await eventually('the topic can be asked', inspect);
+    return [...extent.partitions.values()].map(({ high }) => high);
   };
   return { producer, ends };
 }

@@ -54,8 +54,8 @@ async function writeOnTwoNodes(
   cluster: string,
   until: (lines: number) => Promise<unknown>,
 ): Promise<void> {
-  const tokyo = await Origin.open({ brokers, cluster, name: 'tokyo', number: 1, partitions: 2, copies: 2 });
-  const paris = await Origin.open({ brokers, cluster, name: 'paris', number: 2, partitions: 2, copies: 2 });
+  const tokyo = await Origin.open({ brokers, cluster, name: 'tokyo', number: 1, copies: 2 });
+  const paris = await Origin.open({ brokers, cluster, name: 'paris', number: 2, copies: 2 });
   try {
     await tokyo.write({ key: 'a', title: 'first', hlc: 200n });
     await until(1);
@@ -96,7 +96,7 @@ async function writeWithCrashes(brokers: string[], cluster: string): Promise<voi
       origin: source.origin,
       originName: 'tokyo',
       codec: changeCodec(),
-      settings: { partitions: 1 },
+      settings: {},
     });
     await writer.append(batches);
     await writer.close();

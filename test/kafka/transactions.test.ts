@@ -1,6 +1,5 @@
-/** Transactions in a topic with one partition: what its messages say, and what its reader returns. */
+/** Transactions in a topic: what its messages say, and what its reader returns. */
 import { describe, expect, test } from '@jest/globals';
-import { CloudEventEncoder } from '#core/changelog/encoding/cloud-event.ts';
 import { changeCodec, changeType, type ChangeEncoder } from '#core/changelog/encoding/codec.ts';
 import { DebeziumEncoder } from '#core/changelog/encoding/debezium.ts';
 import { TopicConnection } from '#core/changelog/kafka/client.kafka.ts';
@@ -13,7 +12,6 @@ import { beginning, keysOf, newLog, openReader, openWriter, read, type Log } fro
 const availability = await kafkaAvailable();
 const describeWithKafka = availability.kind === 'available' ? describe : describe.skip;
 
-const settings = { partitions: 1 };
 const puts = (...keys: string[]) => keys.map((key) => ({ key, kind: 'put' as const }));
 /** The batch without its end: what the topic gets if the writer crashes in the middle of the transaction. */
 const begun = (batch: LogBatch): LogBatch => ({ ...batch, position: null });
@@ -24,13 +22,12 @@ async function messagesIn({
 }: Log): Promise<{ value: Buffer; headers: Record<string, string> }[]> {
   const connection = new TopicConnection(kafka, topic);
   const found: { value: Buffer; headers: Record<string, string> }[] = [];
-  const partitions = [{ partition: 0, offset: 0n, leaderEpoch: -1 }];
-  const asked = { topic, partitions, waitMs: 0, bytesMax: 2 ** 20, partitionBytesMax: 2 ** 20 };
+  const asked = { topic, offset: 0n, leaderEpoch: -1, waitMs: 0, bytesMax: 2 ** 20 };
   try {
     await inspectTopic(connection);
     await connection.ask([0], async (leader, _, library) => {
-      const [fetched] = await fetchMessages(leader, asked, library);
-      for (const { value, headers } of fetched!.batches.flatMap(({ records }) => records))
+      const fetched = await fetchMessages(leader, asked, library);
+      for (const { value, headers } of fetched.batches.flatMap(({ records }) => records))
         found.push({ value: value!, headers: Object.fromEntries(headers.map((pair) => pair.map(String))) });
     });
   } finally {
@@ -46,11 +43,6 @@ const formats: [string, ChangeEncoder, (value: Buffer) => unknown][] = [
     (value) => changeType().toObject(changeType().decode(value), { defaults: true })['transaction'],
   ],
   [
-    'CloudEvents',
-    new CloudEventEncoder({ cluster: 'c', nameOf: String }),
-    (value) => JSON.parse(String(value)).data.transaction,
-  ],
-  [
     'Debezium',
     new DebeziumEncoder({ name: 'n', cluster: 'c', withSchema: false, tableOf: () => undefined }),
     (value) => {
@@ -60,12 +52,12 @@ const formats: [string, ChangeEncoder, (value: Buffer) => unknown][] = [
   ],
 ];
 
-describeWithKafka('a topic with one partition', () => {
+describeWithKafka('a topic', () => {
   test.each(formats)(
     'says in %s where a transaction ends, also if its last batch is empty',
     async (_, codec, placeIn) => {
       const log = await newLog();
-      const writer = await openWriter(log, { settings, codec });
+      const writer = await openWriter(log, { codec });
       for (const part of log.source.parts(puts('a', 'b', 'c'))) await writer.append([part]);
       await writer.append([{ ...log.source.batch(puts('d')), rowByRow: 'fetched' }]);
       const messages = await messagesIn(log);
@@ -89,20 +81,20 @@ describeWithKafka('a topic with one partition', () => {
   test('returns a transaction once and whole after its feed has crashed in it and gone back', async () => {
     const log = await newLog();
     const [first, second] = [log.source.batch(puts('a')), log.source.batch(puts('b', 'c', 'd'))];
-    const crashed = await openWriter(log, { settings });
+    const crashed = await openWriter(log);
     await crashed.append([first, begun(second)]);
     await crashed.close();
     const reader = openReader(log);
     const signal = new AbortController().signal;
     const ask = async (from: typeof beginning) => {
-      const until = new Map([[0, (await reader.positions()).get(0)!.end]]);
+      const until = (await reader.positions()).end;
       return reader.hasTransaction({ from, until, signal });
     };
     const [before] = await read(reader, 1);
-    const held = new Map([[0, before!.position!]]);
+    const held = before!.position!;
     // More messages follow the first transaction, but no transaction ends in them. So there is nothing more to read.
     expect([await ask(beginning), await ask(held)]).toEqual([true, false]);
-    await (await openWriter(log, { settings })).append([first, second]);
+    await (await openWriter(log)).append([first, second]);
     expect(await ask(held)).toBe(true);
     const batches = await read(reader, 3, held);
     expect(batches.map((batch) => [keysOf([batch]), batch.rowByRow])).toEqual([[['b', 'c', 'd'], undefined]]);
@@ -110,8 +102,8 @@ describeWithKafka('a topic with one partition', () => {
 
   test('never returns a transaction whose end does not come', async () => {
     const log = await newLog();
-    await (await openWriter(log, { settings })).append([begun(log.source.batch(puts('a', 'b', 'c')))]);
-    await (await openWriter(log, { settings })).append([log.source.batch(puts('d'))]);
+    await (await openWriter(log)).append([begun(log.source.batch(puts('a', 'b', 'c')))]);
+    await (await openWriter(log)).append([log.source.batch(puts('d'))]);
     const reported: number[] = [];
     const reader = openReader(log, { observer: { brokenOff: ({ changes }) => reported.push(changes) } });
     expect(keysOf(await read(reader, 1))).toEqual(['d']);

@@ -1,4 +1,4 @@
-/** Transactions arrive whole through Kafka, with the default number of partitions. */
+/** Transactions arrive whole through Kafka. */
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import type pg from 'pg';
 import { changeCodec } from '#core/changelog/encoding/codec.ts';
@@ -96,7 +96,7 @@ describeWithKafka('through Kafka', () => {
       origin: origin.number,
       originName: origin.name,
       codec: changeCodec(),
-      settings: { partitions: 1 },
+      settings: {},
     });
     const batch = new BatchSource(origin.number).batch([{ key: 'a', kind: 'delete' }]);
     const gap = { kind: 'gap', collection: 'docs', reason: 'never applied' } as const;

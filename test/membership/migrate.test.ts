@@ -83,7 +83,7 @@ test('twenty foundings at once agree on numbers, slots and positions', async () 
       );
       const sources = await rows(
         client,
-        `select s.origin, s.state, s.slot, count(p.*)::int as streams, min(p.position) > 0 as positioned
+        `select s.origin, s.state, s.slot, count(p.*)::int as positions, min(p.position) > 0 as positioned
           from pgquorum.source s join pgquorum.progress p using (origin, log) group by 1, 2, 3 order by 1`,
       );
       expect(sources).toEqual(
@@ -91,7 +91,7 @@ test('twenty foundings at once agree on numbers, slots and positions', async () 
           origin: other,
           state: 'ready',
           slot: `pgquorum_${fresh.cluster}_${other}_${place + 1}`,
-          streams: 1,
+          positions: 1,
           positioned: true,
         })),
       );
@@ -121,11 +121,11 @@ test('an initialization that was killed between slot and position is finished by
   const sources = (client: pg.Client) =>
     rows(
       client,
-      `select s.state, s.generation, p.position > 0 as positioned from pgquorum.source s
+      `select s.state, s.log_id, p.position > 0 as positioned from pgquorum.source s
         join pgquorum.progress p using (origin, log)`,
     );
   expect(await one(target!.url, sources)).toEqual([
-    { state: 'ready', generation: after!['lsn'], positioned: true },
+    { state: 'ready', log_id: after!['lsn'], positioned: true },
   ]);
 });
 

@@ -30,7 +30,7 @@ function replicateAndKeep(cluster: Cluster): DataChange[] {
           const wal = openWal(origin, start);
           return Promise.resolve({
             origin: wal.origin,
-            confirm: (stream, position) => wal.confirm(stream, position),
+            confirm: (position) => wal.confirm(position),
             positions: () => wal.positions(),
             close: () => wal.close(),
             async *read(options) {
@@ -53,7 +53,13 @@ async function applyAgain(cluster: Cluster, place: number, changes: readonly Dat
     originName: `pgquorum_${cluster.name}_late`,
   });
   try {
-    return await applyTransaction(session, { changes, progress: null, lockTimeoutMs: 5000 });
+    return await applyTransaction(session, {
+      kind: 'log',
+      changes,
+      progress: null,
+      flushedLater: false,
+      lockTimeoutMs: 5000,
+    });
   } finally {
     await session.close();
   }

@@ -146,7 +146,7 @@ describe.each(await changeLogs())('schema changes through %s', (log) => {
       topic: topicName(cluster.name, name),
       origin,
       originName: name,
-      settings: { partitions: 1 },
+      settings: {},
       codec: changeCodec(),
     });
     const changes = [
@@ -154,7 +154,7 @@ describe.each(await changeLogs())('schema changes through %s', (log) => {
     ];
     const commit = { origin, commitLsn: 1n, commitTimeMs: Date.now() + 60_000 };
     try {
-      await writer.append([{ ...commit, changes, stream: 0, position: 1n, bytes: row.length }]);
+      await writer.append([{ ...commit, changes, position: 1n, bytes: row.length }]);
     } finally {
       await writer.close();
     }

@@ -217,7 +217,7 @@ const banned: readonly Banned[] = [
     // Decisions about transactions stay in the Raft log in the same way. Clocks and traffic are only measurements.
     // A borrowed session writes clocks and tokens. A node keeps its earlier tokens, so a peer may lose the last one.
     except:
-      /^libs\/testing\/|\/(transaction\/statements|transaction-tables|clock-drift|samples|borrowed-session|.*\.test)\./,
+      /^libs\/testing\/|\/(write-progress|transaction-tables|clock-drift|samples|borrowed-session|.*\.test)\./,
     broken: inProduct(`set synchronous_commit = off`),
   },
   {

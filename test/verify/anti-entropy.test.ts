@@ -278,8 +278,8 @@ test('a change that is put away as a dead letter holds purging up', async () => 
   await cluster.edges.caughtUp();
   await cluster.query(
     1,
-    `insert into pgquorum.dead_letter (origin, log, stream, collection, key, message, payload)
-      values (1, 'wal', 0, 'docs', 'other', 'refused', '')`,
+    `insert into pgquorum.dead_letter (origin, log, collection, key, message, payload)
+      values (1, 'wal', 'docs', 'other', 'refused', '')`,
   );
   expect(await rounds(cluster, 3)).toBe(0);
   await cluster.query(1, 'delete from pgquorum.dead_letter');

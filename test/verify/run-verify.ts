@@ -43,9 +43,9 @@ export async function runVerify(
 /** Sets the progress of replication as if all logs were read to their ends, without applying any change. */
 export async function pretendCaughtUp(cluster: Cluster): Promise<void> {
   await cluster.everywhere(
-    `insert into pgquorum.progress (origin, log, stream, position, commit_lsn)
-      select s.origin, s.log, 0, 9000000000000000, 9000000000000000
+    `insert into pgquorum.progress (origin, log, position, commit_lsn)
+      select s.origin, s.log, 9000000000000000, 9000000000000000
       from pgquorum.source s
-     on conflict (origin, log, stream) do update set position = excluded.position`,
+     on conflict (origin, log) do update set position = excluded.position`,
   );
 }

@@ -316,7 +316,7 @@ test('a node that went back is not counted by a read until it has everything aga
   const node = cluster.numbered[2]!;
   await cluster.query(
     2,
-    `insert into pgquorum.source (origin, log, state, generation) values ($1, 'wal', 'ready', 'g')
+    `insert into pgquorum.source (origin, log, state, log_id) values ($1, 'wal', 'ready', 'g')
       on conflict (origin, log) do update set state = 'ready'`,
     [cluster.numbered[0]!.number],
   );

@@ -41,9 +41,9 @@ test('requests without an idempotency key are forgotten when every log is applie
   // Nothing was applied from the other node yet. A repeat may still come from there.
   expect(await pruneRequests(client, dayMs)).toBe(0);
   await client.query(
-    `insert into pgquorum.progress (origin, log, stream, position, commit_time)
-     select s.origin, s.log, 0, 1, clock_timestamp() - interval '12 minutes' from pgquorum.source s
-     on conflict (origin, log, stream) do update set commit_time = excluded.commit_time`,
+    `insert into pgquorum.progress (origin, log, position, commit_time)
+     select s.origin, s.log, 1, clock_timestamp() - interval '12 minutes' from pgquorum.source s
+     on conflict (origin, log) do update set commit_time = excluded.commit_time`,
   );
   // Deletes the requests that are older than 22 minutes: 12 of replication lag, and 10 in which a repeat may come.
   expect(await pruneRequests(client, dayMs)).toBe(6);

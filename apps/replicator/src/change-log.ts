@@ -2,7 +2,7 @@
 import type pg from 'pg';
 import type { Limiter } from '#core/platform/bandwidth/limiter.ts';
 import {
-  setGeneration,
+  setLogId,
   setProblem,
   WalChangeLog,
   type EdgeStart,
@@ -12,14 +12,12 @@ import {
 } from '#core/changelog/index.pg.ts';
 import { changeFormats } from '#core/platform/config/settings.ts';
 import { changeCodec } from '#core/changelog/encoding/codec.ts';
-import { CloudEventEncoder } from '#core/changelog/encoding/cloud-event.ts';
 import {
   DebeziumEncoder,
   lsnText,
   type ChangeLogReader,
   type ChangeLogWriter,
   type DebeziumOptions,
-  type Positions,
 } from '#core/changelog/index.ts';
 import { kafkaAddress, kafkaProblem } from '#core/changelog/kafka/address.ts';
 import {
@@ -41,7 +39,7 @@ import {
 } from '#core/replication/index.pg.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { formatTopicName, topicName } from '#core/model/names.ts';
-import type { NodeNumber } from '#core/model/clocks/dot.ts';
+import type { Position } from '#core/model/changes/change.ts';
 import type { Replication } from './tokens.ts';
 
 /**
@@ -90,10 +88,6 @@ const elsewhereOf = (
     ),
 });
 
-type Unsafe = Parameters<NonNullable<KafkaObserver['unsafe']>>[0];
-type WentBack = Parameters<NonNullable<KafkaObserver['wentBack']>>[0];
-type BrokenOff = Parameters<NonNullable<KafkaObserver['brokenOff']>>[0];
-
 const kafkaOf = ({ settings }: Replication) => kafkaAddress(settings);
 
 /**
@@ -105,7 +99,7 @@ interface Source {
   readonly log: 'kafka' | 'capture';
 }
 
-function observerOf({ logger }: Replication, doing: string, source?: Source) {
+function observerOf({ logger }: Replication, doing: string, source?: Source): KafkaObserver {
   let isStored = false;
   const store = (problem: string | null): void => {
     if (source === undefined || (problem === null && !isStored)) return;
@@ -115,7 +109,7 @@ function observerOf({ logger }: Replication, doing: string, source?: Source) {
     );
   };
   return {
-    failed: ({ topic, error, retryInMs }: { topic: string; error: Error; retryInMs: number }) => {
+    failed: ({ topic, error, retryInMs }) => {
       // A new topic has no leaders at first: do not report errors that are retried within a second.
       const lasts = retryInMs >= 1000;
       logger[lasts ? 'warn' : 'info'](
@@ -124,19 +118,27 @@ function observerOf({ logger }: Replication, doing: string, source?: Source) {
       );
       if (lasts) store(kafkaProblem(topic, error));
     },
-    wentBack: ({ topic, partition, from, to }: WentBack) =>
+    wentBack: ({ topic, from, to }) =>
       logger.warn(
-        { topic, partition, from: String(from), to: String(to) },
-        'a partition has lost messages at its end: reading it again from there',
+        { topic, from: String(from), to: String(to) },
+        'a topic has lost messages at its end: reading it again from there',
       ),
-    brokenOff: ({ topic, commitLsn, changes }: BrokenOff) =>
+    brokenOff: ({ topic, commitLsn, changes }) =>
       logger.warn(
         { topic, lsn: lsnText(commitLsn), changes },
         'the topic has only the beginning of a transaction: it is not applied',
       ),
-    unsafe: ({ topic, reason, command }: Unsafe) =>
+    unsafe: ({ topic, reason, command }) =>
       logger.warn({ topic, reason }, `the configuration of a topic can lose changes: run ${command}`),
-    recovered: ({ topic }: { topic: string }) => {
+    unusedPartitions: ({ topic, partitions }) =>
+      logger.warn(
+        { topic, partitions },
+        'the topic of a change log has several partitions, but only partition 0 is used. No change is lost. To ' +
+          'divide changes among consumers, set PGQUORUM_CHANGE_FORMAT and add partitions to its topics instead. To ' +
+          'remove the empty partitions, delete the topic: pgquorum creates it again and resyncs the nodes, but ' +
+          'other consumers get a gap',
+      ),
+    recovered: ({ topic }) => {
       logger.info({ topic }, `Kafka is available again for ${doing}`);
       store(null);
     },
@@ -155,33 +157,28 @@ export async function openReader(
     topic: topicName(replication.settings.cluster, origin.name),
     origin: origin.number,
     codec: changeCodec(),
-    generation: start.source.generation === '' ? null : start.source.generation,
+    logId: start.source.logId === '' ? null : start.source.logId,
     wholeBytesMax: replication.settings.wholeTransactionBytesMax,
     observer: observerOf(replication, 'reading', { control, origin: origin.number, log: 'kafka' }),
     limiter,
   });
-  return savingGeneration(reader, (generation) =>
-    setGeneration(control, { origin: origin.number, log: 'kafka', generation }),
-  );
+  return savingLogId(reader, (logId) => setLogId(control, { origin: origin.number, log: 'kafka', logId }));
 }
 
 /**
- * Wraps the reader so that the topic's generation is saved before the first batch is applied. The generation identifies
- * the topic to which the stored read positions belong.
+ * Wraps the reader so that the topic's id is saved before the first batch is applied. The id identifies the topic to
+ * which the stored read positions belong.
  */
-function savingGeneration(
-  reader: KafkaLogReader,
-  keep: (generation: string) => Promise<void>,
-): ChangeLogReader {
+function savingLogId(reader: KafkaLogReader, keep: (logId: string) => Promise<void>): ChangeLogReader {
   return {
     origin: reader.origin,
-    confirm: (stream, position) => reader.confirm(stream, position),
+    confirm: (position) => reader.confirm(position),
     positions: () => reader.positions(),
     close: () => reader.close(),
     async *read(options) {
       let kept: string | null = null;
       for await (const batch of reader.read(options)) {
-        if (reader.generation !== null && reader.generation !== kept) await keep((kept = reader.generation));
+        if (reader.logId !== null && reader.logId !== kept) await keep((kept = reader.logId));
         yield batch;
       }
     },
@@ -205,14 +202,14 @@ export function notePosition(
 export function openTopic(
   replication: Replication,
   origin: ClusterNode,
-  generation: string | null,
+  logId: string | null,
 ): KafkaLogReader {
   return new KafkaLogReader({
     kafka: kafkaOf(replication),
     topic: topicName(replication.settings.cluster, origin.name),
     origin: origin.number,
     codec: changeCodec(),
-    generation,
+    logId,
     wholeBytesMax: replication.settings.wholeTransactionBytesMax,
     observer: observerOf(replication, 'publishing'),
   });
@@ -225,27 +222,20 @@ export function openFormatWriter(
   origin: ClusterNode,
   { format, tableOf }: { format: JsonFormat; tableOf: DebeziumOptions['tableOf'] },
 ): Promise<ChangeLogWriter> {
-  const { settings, nodes } = replication;
+  const { settings } = replication;
   const { cluster } = settings;
-  const names = new Map(
-    nodes.flatMap(({ number, spare, name }) => [number, spare].map((one) => [one, name])),
-  );
-  const nameOf = (number: number): string => names.get(number as NodeNumber) ?? String(number);
   return KafkaLogWriter.open({
     kafka: kafkaOf(replication),
     topic: formatTopicName(cluster, origin.name, format),
     origin: origin.number,
     originName: origin.name,
-    settings: { partitions: settings.kafkaPartitions, replication: settings.kafkaReplication },
-    codec:
-      format === 'cloudevents'
-        ? new CloudEventEncoder({ cluster, nameOf })
-        : new DebeziumEncoder({
-            name: topicName(cluster, origin.name),
-            cluster,
-            withSchema: format === 'debezium-schema',
-            tableOf,
-          }),
+    settings: { usesAllPartitions: true, replication: settings.kafkaReplication },
+    codec: new DebeziumEncoder({
+      name: topicName(cluster, origin.name),
+      cluster,
+      withSchema: format === 'debezium-schema',
+      tableOf,
+    }),
     compression: settings.compression,
     observer: observerOf(replication, 'publishing'),
   });
@@ -270,9 +260,9 @@ async function endOfTopic(
 ): Promise<TopicApplied | null> {
   const wholeBytesMax = settings.wholeTransactionBytesMax;
   const topic = { kafka: kafkaAddress(settings), topic: topicName(settings.cluster, node.name) };
-  const positions = await topicEndIfAny(topic.kafka, topic.topic);
-  if (positions === null) return null;
-  const hasTransactionAfter = async (from: Positions): Promise<boolean> => {
+  const end = await topicEndIfAny(topic.kafka, topic.topic);
+  if (end === null) return null;
+  const hasTransactionAfter = async (from: Position): Promise<boolean> => {
     const reader = new KafkaLogReader({
       ...topic,
       origin: node.number,
@@ -281,7 +271,7 @@ async function endOfTopic(
     });
     const late = timeoutSignal(10_000);
     try {
-      return await reader.hasTransaction({ from, until: positions, signal: AbortSignal.any([signal, late]) });
+      return await reader.hasTransaction({ from, until: end, signal: AbortSignal.any([signal, late]) });
     } catch (cause) {
       // After a timeout or a lost position, assume that a transaction remains, so that the caller keeps waiting. The
       // edge that reads this topic reports a lost position itself.
@@ -291,7 +281,7 @@ async function endOfTopic(
       await reader.close();
     }
   };
-  return { positions, hasTransactionAfter, signal };
+  return { end, hasTransactionAfter, signal };
 }
 
 /**
@@ -334,7 +324,7 @@ export function openWriter(
     topic: topicName(settings.cluster, origin.name),
     origin: origin.number,
     originName: origin.name,
-    settings: { partitions: settings.kafkaPartitions, replication: settings.kafkaReplication },
+    settings: { replication: settings.kafkaReplication },
     codec: changeCodec(),
     compression: settings.compression,
     observer: observerOf(replication, 'appending', { control, origin: origin.number, log: 'capture' }),

@@ -37,9 +37,6 @@ export const feedTopic =
     );
   };
 
-const writes = new Set(['write']);
-const all = new Set(['write', 'conflict', 'gap']);
-
 export const publishTopic =
   (r: Replication): NodeLoop =>
   async ({ signal, healthy }, origin) => {
@@ -49,9 +46,8 @@ export const publishTopic =
       {
         origin,
         format,
-        openReader: (generation) => openTopic(r, origin, generation),
+        openReader: (logId) => openTopic(r, origin, logId),
         openWriter: (tableOf) => openFormatWriter(r, origin, { format, tableOf }),
-        kinds: format === 'cloudevents' ? all : writes,
         onHealthy: healthy,
         onPublished: (changes) => r.metrics.published.inc({ origin: origin.name, format }, changes),
       },

@@ -22,7 +22,7 @@ export const changeData = z
         index: z.int().describe('Counts the changes of the transaction in this stream, from 0.'),
         last: z.boolean(),
         rowByRow: z
-          .enum(['size', 'partitions', 'fetched', 'incomplete'])
+          .enum(['size', 'fetched', 'incomplete'])
           .optional()
           .describe('Why the transaction does not come exactly as it was committed.'),
       })

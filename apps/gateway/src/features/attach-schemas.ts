@@ -22,7 +22,6 @@ export class AttachSchemasController {
     return {
       shards: this.settings.numShards,
       strategy: this.settings.conflictResolution,
-      hasPartitions: this.settings.kafkaPartitions > 1,
     };
   }
 

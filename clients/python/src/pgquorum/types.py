@@ -716,14 +716,14 @@ class ItemProblem(TypedDict):
         "backup_not_found", "pg_dump_missing", "pg_dump_failed", "job_not_cancellable", "job_cancelled",
         "job_abandoned", "lease_held", "lease_lost", "fenced", "lease_holder_unknown", "lease_ttl_too_short",
         "lease_unsupported", "writer_elsewhere", "replicas_unavailable", "stale_shard_map", "timeout",
-        "transaction_aborted", "transaction_not_found", "transaction_committed", "transaction_superseded",
-        "transaction_too_large", "too_many_transactions", "condition_failed", "write_outcome_unknown", "overloaded",
-        "not_ready", "shutting_down", "settings_invalid", "program_too_old", "upgrade_unfinished",
-        "migration_changed", "migration_failed", "node_cannot_serve", "node_unreachable", "node_misfit",
-        "preflight_failed", "position_lost", "slot_in_use", "lock_lost", "schema_drift",
-        "backup_target_not_allowed", "backup_target_refused", "backup_target_unreachable", "backup_target_full",
-        "backup_file_missing", "backup_damaged", "backup_key_missing", "postgres_missing", "embedded_failed",
-        "not_embedded", "majority_needed", "already_running", "invariant_broken", "internal"]
+        "transaction_aborted", "transaction_not_found", "transaction_committed", "transaction_too_large",
+        "too_many_transactions", "condition_failed", "write_outcome_unknown", "overloaded", "not_ready",
+        "shutting_down", "settings_invalid", "program_too_old", "upgrade_unfinished", "migration_changed",
+        "migration_failed", "node_cannot_serve", "node_unreachable", "node_misfit", "preflight_failed",
+        "position_lost", "slot_in_use", "lock_lost", "schema_drift", "backup_target_not_allowed",
+        "backup_target_refused", "backup_target_unreachable", "backup_target_full", "backup_file_missing",
+        "backup_damaged", "backup_key_missing", "postgres_missing", "embedded_failed", "not_embedded",
+        "majority_needed", "already_running", "invariant_broken", "internal"]
     )
     detail: str
     hint: str
@@ -1704,7 +1704,7 @@ class TransactionPlace(TypedDict):
     index: int
     """Counts the changes of the transaction in this stream, from 0."""
     last: bool
-    rowByRow: NotRequired[Literal["size", "partitions", "fetched", "incomplete"]]
+    rowByRow: NotRequired[Literal["size", "fetched", "incomplete"]]
     """Why the transaction does not come exactly as it was committed."""
 
 
@@ -2458,7 +2458,7 @@ class Health(TypedDict):
     archive: NotRequired[ArchiveStatus]
     """How far the archive of changes reaches. Absent while none is known."""
     transactionsInDoubt: NotRequired[InDoubtSummary]
-    """Absent if there is none. They are a problem only after PGQUORUM_TRANSACTION_IN_DOUBT_MAX_MS."""
+    """Absent if there is none. They are a problem only after 30 seconds."""
     localTables: NotRequired[Sequence[LocalTable]]
     """The tables of attached schemas that are not replicated. Absent if there is none."""
     vectorIndexes: NotRequired[Sequence[BusyVectorIndex]]

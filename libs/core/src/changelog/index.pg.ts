@@ -1,5 +1,5 @@
 /** Other folders import changelog/ through this file. These parts talk to servers. */
-export { readStart, setGeneration, setProblem, type EdgeStart } from './progress.pg.ts';
+export { readStart, setLogId, setProblem, type EdgeStart } from './progress.pg.ts';
 export { copyRecords, insertRecords, readRecords, recordColumnsSql } from './request-records.pg.ts';
 export {
   beginResync,

@@ -1,13 +1,13 @@
 /** Other folders import changelog/ through this file. None of these parts talks to a server. */
 export { lsnFromText, lsnText } from './lsn.ts';
-export type { ChangeLogReader, ChangeLogWriter, Positions } from './port.ts';
+export type { ChangeLogReader, ChangeLogWriter } from './port.ts';
 
 export { DebeziumEncoder, type DebeziumOptions } from './encoding/debezium.ts';
 export { numericBytes, numericText } from './encoding/json-value.ts';
 export type { Commit } from './encoding/message.ts';
 export { TransactionPlaces, type PlacedChange } from './encoding/transaction-places.ts';
 
-export { beforeAll, offsetOf } from './kafka/offset-position.ts';
+export { offsetOf } from './kafka/offset-position.ts';
 
 export { ChangeChannel } from './streams/channel.ts';
 export { positionText, type StreamPosition } from './streams/position.ts';

@@ -1,106 +1,81 @@
 /**
- * A change log in memory that follows the same contract as the real ones: several streams, any number of readers,
- * positions that expire. It is used for simulation, so it has no clock, no timers and no randomness. A position is the
- * number of a batch in its stream, starting at 0.
+ * A change log in memory that follows the same contract as the real ones: any number of readers, and positions that
+ * expire. It is used for simulation, so it has no clock, no timers and no randomness. A position is the number of a
+ * batch, starting at 0.
  */
 import { PgquorumError } from '../platform/errors/error.ts';
 import type { NodeNumber } from '../model/clocks/dot.ts';
-import type { LogBatch, Position } from '../model/changes/change.ts';
-import type { ChangeLogReader, ChangeLogWriter, HeldPositions, Positions } from './port.ts';
-import { partsByStream } from './stream-choice.ts';
+import { beforeAll, rowBytes, type LogBatch, type Position } from '../model/changes/change.ts';
+import type { ChangeLogReader, ChangeLogWriter, HeldPositions } from './port.ts';
 
 export interface MemoryLogOptions {
   readonly origin: NodeNumber;
-  readonly streams: number;
-}
-
-interface Stream {
-  /** Position of the first entry. */
-  first: number;
-  entries: LogBatch[];
 }
 
 /** The log itself. Like a topic, it outlives its readers and writers. */
 export class MemoryLog {
   readonly origin: NodeNumber;
-  #streams: Stream[];
-  #generation = 1;
+  /** The position of the first entry. */
+  #first = 0;
+  #entries: LogBatch[] = [];
+  #logId = 1;
   readonly #waiting = new Set<() => void>();
 
-  constructor({ origin, streams }: MemoryLogOptions) {
+  constructor({ origin }: MemoryLogOptions) {
     this.origin = origin;
-    this.#streams = emptyStreams(streams);
   }
 
   writer(): ChangeLogWriter {
     return new MemoryLogWriter(this);
   }
 
-  /** `generation` is the generation to which the positions belong, if known. */
-  reader(options: { generation?: string } = {}): MemoryLogReader {
-    return new MemoryLogReader(this, options.generation ?? null);
+  /** `logId` identifies the log to which the positions belong, if known. */
+  reader(options: { logId?: string } = {}): MemoryLogReader {
+    return new MemoryLogReader(this, options.logId ?? null);
   }
 
   /** Changes if the log is recreated. Positions of the old log are then invalid. */
-  get generation(): string {
-    return String(this.#generation);
+  get logId(): string {
+    return String(this.#logId);
   }
 
-  get streams(): number {
-    return this.#streams.length;
-  }
-
-  /** Adds a whole transaction. */
+  /** Adds a whole transaction. Like a topic, the log has nothing of a transaction without changes. */
   add(batch: LogBatch): void {
-    const flag = this.streams === 1 ? {} : { rowByRow: 'partitions' as const };
-    for (const { stream, changes, bytes } of partsByStream(batch, this.streams)) {
-      const { first, entries } = this.#streams[stream]!;
-      entries.push({ ...batch, ...flag, stream, changes, bytes, position: BigInt(first + entries.length) });
-    }
+    if (batch.changes.length === 0) return;
+    const bytes = batch.changes.reduce((sum, change) => sum + rowBytes(change), 0);
+    this.#entries.push({ ...batch, bytes, position: this.held().end + 1n });
     this.wake();
   }
 
   /** Returns the batch at a position, null if it has not been written yet, or `lost` if it has expired. */
-  at(stream: number, position: bigint): LogBatch | null | 'lost' {
-    const { first, entries } = this.#streams[stream]!;
-    const index = Number(position) - first;
-    return index < 0 ? 'lost' : (entries[index] ?? null);
+  at(position: Position): LogBatch | null | 'lost' {
+    const index = Number(position) - this.#first;
+    return index < 0 ? 'lost' : (this.#entries[index] ?? null);
   }
 
   held(): HeldPositions {
-    return new Map(
-      this.#streams.map(({ first, entries }, stream) => [
-        stream,
-        { first: BigInt(first - 1), end: BigInt(first + entries.length - 1) },
-      ]),
-    );
-  }
-
-  /** For each stream, the position of the next batch. */
-  get ends(): number[] {
-    return this.#streams.map(({ first, entries }) => first + entries.length);
+    return { first: BigInt(this.#first - 1), end: BigInt(this.#first + this.#entries.length - 1) };
   }
 
   /**
-   * Removes the last batches of each stream. This simulates a log that acknowledged them before they were on disk.
-   * Their positions are used again.
+   * Removes the last batches. This simulates a log that acknowledged them before they were on disk. Their positions are
+   * used again.
    */
   loseEnd(batches: number): void {
-    for (const { entries } of this.#streams) entries.splice(Math.max(0, entries.length - batches));
+    this.#entries.splice(Math.max(0, this.#entries.length - batches));
   }
 
-  /** Removes everything in a stream up to a position, as expiry does. */
-  trim(stream: number, upTo: Position): void {
-    const found = this.#streams[stream]!;
-    const dropped = Math.min(Math.max(Number(upTo) + 1 - found.first, 0), found.entries.length);
-    found.entries.splice(0, dropped);
-    found.first += dropped;
+  /** Removes everything up to a position, as expiry does. */
+  trim(upTo: Position): void {
+    const dropped = this.#entries.splice(0, Number(upTo) + 1 - this.#first);
+    this.#first += dropped.length;
   }
 
   /** Deletes the log and creates an empty one with the same name. */
   recreate(): void {
-    this.#streams = emptyStreams(this.streams);
-    this.#generation += 1;
+    this.#first = 0;
+    this.#entries = [];
+    this.#logId += 1;
     this.wake();
   }
 
@@ -115,27 +90,24 @@ export class MemoryLog {
   }
 }
 
-const emptyStreams = (streams: number): Stream[] =>
-  Array.from({ length: streams }, () => ({ first: 0, entries: [] }));
-
 class MemoryLogWriter implements ChangeLogWriter {
   readonly #log: MemoryLog;
-  readonly #opened: readonly number[];
+  readonly #opened: Position;
   /** The batches of a transaction whose end has not come. */
   #parts: LogBatch[] = [];
   #closed = false;
 
   constructor(log: MemoryLog) {
     this.#log = log;
-    this.#opened = log.ends;
+    this.#opened = log.held().end;
   }
 
   get end(): string {
-    return JSON.stringify(this.#log.ends);
+    return String(this.#log.held().end);
   }
 
   lacks(end: string): boolean {
-    return (JSON.parse(end) as number[]).some((next, stream) => next > this.#opened[stream]!);
+    return BigInt(end) > this.#opened;
   }
 
   async append(batches: readonly LogBatch[]): Promise<void> {
@@ -151,10 +123,6 @@ class MemoryLogWriter implements ChangeLogWriter {
     }
   }
 
-  async positions(): Promise<HeldPositions> {
-    return this.#log.held();
-  }
-
   async close(): Promise<void> {
     this.#closed = true;
   }
@@ -163,26 +131,26 @@ class MemoryLogWriter implements ChangeLogWriter {
 export class MemoryLogReader implements ChangeLogReader {
   readonly origin: NodeNumber;
   readonly #log: MemoryLog;
-  readonly #generation: string | null;
-  readonly #confirmed = new Map<number, Position>();
+  readonly #logId: string | null;
+  #confirmed = beforeAll;
   #reading = false;
   #closed = false;
 
-  constructor(log: MemoryLog, generation: string | null) {
+  constructor(log: MemoryLog, logId: string | null) {
     this.origin = log.origin;
     this.#log = log;
-    this.#generation = generation;
+    this.#logId = logId;
   }
 
-  get generation(): string {
-    return this.#log.generation;
+  get logId(): string {
+    return this.#log.logId;
   }
 
   /** Always 0, because batches are taken from the log only when the consumer asks. */
   readonly bytesAhead = 0;
 
-  /** The positions that the consumer has confirmed. */
-  get confirmed(): Positions {
+  /** The position that the consumer has confirmed. */
+  get confirmed(): Position {
     return this.#confirmed;
   }
 
@@ -190,7 +158,7 @@ export class MemoryLogReader implements ChangeLogReader {
     from,
     signal,
   }: {
-    from: Positions;
+    from: Position;
     signal: AbortSignal;
   }): AsyncGenerator<LogBatch, void, void> {
     if (this.#reading)
@@ -202,19 +170,18 @@ export class MemoryLogReader implements ChangeLogReader {
     const wake = (): void => this.#log.wake();
     signal.addEventListener('abort', wake);
     try {
-      const generation = this.#generation ?? this.#log.generation;
-      const next = this.#start(from, generation);
+      const logId = this.#logId ?? this.#log.logId;
+      if (from > this.#log.held().end) throw lost(from);
+      let position = from;
       while (!signal.aborted && !this.#closed) {
-        let found = false;
-        for (const [stream, position] of next) {
-          const batch = this.#take(stream, position, generation);
-          if (batch === null) continue;
-          found = true;
-          next.set(stream, position + 1n);
-          yield batch;
-          if (signal.aborted || this.#closed) return;
+        const batch = this.#log.logId === logId ? this.#log.at(position + 1n) : 'lost';
+        if (batch === 'lost') throw lost(position);
+        if (batch === null) {
+          await this.#log.changed();
+          continue;
         }
-        if (!found) await this.#log.changed();
+        position += 1n;
+        yield batch;
       }
     } finally {
       signal.removeEventListener('abort', wake);
@@ -222,25 +189,8 @@ export class MemoryLogReader implements ChangeLogReader {
     }
   }
 
-  #start(from: Positions, generation: string): Map<number, bigint> {
-    const next = new Map<number, bigint>();
-    for (const [stream, { end }] of this.#log.held()) {
-      const held = from.get(stream) ?? -1n;
-      if (held > end) throw lost(stream, held);
-      this.#take(stream, held + 1n, generation);
-      next.set(stream, held + 1n);
-    }
-    return next;
-  }
-
-  #take(stream: number, position: bigint, generation: string): LogBatch | null {
-    const batch = this.#log.generation === generation ? this.#log.at(stream, position) : 'lost';
-    if (batch === 'lost') throw lost(stream, position - 1n);
-    return batch;
-  }
-
-  confirm(stream: number, position: Position): void {
-    if (position > (this.#confirmed.get(stream) ?? -1n)) this.#confirmed.set(stream, position);
+  confirm(position: Position): void {
+    if (position > this.#confirmed) this.#confirmed = position;
   }
 
   async positions(): Promise<HeldPositions> {
@@ -253,8 +203,5 @@ export class MemoryLogReader implements ChangeLogReader {
   }
 }
 
-const lost = (stream: number, position: bigint): PgquorumError =>
-  new PgquorumError(
-    'position_lost',
-    `the log no longer has the changes after position ${position} of stream ${stream}`,
-  );
+const lost = (position: bigint): PgquorumError =>
+  new PgquorumError('position_lost', `the log no longer has the changes after position ${position}`);

@@ -6,39 +6,31 @@
 import type { NodeNumber } from '../model/clocks/dot.ts';
 import type { LogBatch, Position } from '../model/changes/change.ts';
 
-/**
- * Maps each stream to the position up to which everything was received, inclusive. A stream that is missing is read
- * from its beginning, which the log must still have.
- */
-export type Positions = ReadonlyMap<number, Position>;
-
-/**
- * Maps each stream to what the log still has. Reading can continue from a position of at least `first`. `end` is the
- * newest position.
- */
-export type HeldPositions = ReadonlyMap<number, { readonly first: Position; readonly end: Position }>;
+/** The part of a log that can still be read. */
+export interface HeldPositions {
+  /** Reading can continue from this position, or from a later one. */
+  readonly first: Position;
+  /** The newest position. */
+  readonly end: Position;
+}
 
 export interface ChangeLogReader {
   readonly origin: NodeNumber;
   /**
-   * Returns all batches after `from`, at least once. Each stream is ordered by position. All changes of a key are in
-   * one stream, so they arrive in commit order.
-   *
-   * In a log with one stream, a transaction is one batch with a position, or consecutive batches of which only the last
-   * has one. With several streams every batch has a position, and has `rowByRow` set, because it is not a whole
-   * transaction.
+   * Returns all batches after `from`, at least once, in commit order. A transaction is one batch with a position, or
+   * consecutive batches of which only the last has one.
    *
    * A batch may be delivered again after a crash of either side, but never left out. If the log no longer has
    * everything after `from`, this throws `position_lost` and returns nothing. Reading ends when `signal` aborts. Only
    * one call may run at a time. The reader fetches only a limited number of bytes ahead of the consumer. After a crash,
    * everything that was not confirmed is delivered again.
    */
-  read(options: { from: Positions; signal: AbortSignal }): AsyncIterable<LogBatch>;
+  read(options: { from: Position; signal: AbortSignal }): AsyncIterable<LogBatch>;
   /**
-   * Reports that the consumer has durably stored everything in `stream` up to `position`, so the log may remove that
-   * part. May be called often, and late.
+   * Reports that the consumer has durably stored everything up to `position`, so the log may remove that part. May be
+   * called often, and late.
    */
-  confirm(stream: number, position: Position): void;
+  confirm(position: Position): void;
   /** Call this when somebody waits for a position. An idle reader then learns the end of the log without delay. */
   expedite?(): void;
   positions(): Promise<HeldPositions>;
@@ -62,6 +54,5 @@ export interface ChangeLogWriter {
    * describes what the log had acknowledged to it. If true, changes have to be appended again.
    */
   lacks(end: string): boolean;
-  positions(): Promise<HeldPositions>;
   close(): Promise<void>;
 }

@@ -1,5 +1,6 @@
 /** Reads from pgquorum.progress the position at which this node continues to read an origin's log after a start. */
 import type pg from 'pg';
+import { beforeAll, type Position } from '../model/changes/change.ts';
 import type { EdgeKind } from '../model/names.ts';
 import { PgquorumError } from '../platform/errors/error.ts';
 import { transaction } from '../postgres/transaction.pg.ts';
@@ -8,7 +9,7 @@ export interface SourceRow {
   readonly state: string;
   readonly slot: string | null;
   readonly publication: number | null;
-  readonly generation: string;
+  readonly logId: string;
   readonly kind: EdgeKind;
 }
 
@@ -18,8 +19,8 @@ export interface EdgeStart {
   readonly serverStarted: string;
   /** The last problem that stopped replication from this origin. */
   readonly problem: string | null;
-  /** Maps each stream to its position. A stream that is missing is read from its beginning. */
-  readonly from: ReadonlyMap<number, bigint>;
+  /** Everything up to this position is applied. */
+  readonly from: Position;
 }
 
 interface StartOptions {
@@ -36,13 +37,13 @@ async function readStartWithin(client: pg.Client, { origin, log }: StartOptions)
     state: string;
     slot: string | null;
     publication: string | null;
-    generation: string;
+    log_id: string;
     kind: EdgeKind;
     readable: boolean;
     started: string;
     problem: string | null;
   }>(
-    `select s.state, s.slot, s.publication::text as publication, s.generation, s.problem, s.read_kind as kind,
+    `select s.state, s.slot, s.publication::text as publication, s.log_id, s.problem, s.read_kind as kind,
        s.state = 'ready' or s.state = 'resync'
        and exists (select from pgquorum.resync r where r.origin = s.origin and r.log = s.log and r.phase = 'copying') as
        readable,
@@ -57,17 +58,17 @@ async function readStartWithin(client: pg.Client, { origin, log }: StartOptions)
       `origin ${origin} is not yet registered as a source on this node, or its position was lost and no new ` +
         'position is recorded',
     );
-  const rows = await client.query<{ stream: number; position: string }>(
-    'select stream, position::text from pgquorum.progress where origin = $1 and log = $2',
+  const progress = await client.query<{ position: string }>(
+    'select position::text from pgquorum.progress where origin = $1 and log = $2',
     [origin, log],
   );
-  const from = new Map(rows.rows.map((row) => [row.stream, BigInt(row.position)]));
+  const from = BigInt(progress.rows[0]?.position ?? beforeAll);
   return {
     source: {
       state: source.state,
       slot: source.slot,
       publication: source.publication === null ? null : Number(source.publication),
-      generation: source.generation,
+      logId: source.log_id,
       kind: source.kind,
     },
     serverStarted: source.started,
@@ -89,17 +90,14 @@ export async function setProblem(
   );
 }
 
-/**
- * Stores the generation (such as the id of a Kafka topic) that the reader found. A log with the same name but another
- * generation is another log.
- */
-export async function setGeneration(
+/** Stores the id of the log that the reader found. A log with the same name but another id is another log. */
+export async function setLogId(
   client: Pick<pg.ClientBase, 'query'>,
-  options: { readonly origin: number; readonly log: string; readonly generation: string },
+  options: { readonly origin: number; readonly log: string; readonly logId: string },
 ): Promise<void> {
-  await client.query('update pgquorum.source set generation = $3 where origin = $1 and log = $2', [
+  await client.query('update pgquorum.source set log_id = $3 where origin = $1 and log = $2', [
     options.origin,
     options.log,
-    options.generation,
+    options.logId,
   ]);
 }

@@ -178,9 +178,8 @@ export async function beginResyncWithin(client: Client, options: BeginOptions): 
 export interface PinnedPosition {
   readonly slot: string | null;
   readonly publication: number | null;
-  readonly generation: string;
-  /** Maps each stream to its position. */
-  readonly positions: ReadonlyMap<number, bigint>;
+  readonly logId: string;
+  readonly position: bigint;
   readonly gap?: string;
 }
 
@@ -191,16 +190,16 @@ export async function storePosition(
   noted: PinnedPosition,
 ): Promise<void> {
   await client.query('delete from pgquorum.progress where origin = $1 and log = $2', [origin, log]);
+  await client.query('insert into pgquorum.progress (origin, log, position) values ($1, $2, $3)', [
+    origin,
+    log,
+    String(noted.position),
+  ]);
   await client.query(
-    'insert into pgquorum.progress (origin, log, stream, position) select $1, $2, n.stream, n.position ' +
-      'from unnest($3::int[], $4::bigint[]) n(stream, position)',
-    [origin, log, [...noted.positions.keys()], [...noted.positions.values()].map(String)],
-  );
-  await client.query(
-    `update pgquorum.source set slot = $3, publication = $4, generation = $5, gap = coalesce($6, gap),
+    `update pgquorum.source set slot = $3, publication = $4, log_id = $5, gap = coalesce($6, gap),
         synced = synced + 1, problem = null, problem_since = null
        where origin = $1 and log = $2`,
-    [origin, log, noted.slot, noted.publication, noted.generation, noted.gap ?? null],
+    [origin, log, noted.slot, noted.publication, noted.logId, noted.gap ?? null],
   );
 }
 

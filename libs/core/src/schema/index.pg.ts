@@ -16,7 +16,6 @@ export { migrationRoleIn, whyNoSchemaChanges } from './changes/place.pg.ts';
 export { whileQuiesced, type QuiesceOptions } from './changes/quiesce.pg.ts';
 export {
   readSchemaChanges,
-  refused,
   replicateSchema,
   stopSchemaChanges,
   type SchemaChangesView,

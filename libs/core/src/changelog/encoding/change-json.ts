@@ -1,4 +1,4 @@
-/** Converts a change to the JSON text that CloudEvents and the gateway's change stream contain. Pure. */
+/** Converts a change to the JSON text of the gateway's change stream and of the consumer for Kafka. Pure. */
 import { lsnText } from '../lsn.ts';
 import { keyText, type ConflictRecord, type DataChange, type RowImage } from '../../model/changes/change.ts';
 import { laterColumns, shownRow } from '../../model/changes/delta.ts';

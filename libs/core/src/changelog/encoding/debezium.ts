@@ -161,7 +161,8 @@ export class DebeziumEncoder implements ChangeEncoder {
       ['order', `"${versionOrder([String(epoch), String(hlc), dot.origin, String(dot.counter)])}"`],
       ['tx_index', String(place?.index ?? 0)],
       ['tx_last', String(place?.last ?? true)],
-      ['row_by_row', JSON.stringify(place?.rowByRow ?? null)],
+      // In a topic with several partitions a change has no place, and stands alone.
+      ['row_by_row', JSON.stringify(place === undefined ? 'partitions' : (place.rowByRow ?? null))],
       ['later_columns', later.length === 0 ? 'null' : JSON.stringify(later)],
     ]);
   }

@@ -7,7 +7,6 @@ import { TransactionPlaces } from './transaction-places.ts';
 const change = (reason: string): GapChange => ({ kind: 'gap', collection: 'docs', reason });
 const batch = (lsn: number, ends: boolean, more: Partial<LogBatch> = {}): Omit<LogBatch, 'changes'> => ({
   origin: 1 as NodeNumber,
-  stream: 0,
   position: ends ? BigInt(lsn) : null,
   commitLsn: BigInt(lsn),
   commitTimeMs: 0,
@@ -48,13 +47,4 @@ test('a reason to go row by row holds to the end of its transaction, and no furt
     ...places.place(batch(2, true), [change('c')]),
   ];
   expect(placed.map(({ place }) => place.rowByRow)).toEqual(['fetched', 'fetched', undefined]);
-});
-
-test('with several partitions each change stands alone, and none is held back', () => {
-  const placed = new TransactionPlaces().place(batch(1, false, { rowByRow: 'partitions' }), [
-    change('a'),
-    change('b'),
-  ]);
-  const alone = { index: 0, last: true, rowByRow: 'partitions' };
-  expect(placed.map(({ place }) => place)).toEqual([alone, alone]);
 });

@@ -16,12 +16,6 @@ export interface PlacedChange<C extends Change = Change> {
   readonly place: TransactionPlace;
 }
 
-/**
- * The place of a message in a topic with several partitions. Partitions have no common order, so each message counts as
- * a transaction by itself.
- */
-const alone: TransactionPlace = { index: 0, last: true, rowByRow: 'partitions' };
-
 export class TransactionPlaces<C extends Change = Change> {
   #held: C | null = null;
   #index = 0;
@@ -36,8 +30,7 @@ export class TransactionPlaces<C extends Change = Change> {
     const all = this.#held === null ? changes : [this.#held, ...changes];
     // Once `rowByRow` is `size`, keep that value: it means that readers must not buffer this large transaction.
     const rowByRow = this.#rowByRow === 'size' ? 'size' : (batch.rowByRow ?? this.#rowByRow);
-    const isAlone = rowByRow === 'partitions';
-    const ready = ends || isAlone ? all : all.slice(0, -1);
+    const ready = ends ? all : all.slice(0, -1);
     const first = this.#index;
     this.#held = all[ready.length] ?? null;
     this.#index = ends ? 0 : first + ready.length;
@@ -46,7 +39,7 @@ export class TransactionPlaces<C extends Change = Change> {
     return ready.map((change, at) => ({
       change,
       commit: batch,
-      place: isAlone ? alone : { index: first + at, last: ends && at === ready.length - 1, ...flag },
+      place: { index: first + at, last: ends && at === ready.length - 1, ...flag },
     }));
   }
 }

@@ -10,20 +10,20 @@ import type { TopicExtent } from './offset-position.ts';
 
 /** The acknowledged offsets, as the process that feeds the topic stores them in JSON. */
 interface StoredEnd {
-  readonly generation: string;
+  readonly logId: string;
   /** The offset of the next message in each partition. */
   readonly next: readonly string[];
 }
 
 export class AcknowledgedOffsets {
   readonly #topic: string;
-  readonly #generation: string;
+  readonly #logId: string;
   readonly #opened: readonly bigint[];
   readonly #next: bigint[];
 
-  constructor(topic: string, { generation, partitions }: TopicExtent) {
+  constructor(topic: string, { logId, partitions }: TopicExtent) {
     this.#topic = topic;
-    this.#generation = generation ?? '';
+    this.#logId = logId ?? '';
     this.#opened = highs(partitions);
     this.#next = [...this.#opened];
   }
@@ -34,18 +34,18 @@ export class AcknowledgedOffsets {
 
   /** The offsets up to which Kafka has acknowledged all messages, as the JSON text of a `StoredEnd`. */
   get end(): string {
-    const kept: StoredEnd = { generation: this.#generation, next: this.#next.map(String) };
+    const kept: StoredEnd = { logId: this.#logId, next: this.#next.map(String) };
     return JSON.stringify(kept);
   }
 
   /**
    * Whether the topic had lost messages before `end` when this writer opened it. False for a recreated topic, because
-   * readers detect that case by the topic's new generation.
+   * readers detect that case by the topic's new id.
    */
   lacks(end: string): boolean {
-    const { generation, next } = JSON.parse(end) as StoredEnd;
+    const { logId, next } = JSON.parse(end) as StoredEnd;
     return (
-      generation === this.#generation &&
+      logId === this.#logId &&
       next.some((offset, partition) => BigInt(offset) > (this.#opened[partition] ?? 0n))
     );
   }
@@ -58,8 +58,8 @@ export class AcknowledgedOffsets {
     // Copy the offsets first. Other callers keep sending during the request, and the answer may not include their
     // messages.
     const before = [...this.#next];
-    const { generation, partitions } = await asked();
-    if ((generation ?? '') !== this.#generation)
+    const { logId, partitions } = await asked();
+    if ((logId ?? '') !== this.#logId)
       throw new PgquorumError('not_ready', `the topic ${this.#topic} was deleted and created again`);
     for (const [partition, next] of before.entries())
       this.#refuseLost(partition, partitions.get(partition)?.high ?? 0n, next);

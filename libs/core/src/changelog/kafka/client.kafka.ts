@@ -157,19 +157,16 @@ export interface KafkaObserver {
     readonly error: Error;
     readonly retryInMs: number;
   }): void;
-  /** Called if a partition has lost messages at its end. The partition is read again from its new end. */
-  wentBack?(found: {
-    readonly topic: string;
-    readonly partition: number;
-    readonly from: bigint;
-    readonly to: bigint;
-  }): void;
+  /** Called if a topic has lost messages at its end. The topic is read again from its new end. */
+  wentBack?(found: { readonly topic: string; readonly from: bigint; readonly to: bigint }): void;
   /** Called if the topic has the beginning of a transaction without its end. That beginning is ignored. */
   brokenOff?(found: { readonly topic: string; readonly commitLsn: bigint; readonly changes: number }): void;
   /**
    * Called if a topic has options with which changes can be lost. `reason` says why pgquorum could not correct them.
    */
   unsafe?(found: { readonly topic: string; readonly reason: string | null; readonly command: string }): void;
+  /** Called if the topic of a change log has several partitions. Only the first one is written and read. */
+  unusedPartitions?(found: { readonly topic: string; readonly partitions: number }): void;
   /** Called when the operation works again after failures. */
   recovered?(now: { readonly topic: string; readonly doing: 'reading' | 'appending' }): void;
 }

@@ -6,7 +6,7 @@
  * has recreated the slot. The feed detects that case.
  *
  * After a gap (changes that are missing from the log), every message identifies that gap in a header. So a reader
- * learns of the gap from the first later message in any partition, without asking the origin.
+ * learns of the gap from the first later message, without asking the origin.
  */
 import type pg from 'pg';
 import type { NodeAddress } from '../../platform/config/settings.ts';
@@ -75,11 +75,11 @@ async function feedUnderLock(options: FeedOptions, lock: NodeLock, signal: Abort
     writer = await options.openWriter(control);
     reader = options.openReader(start);
     const sent = new SentPositions(control, { ...options.sent, origin: about.origin });
-    const from = await sent.begin(writer, start.from.get(0)!);
+    const from = await sent.begin(writer, start.from);
     const { gap } = (await readSourceState(control, about))!;
     const feed = new Feed(options, reader, writer, sent);
     let healthy = false;
-    for await (const batch of reader.read({ from: new Map([[0, from]]), signal })) {
+    for await (const batch of reader.read({ from, signal })) {
       if (!healthy) {
         await setProblem(control, { ...about, problem: null });
         options.onHealthy?.();
@@ -177,7 +177,7 @@ class Feed {
     this.savedMs = monotonicMs();
     const old = await this.sent.save(position, this.writer.end);
     failpoint('feed-position-saved');
-    if (old !== null) this.reader.confirm(0, old);
+    if (old !== null) this.reader.confirm(old);
   }
 
   async finish(): Promise<void> {

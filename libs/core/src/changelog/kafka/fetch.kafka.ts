@@ -1,36 +1,29 @@
 /**
- * Fetches messages from a partition leader with the request encoder of @platformatic/kafka. This file parses the answer
- * itself in order to verify the checksums, which the library does not do. A bit error on a disk or in memory must not
- * change a row.
+ * Fetches messages of a change log with the request encoder of @platformatic/kafka. This file parses the answer itself
+ * in order to verify the checksums, which the library does not do. A bit error on a disk or in memory must not change a
+ * row.
  */
 import type * as KafkaLibrary from '@platformatic/kafka';
 import type { Connection, Reader, RecordsBatch } from '@platformatic/kafka';
-
-export interface FetchFrom {
-  readonly partition: number;
-  readonly offset: bigint;
-  /** The leader epoch that was last read. The broker refuses the request if the epoch has changed since. */
-  readonly leaderEpoch: number;
-}
+import { logPartition } from './offset-position.ts';
 
 export interface FetchOptions {
   readonly topic: string;
-  /** If there is more data than `bytesMax`, the first partitions are served first. */
-  readonly partitions: readonly FetchFrom[];
+  readonly offset: bigint;
+  /** The leader epoch that was last read. The broker refuses the request if the epoch has changed since. */
+  readonly leaderEpoch: number;
   /** How long the broker waits if there is nothing new. */
   readonly waitMs: number;
   readonly bytesMax: number;
-  readonly partitionBytesMax: number;
 }
 
-export interface FetchedPartition {
-  readonly partition: number;
+export interface Fetched {
   /** Size of the data as received, before decompression. */
   readonly bytes: number;
   readonly batches: readonly RecordsBatch[];
 }
 
-/** No fetch session: each request names all its partitions. */
+/** No fetch session: each request names its partition. */
 const noSession = { id: 0, epoch: -1 } as const;
 
 /**
@@ -39,19 +32,19 @@ const noSession = { id: 0, epoch: -1 } as const;
  */
 export function fetchMessages(
   leader: Connection,
-  { topic, partitions, waitMs, bytesMax, partitionBytesMax }: FetchOptions,
+  { topic, offset, leaderEpoch, waitMs, bytesMax }: FetchOptions,
   kafka: typeof KafkaLibrary,
-): Promise<FetchedPartition[]> {
+): Promise<Fetched> {
   const { createAPI, FetchIsolationLevels, fetchV10 } = kafka;
-  const asked = partitions.map(({ partition, offset, leaderEpoch }) => ({
-    partition,
+  const asked = {
+    partition: logPartition,
     currentLeaderEpoch: leaderEpoch,
     fetchOffset: offset,
     lastFetchedEpoch: -1,
-    partitionMaxBytes: partitionBytesMax,
-  }));
+    partitionMaxBytes: bytesMax,
+  };
   const { key, version } = fetchV10.api;
-  const api = createAPI<Parameters<typeof fetchV10.createRequest>, FetchedPartition[]>(
+  const api = createAPI<Parameters<typeof fetchV10.createRequest>, Fetched>(
     key,
     version,
     fetchV10.createRequest,
@@ -60,7 +53,7 @@ export function fetchMessages(
     false,
   );
   const { READ_UNCOMMITTED } = FetchIsolationLevels;
-  const topics = [{ topicId: topic, partitions: asked }];
+  const topics = [{ topicId: topic, partitions: [asked] }];
   return api.async(
     leader,
     waitMs,
@@ -75,7 +68,7 @@ export function fetchMessages(
   );
 }
 
-function readAnswer(answer: Reader, kafka: typeof KafkaLibrary): FetchedPartition[] {
+function readAnswer(answer: Reader, kafka: typeof KafkaLibrary): Fetched {
   const check = (code: number): void => {
     if (code !== 0) throw new kafka.ProtocolError(code);
   };
@@ -87,12 +80,12 @@ function readAnswer(answer: Reader, kafka: typeof KafkaLibrary): FetchedPartitio
       topic.readString(false);
       return topic.readArray(
         (one) => {
-          const partition = one.readInt32();
+          one.skip(4); // partition
           check(one.readInt16());
           one.skip(24); // high watermark, last stable offset and log start offset
           one.readNullableArray((aborted) => aborted.skip(16), false, false);
           const bytes = one.readBytes(false);
-          return { partition, bytes: bytes.length, batches: readBatches(bytes, kafka) };
+          return { bytes: bytes.length, batches: readBatches(bytes, kafka) };
         },
         false,
         false,
@@ -101,7 +94,8 @@ function readAnswer(answer: Reader, kafka: typeof KafkaLibrary): FetchedPartitio
     false,
     false,
   );
-  return partitions.flat();
+  // A broker that throttles this client answers without the partition.
+  return partitions.flat()[0] ?? { bytes: 0, batches: [] };
 }
 
 /** Offsets of fields in a batch, and the number of bytes that its length field does not count. */

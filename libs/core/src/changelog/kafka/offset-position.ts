@@ -7,14 +7,14 @@
  * offset in its low bits. Positions always grow along the log, even where offsets are used again. Pure.
  */
 import { PgquorumError } from '../../platform/errors/error.ts';
-import type { Position } from '../../model/changes/change.ts';
+import { beforeAll, type Position } from '../../model/changes/change.ts';
 
 const offsetBits = 44n;
 const offsetMax = (1n << offsetBits) - 1n;
 const epochMax = (1 << 19) - 1;
 
-/** The position before the first message. */
-export const beforeAll: Position = -1n;
+/** A change log needs one order, so it is in this partition of its topic. Any other partitions stay empty. */
+export const logPartition = 0;
 
 export function offsetPosition(offset: bigint, epoch: number): Position {
   if (offset < 0n) return beforeAll;
@@ -44,6 +44,8 @@ export interface PartitionExtent {
 
 export interface TopicExtent {
   /** Identifies the topic, and changes if the topic is recreated. Null with brokers older than Kafka 2.8. */
-  readonly generation: string | null;
+  readonly logId: string | null;
+  readonly partitionCount: number;
+  /** The partitions that were inspected. */
   readonly partitions: ReadonlyMap<number, PartitionExtent>;
 }

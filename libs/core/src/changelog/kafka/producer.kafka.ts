@@ -98,7 +98,7 @@ export class KafkaProducer {
   async #connected(): Promise<TopicConnection> {
     if (this.#open !== null) return this.#open;
     const connection = (this.#open = new TopicConnection(this.#address, this.#topic));
-    await this.#acknowledged.check(() => inspectTopic(connection));
+    await this.#acknowledged.check(() => inspectTopic(connection, this.#acknowledged.partitions));
     return connection;
   }
 

@@ -17,18 +17,14 @@ import { NodeLock } from '../../postgres/node-lock.pg.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import type { LogBatch, Position } from '../../model/changes/change.ts';
 import type { KnownTable } from '../encoding/debezium.ts';
-import type { ChangeLogReader, ChangeLogWriter, Positions } from '../port.ts';
+import type { ChangeLogReader, ChangeLogWriter } from '../port.ts';
 
 export interface RepublishOptions {
   readonly origin: ClusterNode;
   readonly format: string;
-  /** Opens the reader of the first topic. The reader knows the generation of the topic from the first batch on. */
-  readonly openReader: (
-    generation: string | null,
-  ) => ChangeLogReader & { readonly generation: string | null };
+  /** Opens the reader of the first topic. The reader knows the id of the topic from the first batch on. */
+  readonly openReader: (logId: string | null) => ChangeLogReader & { readonly logId: string | null };
   readonly openWriter: (tableOf: (collection: string) => KnownTable | undefined) => Promise<ChangeLogWriter>;
-  /** The kinds of changes that the format can represent. */
-  readonly kinds: ReadonlySet<string>;
   /** Called when publishing has started, or when this process is a standby. */
   readonly onHealthy?: () => void;
   readonly onPublished?: (changes: number) => void;
@@ -47,8 +43,8 @@ const appendsAhead = 4;
 const ages = [
   'delete from pgquorum.published where format = $1 and age = 2',
   'update pgquorum.published set age = 2 where format = $1 and age = 1',
-  `insert into pgquorum.published (format, age, stream, generation, position, log_end)
-   select format, 1, stream, generation, position, log_end from pgquorum.published where format = $1 and age = 0`,
+  `insert into pgquorum.published (format, age, log_id, position, log_end)
+   select format, 1, log_id, position, log_end from pgquorum.published where format = $1 and age = 0`,
 ];
 
 /** Runs until the signal aborts or something fails; the caller restarts it. */
@@ -73,9 +69,10 @@ class Republishing {
   readonly #client: pg.Client;
   readonly #lock: NodeLock;
   readonly #catalog: OriginCatalog;
-  readonly #held = new Map<number, Position>();
+  /** The second topic has everything up to this position of the first. */
+  #held: Position | null = null;
   readonly #inFlight: Promise<void>[] = [];
-  #generation: string | null = null;
+  #logId: string | null = null;
   #reader: ReturnType<RepublishOptions['openReader']> | null = null;
   #writer: ChangeLogWriter | null = null;
   #catalogMs = -Infinity;
@@ -93,9 +90,11 @@ class Republishing {
   async run(signal: AbortSignal): Promise<void> {
     const { openReader, openWriter, onHealthy } = this.#options;
     this.#writer = await openWriter((collection) => this.#catalog.find(collection));
-    const { generation, kept } = await this.#start(this.#writer);
-    this.#reader = openReader(generation);
-    const from = kept.size > 0 ? kept : await this.#earliest(this.#reader);
+    const { logId, kept } = await this.#start(this.#writer);
+    this.#reader = openReader(logId);
+    // The first run begins with the oldest message that the first topic still has. Older changes do not count as lost,
+    // because no consumer expects them.
+    const from = kept ?? (await this.#reader.positions()).first;
     onHealthy?.();
     for await (const batch of this.#reader.read({ from, signal })) {
       await this.#take(batch);
@@ -105,54 +104,43 @@ class Republishing {
     await this.#save();
   }
 
-  async #start(writer: ChangeLogWriter): Promise<{ generation: string | null; kept: Positions }> {
+  async #start(writer: ChangeLogWriter): Promise<{ logId: string | null; kept: Position | null }> {
     const { format } = this.#options;
     const found = await this.#client.query<{
       age: number;
-      stream: number;
-      generation: string;
+      log_id: string;
       position: string;
       log_end: string;
     }>(
-      'select age, stream, generation, position::text as position, log_end from pgquorum.published where format = ' +
-        '$1 order by age',
+      'select age, log_id, position::text as position, log_end from pgquorum.published where format = $1 order by age',
       [format],
     );
-    const places = [...Map.groupBy(found.rows, ({ age }) => age).values()];
-    const rows = places.find((place) => place.every((row) => !writer.lacks(row.log_end))) ?? [];
+    const newest = found.rows.find((row) => !writer.lacks(row.log_end));
     // Delete the newer positions. They belong to messages that the topic has lost, whose offsets will be used again.
     await this.#client.query('delete from pgquorum.published where format = $1 and age < $2', [
       format,
-      rows[0]?.age ?? ages.length,
+      newest?.age ?? ages.length,
     ]);
-    const generation = rows[0]?.generation ?? '';
+    const logId = newest?.log_id ?? '';
     return {
-      generation: generation === '' ? null : generation,
-      kept: new Map(rows.map(({ stream, position }) => [stream, BigInt(position)])),
+      logId: logId === '' ? null : logId,
+      kept: newest === undefined ? null : BigInt(newest.position),
     };
-  }
-
-  /**
-   * Returns the start positions for the first run: the oldest messages that the first topic still has. Older changes do
-   * not count as lost, because no consumer expects them.
-   */
-  async #earliest(reader: ChangeLogReader): Promise<Positions> {
-    const held = [...(await reader.positions())].filter(([, { first }]) => first >= 0n);
-    return new Map(held.map(([stream, { first }]) => [stream, first]));
   }
 
   async #take(batch: LogBatch): Promise<void> {
     if (this.#failure !== null) throw this.#failure;
-    const { kinds, onPublished } = this.#options;
-    this.#generation = this.#reader!.generation;
-    const changes = batch.changes.filter(({ kind }) => kinds.has(kind));
+    const { onPublished } = this.#options;
+    this.#logId = this.#reader!.logId;
+    // Debezium's formats can represent only writes.
+    const changes = batch.changes.filter(({ kind }) => kind === 'write');
     await this.#refresh(changes.length > 0);
     const before = this.#inFlight.at(-1) ?? Promise.resolve();
     // A batch without changes may end a transaction, so the writer gets it too.
     const appended = this.#writer!.append([{ ...batch, changes }]);
     const done = Promise.all([before, appended]).then(
       () => {
-        if (batch.position !== null) this.#held.set(batch.stream, batch.position);
+        if (batch.position !== null) this.#held = batch.position;
         onPublished?.(changes.length);
       },
       (cause: unknown) => void (this.#failure ??= cause),
@@ -176,7 +164,7 @@ class Republishing {
     if (this.#failure !== null) return;
     this.#savedMs = monotonicMs();
     await this.#lock.check();
-    if (this.#held.size === 0) return;
+    if (this.#held === null) return;
     const { format } = this.#options;
     if (monotonicMs() - this.#keptMs > keepEveryMs) {
       this.#keptMs = monotonicMs();
@@ -185,17 +173,11 @@ class Republishing {
       });
     }
     await this.#client.query(
-      `insert into pgquorum.published (format, age, stream, generation, position, log_end)
-       select $1, 0, p.stream, $2, p.position, $5 from unnest($3::int[], $4::bigint[]) p(stream, position)
-       on conflict (format, age, stream) do update set generation = excluded.generation, position = excluded.position,
+      `insert into pgquorum.published (format, age, log_id, position, log_end)
+       values ($1, 0, $2, $3, $4)
+       on conflict (format, age) do update set log_id = excluded.log_id, position = excluded.position,
        log_end = excluded.log_end`,
-      [
-        format,
-        this.#generation ?? '',
-        [...this.#held.keys()],
-        [...this.#held.values()].map(String),
-        this.#writer!.end,
-      ],
+      [format, this.#logId ?? '', String(this.#held), this.#writer!.end],
     );
   }
 

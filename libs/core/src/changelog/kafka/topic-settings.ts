@@ -5,7 +5,11 @@
  */
 
 export interface TopicSettings {
-  readonly partitions: number;
+  /**
+   * Set for a topic that no node reads. pgquorum creates every topic with one partition. If an operator gives this
+   * topic more, its changes are spread over all of them.
+   */
+  readonly usesAllPartitions?: boolean;
   /** Default: 3, or the number of brokers if there are fewer. */
   readonly replication?: number | undefined;
   /**

@@ -3,9 +3,10 @@
  * change. A position is an offset with its leader epoch.
  *
  * Kafka gives each topic an id when it is created. Positions are useless in another topic with the same name, so
- * everyone who stores positions stores this id with them. The code calls this id the generation.
+ * everyone who stores positions stores this id with them. The code calls it the log id.
  */
 import type { Admin } from '@platformatic/kafka';
+import type { Position } from '../../model/changes/change.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { retry } from '../../platform/loops.ts';
 import { kafkaProblem } from './address.ts';
@@ -17,7 +18,7 @@ import {
   type KafkaAddress,
   type KafkaObserver,
 } from './client.kafka.ts';
-import { offsetPosition, type TopicExtent } from './offset-position.ts';
+import { logPartition, offsetPosition, type TopicExtent } from './offset-position.ts';
 import type { HeldPositions } from '../port.ts';
 import {
   configCommand,
@@ -29,10 +30,7 @@ import {
 
 const visibleWithinMs = 15_000;
 
-/**
- * Creates the topic if it is missing. Returns its generation and the offsets that it has. An existing topic may have
- * another number of partitions than `settings` asks for.
- */
+/** Creates the topic if it is missing. Returns its id, and the offsets of the partitions that a writer may use. */
 export const ensureTopic = (
   address: KafkaAddress,
   topic: string,
@@ -42,7 +40,9 @@ export const ensureTopic = (
   withTopic(address, topic, async (connection) => {
     const isNew = !(await exists(connection));
     if (isNew) await createTopic(connection, settings);
-    const extent = await extentOnceVisible(connection);
+    const extent = await extentOnceVisible(connection, settings.usesAllPartitions === true ? Infinity : 1);
+    if (extent.partitionCount > extent.partitions.size)
+      observer.unusedPartitions?.({ topic, partitions: extent.partitionCount });
     if (!isNew) await reconcileConfig(connection, settings, observer);
     return extent;
   });
@@ -54,8 +54,8 @@ const exists = async (connection: TopicConnection): Promise<boolean> =>
  * Waits until the topic is usable. Right after its creation, some brokers do not know it yet, and a new leader may not
  * know yet that it leads its partition.
  */
-const extentOnceVisible = (connection: TopicConnection): Promise<TopicExtent> =>
-  retry(() => inspectTopic(connection), {
+const extentOnceVisible = (connection: TopicConnection, partitionsMax: number): Promise<TopicExtent> =>
+  retry(() => inspectTopic(connection, partitionsMax), {
     on: (error) => isUnknownTopic(rootCause(error)) || rootCause(error).hasStaleMetadata === true,
     everyMs: 50,
     withinMs: visibleWithinMs,
@@ -69,7 +69,7 @@ async function createTopic(connection: TopicConnection, settings: TopicSettings)
   const replicas = settings.replication ?? Math.min(3, brokers);
   const configs = Object.entries(configOf(settings, replicas)).map(([name, value]) => ({ name, value }));
   try {
-    await admin.createTopics({ topics: [{ topic, partitions: settings.partitions, replicas }], configs });
+    await admin.createTopics({ topics: [{ topic, partitions: 1, replicas }], configs });
   } catch (error) {
     if (rootCause(error).apiId !== 'TOPIC_ALREADY_EXISTS') throw error;
   }
@@ -150,7 +150,7 @@ export class TopicStatus {
   async positions(): Promise<HeldPositions> {
     const connection = (this.#open ??= new TopicConnection(this.#address, this.#topic));
     try {
-      return heldPositions((await inspectTopic(connection)).partitions);
+      return heldPositions(await inspectTopic(connection));
     } catch (error) {
       this.close();
       throw translate(error, this.#topic);
@@ -163,28 +163,26 @@ export class TopicStatus {
   }
 }
 
-/**
- * Converts the offsets of each partition to positions. `first` is the position before the oldest message that the
- * partition still has.
- */
-export const heldPositions = (partitions: TopicExtent['partitions']): HeldPositions =>
-  new Map(
-    [...partitions].map(([partition, { low, lowEpoch, high, leaderEpoch }]) => [
-      partition,
-      { first: offsetPosition(low - 1n, lowEpoch), end: offsetPosition(high - 1n, leaderEpoch) },
-    ]),
-  );
+/** Converts the offsets of a change log to positions. `first` is the position before its oldest message. */
+export function heldPositions({ partitions }: TopicExtent): HeldPositions {
+  const { low, lowEpoch, high, leaderEpoch } = partitions.get(logPartition)!;
+  return { first: offsetPosition(low - 1n, lowEpoch), end: offsetPosition(high - 1n, leaderEpoch) };
+}
 
 const notReplica = -1;
 const anyEpoch = -1;
 const readUncommitted = 0;
 
-/** Connects if necessary, and asks again which brokers lead the partitions. */
-export async function inspectTopic(connection: TopicConnection): Promise<TopicExtent> {
+/**
+ * Reads the offsets of the first `partitionsMax` partitions: by default, those of a change log. Connects if necessary,
+ * and asks again which brokers lead the partitions.
+ */
+export async function inspectTopic(connection: TopicConnection, partitionsMax = 1): Promise<TopicExtent> {
   const { topic } = connection;
   const { id, partitions } = await connection.refresh();
+  const inspected = [...partitions.keys()].slice(0, partitionsMax);
   const list = async (timestamp: bigint) => {
-    const answers = await connection.ask([...partitions.keys()], (leader, led, { listOffsetsV4 }) => {
+    const answers = await connection.ask(inspected, (leader, led, { listOffsetsV4 }) => {
       const asked = led.map((partitionIndex) => ({
         partitionIndex,
         currentLeaderEpoch: anyEpoch,
@@ -202,9 +200,10 @@ export async function inspectTopic(connection: TopicConnection): Promise<TopicEx
   const end = await list(ListOffsetTimestamps.LATEST);
   return {
     // Brokers older than Kafka 2.8 have no topic ids. The library then returns the name instead.
-    generation: id === undefined || id === topic ? null : id,
+    logId: id === undefined || id === topic ? null : id,
+    partitionCount: partitions.length,
     partitions: new Map(
-      [...partitions.keys()].map((partition) => {
+      inspected.map((partition) => {
         const { offset: low, leaderEpoch: lowEpoch } = first.get(partition)!;
         const { offset: high, leaderEpoch } = end.get(partition)!;
         return [partition, { low, lowEpoch, high, leaderEpoch }];
@@ -214,44 +213,30 @@ export async function inspectTopic(connection: TopicConnection): Promise<TopicEx
 }
 
 /**
- * Maps each partition to the offset after the last message of the given leader epoch or an earlier one. The offset is
- * -1 if the given epoch is newer than any that the leader knows.
+ * Returns the offset of a change log after the last message of this leader epoch or an earlier one. Returns -1 if the
+ * epoch is newer than any that the leader knows.
  */
-export async function epochEnds(
-  connection: TopicConnection,
-  epochs: ReadonlyMap<number, number>,
-): Promise<ReadonlyMap<number, bigint>> {
-  const answers = await connection.ask([...epochs.keys()], (leader, led, { offsetForLeaderEpochV3 }) => {
-    const partitions = led.map((partitionIndex) => ({
-      partitionIndex,
-      currentLeaderEpoch: anyEpoch,
-      leaderEpoch: epochs.get(partitionIndex)!,
-    }));
-    return offsetForLeaderEpochV3.api.async(leader, notReplica, [{ name: connection.topic, partitions }]);
-  });
-  const found = answers.flatMap(({ topics }) => topics.flatMap(({ partitions }) => partitions));
-  return new Map(found.map(({ partition, endOffset }) => [partition, endOffset]));
+export async function epochEnd(connection: TopicConnection, leaderEpoch: number): Promise<bigint> {
+  const partitions = [{ partitionIndex: logPartition, currentLeaderEpoch: anyEpoch, leaderEpoch }];
+  const [answer] = await connection.ask([logPartition], (leader, _, { offsetForLeaderEpochV3 }) =>
+    offsetForLeaderEpochV3.api.async(leader, notReplica, [{ name: connection.topic, partitions }]),
+  );
+  return answer!.topics[0]!.partitions[0]!.endOffset;
 }
 
-/** Returns the generation of a topic and its newest positions. Throws `not_ready` if the topic does not exist. */
+/** Returns the id of a topic and its newest position. Throws `not_ready` if the topic does not exist. */
 export const topicEnd = (
   address: KafkaAddress,
   topic: string,
-): Promise<{ generation: string; positions: Map<number, bigint> }> =>
+): Promise<{ logId: string; position: Position }> =>
   withTopic(address, topic, async (connection) => {
-    const { generation, partitions } = await inspectTopic(connection);
-    return {
-      generation: generation ?? '',
-      positions: new Map([...heldPositions(partitions)].map(([partition, { end }]) => [partition, end])),
-    };
+    const extent = await inspectTopic(connection);
+    return { logId: extent.logId ?? '', position: heldPositions(extent).end };
   });
 
 /** Returns null if the topic does not exist. */
-export async function topicEndIfAny(
-  address: KafkaAddress,
-  topic: string,
-): Promise<ReadonlyMap<number, bigint> | null> {
-  return (await withTopic(address, topic, exists)) ? (await topicEnd(address, topic)).positions : null;
+export async function topicEndIfAny(address: KafkaAddress, topic: string): Promise<Position | null> {
+  return (await withTopic(address, topic, exists)) ? (await topicEnd(address, topic)).position : null;
 }
 
 /** Deletes those topics that exist, and returns their names. */

@@ -2,7 +2,7 @@ import { expect, test } from '@jest/globals';
 import fc from 'fast-check';
 import type { GapChange, LogBatch, RowByRow } from '../../model/changes/change.ts';
 import type { NodeNumber } from '../../model/clocks/dot.ts';
-import { PartitionTransactions, type Message } from './transactions.ts';
+import { TopicTransactions, type Message } from './transactions.ts';
 
 type Sent = Omit<Message, 'position'>;
 
@@ -28,7 +28,7 @@ const transaction = (lsn: number, size: number, { origin = 1, timeMs = lsn, rowB
 function read(topic: readonly Sent[], { after = -1, fetched = 3, bytesMax = 2 ** 30 } = {}) {
   const dropped: bigint[] = [];
   const onDropped = ({ commitLsn }: { commitLsn: bigint }): void => void dropped.push(commitLsn);
-  const transactions = new PartitionTransactions({ stream: 0, bytesMax, onDropped });
+  const transactions = new TopicTransactions({ bytesMax, onDropped });
   const messages = topic.map((sent, offset) => ({ ...sent, position: BigInt(offset) }));
   const batches: LogBatch[] = [];
   for (let at = after + 1; at < messages.length; at += fetched)
@@ -124,13 +124,11 @@ test('a transaction above the limit is not held, and is ended if it breaks off',
   ]);
 });
 
-test('messages of a topic with several partitions, and those without a place, wait for nothing', () => {
-  const alone = { index: 0, last: true, rowByRow: 'partitions' } as const;
-  const placed = [...transaction(2, 4), ...transaction(1, 1)].map((sent) => ({ ...sent, place: alone }));
-  for (const topic of [placed, placed.map(({ place: _, ...sent }) => sent)])
-    expect(shapes(read(topic).batches)).toEqual([
-      [3, 2n, 'partitions'],
-      [1, 3n, 'partitions'],
-      [1, 4n, 'partitions'],
-    ]);
+test('messages without a place wait for nothing', () => {
+  const topic = [...transaction(2, 2), ...transaction(1, 1)].map(({ place: _, ...sent }) => sent);
+  expect(shapes(read(topic).batches)).toEqual([
+    [1, 0n, 'incomplete'],
+    [1, 1n, 'incomplete'],
+    [1, 2n, 'incomplete'],
+  ]);
 });

@@ -1,5 +1,5 @@
 /**
- * Collects the messages of one partition into the transactions of their origin. No I/O; it only keeps its own state.
+ * Collects the messages of a topic into the transactions of their origin. No I/O; it only keeps its own state.
  *
  * Record batches and fetches may end in the middle of a transaction. So may the feed, which writes the origin's changes
  * to the topic: after a crash, the next feed begins at an earlier commit. So a part of a transaction may be followed
@@ -25,7 +25,6 @@ import { eventId } from '../encoding/codec.ts';
 import type { Commit, DecodedChange } from '../encoding/message.ts';
 
 export interface TransactionsOptions {
-  readonly stream: number;
   /** How many bytes of one transaction are buffered until its end. */
   readonly bytesMax: number;
   readonly onDropped?: (commit: Commit, changes: number) => void;
@@ -77,7 +76,7 @@ class Open {
     this.hasStart ||= (place?.index ?? 0) === 0;
     // The reason `size` overrides any earlier reason for `rowByRow`: readers then stop waiting for the end of the
     // transaction.
-    const reason = place === undefined ? 'partitions' : place.rowByRow;
+    const reason = place === undefined ? 'incomplete' : place.rowByRow;
     this.rowByRow = reason === 'size' ? reason : (this.rowByRow ?? reason);
     if (this.#isRepeated(change, place?.index ?? 0)) return;
     let part = this.parts.at(-1);
@@ -92,7 +91,7 @@ class Open {
    * may send different changes than the previous feed did.
    */
   #isRepeated(change: Change, index: number): boolean {
-    if (this.rowByRow === 'size' || this.rowByRow === 'partitions') return false;
+    if (this.rowByRow === 'size') return false;
     if (index !== this.#next)
       this.#ids ??= new Set(
         this.parts.flatMap(({ changes }) => changes.map((one) => eventId(one, this.commit))),
@@ -119,7 +118,7 @@ const isEarlier = (one: Commit, other: Commit): boolean =>
   one.commitLsn < other.commitLsn &&
   one.commitTimeMs <= other.commitTimeMs + commitOrderSlackMs;
 
-export class PartitionTransactions {
+export class TopicTransactions {
   readonly #options: TransactionsOptions;
   #open: Open | null = null;
 
@@ -127,30 +126,28 @@ export class PartitionTransactions {
     this.#options = options;
   }
 
-  /** Takes the next messages of the partition, and returns the batches that are ready. */
+  /** Takes the next messages of the topic, and returns the batches that are ready. */
   *take(messages: Iterable<Message>): Generator<LogBatch, void, void> {
     for (const message of messages) {
       if (this.#open !== null && !isSame(message, this.#open.commit)) {
-        if (this.#open.rowByRow !== 'partitions' && isEarlier(message, this.#open.commit)) continue;
+        if (isEarlier(message, this.#open.commit)) continue;
         yield* this.#leave(this.#open);
       }
       const open = (this.#open ??= new Open(message));
       open.add(message);
-      if (open.bytes > this.#options.bytesMax && open.rowByRow !== 'partitions') open.rowByRow = 'size';
-      if (open.rowByRow === 'partitions' ? isFull(open.parts[0]!) : message.place?.last)
-        yield* this.#end(open);
+      if (open.bytes > this.#options.bytesMax) open.rowByRow = 'size';
+      // A message that does not say where it stands in its transaction must not wait for an end.
+      if (message.place?.last ?? true) yield* this.#end(open);
       else if (open.rowByRow === 'size' && open.parts.length > 1)
         yield* this.#batches(open, open.parts.length - 1);
     }
-    // With several partitions, messages are batched only to save work. So return them without waiting for more.
-    if (this.#open?.rowByRow === 'partitions') yield* this.#end(this.#open);
   }
 
   /** Called when another transaction begins before the open one has ended. */
   *#leave(open: Open): Generator<LogBatch, void, void> {
     // Parts of the open transaction may have been returned. End that transaction, so that readers do not mistake these
     // parts for parts of the next transaction.
-    if (open.rowByRow === 'partitions' || open.rowByRow === 'size') return yield* this.#end(open);
+    if (open.rowByRow === 'size') return yield* this.#end(open);
     this.#open = null;
     const changes = open.parts.reduce((sum, part) => sum + part.changes.length, 0);
     this.#options.onDropped?.(open.commit, changes);
@@ -169,7 +166,6 @@ export class PartitionTransactions {
       yield {
         ...commit,
         ...parts.shift()!,
-        stream: this.#options.stream,
         position: left === 1 ? position : null,
         ...(rowByRow === undefined ? {} : { rowByRow }),
         ...(afterGap === undefined ? {} : { afterGap }),

@@ -1,18 +1,20 @@
 /**
- * Appends the changes of an origin to its topic. Each change goes to the lane of its partition; a lane is a queue with
- * its own producer. The caller is notified when all changes are durable.
+ * Appends the changes of an origin to its topic. The caller is notified when all changes are durable.
+ *
+ * A change log uses one partition. A topic for other consumers may use several (`TopicSettings.usesAllPartitions`).
+ * Each change goes to the lane of its partition; a lane is a queue with its own producer.
  */
 import type { CompressionAlgorithmSpecification } from '@platformatic/kafka';
-import { isDataChange, type LogBatch } from '../../model/changes/change.ts';
+import { isDataChange, rowBytes, type Change, type LogBatch } from '../../model/changes/change.ts';
 import type { NodeNumber } from '../../model/clocks/dot.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { wallClockMs } from '../../platform/runtime.ts';
 import { BackwardBytes } from '../encoding/backward-bytes.ts';
 import type { ChangeEncoder } from '../encoding/codec.ts';
 import { writeBatchHeader, writeRecords, type Codec } from '../encoding/record-batch.ts';
-import type { ChangeLogWriter, HeldPositions } from '../port.ts';
-import { rowBytes, streamsOf } from '../stream-choice.ts';
-import { TransactionPlaces, type PlacedChange } from '../encoding/transaction-places.ts';
+import type { ChangeLogWriter } from '../port.ts';
+import type { Commit, TransactionPlace } from '../encoding/message.ts';
+import { TransactionPlaces } from '../encoding/transaction-places.ts';
 import { AcknowledgedOffsets } from './acknowledged.ts';
 import {
   Retries,
@@ -23,9 +25,10 @@ import {
   type KafkaAddress,
   type KafkaObserver,
 } from './client.kafka.ts';
+import { logPartition } from './offset-position.ts';
 import { KafkaProducer, type PartitionBatch } from './producer.kafka.ts';
 import { messageBytesMax, type TopicSettings } from './topic-settings.ts';
-import { ensureTopic, TopicStatus, translate } from './topic.kafka.ts';
+import { ensureTopic, translate } from './topic.kafka.ts';
 
 const lanesDefault = 4;
 
@@ -55,7 +58,6 @@ class Append {
  * changes must not be in the log before earlier ones. Close it, and append the changes again with a new writer.
  */
 export class KafkaLogWriter implements ChangeLogWriter {
-  readonly #status: TopicStatus;
   readonly #ended = new AbortController();
   readonly #outstanding = new Set<Append>();
   readonly #lanes: readonly Lane[];
@@ -71,7 +73,6 @@ export class KafkaLogWriter implements ChangeLogWriter {
 
   private constructor(options: KafkaLogWriterOptions, acknowledged: AcknowledgedOffsets) {
     this.#acknowledged = acknowledged;
-    this.#status = new TopicStatus(options.kafka, options.topic);
     const count = Math.min(options.lanes ?? lanesDefault, acknowledged.partitions);
     this.#lanes = Array.from(
       { length: count },
@@ -93,20 +94,10 @@ export class KafkaLogWriter implements ChangeLogWriter {
     if (this.#failure !== null) return Promise.reject(this.#failure);
     const append = new Append();
     this.#outstanding.add(append);
-    const { partitions } = this.#acknowledged;
-    for (const given of batches) {
-      const batch = partitions === 1 ? given : { ...given, rowByRow: 'partitions' as const };
-      for (const { change, commit, place } of this.#places.place(batch, batch.changes)) {
-        for (const partition of streamsOf(change, partitions)) {
-          append.left += 1;
-          this.#lanes[partition % this.#lanes.length]!.add({
-            change,
-            commit,
-            place,
-            partition,
-            waiting: append,
-          });
-        }
+    for (const batch of batches) {
+      for (const message of this.#messagesOf(batch)) {
+        append.left += 1;
+        this.#lanes[message.partition % this.#lanes.length]!.add({ ...message, waiting: append });
       }
     }
     // An append without changes is durable when all earlier appends are.
@@ -117,6 +108,21 @@ export class KafkaLogWriter implements ChangeLogWriter {
     return append.done.finally(() => this.#outstanding.delete(append));
   }
 
+  #messagesOf(batch: LogBatch): Omit<Item, 'waiting'>[] {
+    const { partitions } = this.#acknowledged;
+    if (partitions === 1)
+      return this.#places
+        .place(batch, batch.changes)
+        .map((placed) => ({ ...placed, partition: logPartition }));
+    // All changes of a key go to one partition, so they keep their order.
+    return batch.changes.map((change) => ({
+      change,
+      commit: batch,
+      place: undefined,
+      partition: isDataChange(change) ? change.shard % partitions : 0,
+    }));
+  }
+
   get end(): string {
     return this.#acknowledged.end;
   }
@@ -125,14 +131,9 @@ export class KafkaLogWriter implements ChangeLogWriter {
     return this.#acknowledged.lacks(end);
   }
 
-  async positions(): Promise<HeldPositions> {
-    return this.#status.positions();
-  }
-
   /** Rejects appends that are not durable yet. */
   async close(): Promise<void> {
     this.#fail(new PgquorumError('shutting_down', 'the change log writer was closed'));
-    this.#status.close();
   }
 
   #fail(error: PgquorumError): void {
@@ -152,7 +153,11 @@ const requestMessagesMax = 500;
 /** The largest buffer that is kept for the next request. Only a large row needs a larger one. */
 const keptBytesMax = 1024 * 1024;
 
-export interface Item extends PlacedChange {
+export interface Item {
+  readonly change: Change;
+  readonly commit: Commit;
+  /** Undefined if the changes are spread over several partitions, which have no common order. */
+  readonly place: TransactionPlace | undefined;
   readonly partition: number;
   readonly waiting: { held(): void };
 }
@@ -328,7 +333,7 @@ class Lane {
     const reason =
       `a row of ${rowBytes(change)} bytes is larger than the topic ${this.#options.topic} accepts ` +
       '(max.message.bytes)';
-    const place = { ...item.place, rowByRow: item.place.rowByRow ?? 'size' };
+    const place = item.place && { ...item.place, rowByRow: item.place.rowByRow ?? 'size' };
     return { ...item, place, change: { kind: 'gap', collection: change.collection, reason } };
   }
 

@@ -20,7 +20,7 @@ type Client = Pick<pg.ClientBase, 'query'>;
 
 export interface Anchor {
   readonly slot: string;
-  readonly generation: string;
+  readonly logId: string;
   readonly publication: number;
   /** Everything after this position can be read. */
   readonly first: bigint;
@@ -35,12 +35,12 @@ export interface Anchor {
 export async function readAnchor(client: Client): Promise<Anchor | null> {
   const { rows } = await client.query<{
     slot: string;
-    generation: string;
+    logId: string;
     publication: string;
     first: string;
     end: string;
   }>(
-    `select a.slot, a.generation, a.publication::text as publication, s.confirmed_flush_lsn::text as first,
+    `select a.slot, a.log_id as "logId", a.publication::text as publication, s.confirmed_flush_lsn::text as first,
       pg_current_wal_flush_lsn()::text as end
      from pgquorum.change_anchor a join pg_replication_slots s on s.slot_name = a.slot
        and a.publication = ${publicationsIdSql}
@@ -49,10 +49,10 @@ export async function readAnchor(client: Client): Promise<Anchor | null> {
   );
   const row = rows[0];
   if (row === undefined) return null;
-  const { slot, generation } = row;
+  const { slot, logId } = row;
   return {
     slot,
-    generation,
+    logId,
     publication: Number(row.publication),
     first: lsnFromText(row.first),
     end: lsnFromText(row.end),
@@ -76,7 +76,7 @@ export async function ensureAnchor(
     await dropSlot(client, slot);
     await client.query(`select pg_create_logical_replication_slot($1, 'pgoutput')`, [slot]);
     await client.query(
-      `insert into pgquorum.change_anchor (slot, generation, publication, used_at)
+      `insert into pgquorum.change_anchor (slot, log_id, publication, used_at)
        select $1, $2, p.id, clock_timestamp() from ${publicationsIdSql} p(id) where p.id is not null`,
       [slot, randomHex(6)],
     );
@@ -125,7 +125,7 @@ export async function limitAnchor(
 
 /**
  * Deletes the row of the anchor. Call this before dropping the slot. A slot without a row is created again with a new
- * generation, so positions of the old slot are never used with the new one.
+ * id, so positions of the old slot are never used with the new one.
  */
 async function dropAnchor(client: Client): Promise<void> {
   await client.query('delete from pgquorum.change_anchor');

@@ -1,5 +1,5 @@
 import { afterEach, expect, test } from '@jest/globals';
-import type { LogBatch, Position } from '../../model/changes/change.ts';
+import { beforeAll, type LogBatch } from '../../model/changes/change.ts';
 import { MemoryLog } from '../memory.ts';
 import type { Epoch, ShardNumber } from '../../model/versioning/version.ts';
 import type { HlcValue, NodeNumber } from '../../model/clocks/dot.ts';
@@ -13,21 +13,14 @@ let channel: ChangeChannel;
 let stop: AbortController;
 
 function open(options: { bufferBytesMax?: number; slowMs?: number; nearMax?: bigint } = {}): void {
-  log = new MemoryLog({ origin, streams: 2 });
+  log = new MemoryLog({ origin });
   stop = new AbortController();
   const source: ChangeSource = {
     origin: 'eu',
     readingsMax: 2,
     nearMax: options.nearMax ?? 1000n,
-    held: async () => {
-      const held = [...log.held()];
-      return {
-        generation: log.generation,
-        first: new Map(held.map(([stream, { first }]) => [stream, first])),
-        end: new Map(held.map(([stream, { end }]) => [stream, end])),
-      };
-    },
-    open: async ({ generation }) => log.reader({ generation }),
+    held: async () => ({ logId: log.logId, ...log.held() }),
+    open: async ({ logId }) => log.reader({ logId }),
     close: async () => undefined,
   };
   channel = new ChangeChannel(source, options);
@@ -52,7 +45,6 @@ function append(counter: number, bytes = 0): void {
   const row = { table, values: [Buffer.alloc(bytes)] };
   log.add({
     origin,
-    stream: 0,
     changes: [
       {
         kind: 'write',
@@ -74,8 +66,8 @@ function append(counter: number, bytes = 0): void {
 }
 
 const beginning = (): OriginPosition => ({
-  generation: log.generation,
-  positions: new Map<number, Position>(),
+  logId: log.logId,
+  position: beforeAll,
 });
 const counterOf = ({ changes: [change] }: LogBatch): number =>
   change?.kind === 'write' ? change.version.dot.counter : -1;
@@ -87,7 +79,7 @@ async function take(batches: AsyncGenerator<LogBatch, void>, count: number): Pro
     if (next.done === true) throw new Error('it ended');
     found.push(counterOf(next.value));
   }
-  return found.toSorted((a, b) => a - b);
+  return found;
 }
 const numbers = (from: number, to: number): number[] =>
   Array.from({ length: to - from + 1 }, (_, at) => from + at);
@@ -121,8 +113,8 @@ test('one who takes nothing holds up the others for a while only, and gets every
 test('one who is far behind reads for himself until he has caught up, and nobody waits for him', async () => {
   open({ nearMax: 20n });
   for (const counter of numbers(0, 399)) append(counter);
-  const end = new Map([...log.held()].map(([stream, held]) => [stream, held.end] as const));
-  const live = channel.follow({ generation: log.generation, positions: end }, stop.signal);
+  const { end } = log.held();
+  const live = channel.follow({ logId: log.logId, position: end }, stop.signal);
   const behind = channel.follow(beginning(), stop.signal);
   expect(await take(behind, 5)).toHaveLength(5);
   expect(channel.readings).toBe(1);

@@ -7,7 +7,7 @@
  * others for at most `slowMs`. Then it is disconnected, and may return later with its position.
  */
 import type { LogBatch, Position } from '../../model/changes/change.ts';
-import type { ChangeLogReader, Positions } from '../port.ts';
+import type { ChangeLogReader } from '../port.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { Shares, type Claimant } from '../../platform/requests/shares.ts';
 import { monotonicMs, sleep } from '../../platform/runtime.ts';
@@ -26,7 +26,7 @@ const slowMsDefault = 10_000;
 const askEveryMs = 1000;
 
 interface Tail {
-  readonly generation: string;
+  readonly logId: string;
   readonly buffer: TailBuffer;
   readonly stop: AbortController;
 }
@@ -63,13 +63,13 @@ export class ChangeChannel {
     signal: AbortSignal,
     caller?: Claimant,
   ): AsyncGenerator<LogBatch, void> {
-    const held = new Map<number, Position>(place.positions);
+    let held = place.position;
     for (let near = await this.#isNear(held); !signal.aborted; near = true) {
-      const cursor = this.#join({ generation: place.generation, positions: held }, near);
-      const batches =
-        cursor === null ? this.#catchUp(place, held, signal, caller) : this.#shared(cursor, signal);
+      const from = { logId: place.logId, position: held };
+      const cursor = this.#join(from, near);
+      const batches = cursor === null ? this.#catchUp(from, signal, caller) : this.#shared(cursor, signal);
       for await (const batch of batches) {
-        if (batch.position !== null) held.set(batch.stream, batch.position);
+        if (batch.position !== null) held = batch.position;
         yield batch;
       }
     }
@@ -79,9 +79,9 @@ export class ChangeChannel {
    * Whether the follower is close to the end of the log. A follower that is far behind must not start the shared
    * reader, because other followers would have to wait until that reader has caught up.
    */
-  async #isNear(held: Positions): Promise<boolean> {
+  async #isNear(held: Position): Promise<boolean> {
     const { end } = await this.source.held();
-    return [...end].every(([stream, last]) => last - (held.get(stream) ?? -1n) <= this.source.nearMax);
+    return end - held <= this.source.nearMax;
   }
 
   #join(place: OriginPosition, near: boolean): TailCursor | null {
@@ -89,7 +89,7 @@ export class ChangeChannel {
       if (!near) return null;
       this.#tail = this.#start(place);
     }
-    return this.#tail.generation === place.generation ? this.#tail.buffer.join(place.positions) : null;
+    return this.#tail.logId === place.logId ? this.#tail.buffer.join(place.position) : null;
   }
 
   async *#shared(cursor: TailCursor, signal: AbortSignal): AsyncGenerator<LogBatch, void> {
@@ -111,22 +111,22 @@ export class ChangeChannel {
     if (this.#tail === tail) this.#tail = null;
   }
 
-  #start({ generation, positions }: OriginPosition): Tail {
-    const buffer = new TailBuffer({ from: positions, bytesMax: this.#bufferBytesMax });
-    const tail = { generation, buffer, stop: new AbortController() };
-    const running = this.#read(tail, new Map(positions)).finally(() => this.#running.delete(running));
+  #start({ logId, position }: OriginPosition): Tail {
+    const buffer = new TailBuffer({ from: position, bytesMax: this.#bufferBytesMax });
+    const tail = { logId, buffer, stop: new AbortController() };
+    const running = this.#read(tail, position).finally(() => this.#running.delete(running));
     this.#running.add(running);
     return tail;
   }
 
   /** Never rejects. Errors are passed to the followers. */
-  async #read({ generation, buffer, stop }: Tail, positions: Map<number, Position>): Promise<void> {
+  async #read({ logId, buffer, stop }: Tail, position: Position): Promise<void> {
     let reader: ChangeLogReader | null = null;
     try {
-      reader = await this.source.open({ generation, positions });
-      for await (const batch of reader.read({ from: positions, signal: stop.signal })) {
+      reader = await this.source.open({ logId, position });
+      for await (const batch of reader.read({ from: position, signal: stop.signal })) {
         buffer.put(batch);
-        if (batch.position !== null) reader.confirm(batch.stream, batch.position);
+        if (batch.position !== null) reader.confirm(batch.position);
         await this.#waitForCapacity(buffer, stop.signal);
       }
       buffer.fail(
@@ -156,7 +156,6 @@ export class ChangeChannel {
   /** Reads with a separate reader, and ends when the shared reader has everything that comes next. */
   async *#catchUp(
     place: OriginPosition,
-    held: Positions,
     signal: AbortSignal,
     caller: Claimant | undefined,
   ): AsyncGenerator<LogBatch, void> {
@@ -170,18 +169,17 @@ export class ChangeChannel {
     const stop = new AbortController();
     let reader: ChangeLogReader | null = null;
     try {
-      const from = new Map(held);
-      reader = await this.source.open({ generation: place.generation, positions: from });
+      reader = await this.source.open(place);
       const either = AbortSignal.any([signal, stop.signal]);
-      for await (const batch of reader.read({ from, signal: either })) {
+      for await (const batch of reader.read({ from: place.position, signal: either })) {
         yield batch;
         if (batch.position === null) continue;
-        reader.confirm(batch.stream, batch.position);
+        reader.confirm(batch.position);
         if (this.#tail === null || this.#tail.buffer.failed) {
           if (monotonicMs() - askedMs < askEveryMs) continue;
           askedMs = monotonicMs();
-          if (await this.#isNear(held)) return;
-        } else if (this.#covers(this.#tail, place.generation, held)) return;
+          if (await this.#isNear(batch.position)) return;
+        } else if (this.#covers(this.#tail, place.logId, batch.position)) return;
       }
     } finally {
       leave();
@@ -190,8 +188,8 @@ export class ChangeChannel {
     }
   }
 
-  #covers(tail: Tail, generation: string, held: Positions): boolean {
-    const cursor = tail.generation === generation ? tail.buffer.join(held) : null;
+  #covers(tail: Tail, logId: string, held: Position): boolean {
+    const cursor = tail.logId === logId ? tail.buffer.join(held) : null;
     // This only checks whether joining is possible. The follower joins after its own reader has ended, and until then
     // the buffer keeps no batches for the follower.
     cursor?.leave();

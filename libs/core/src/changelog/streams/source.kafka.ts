@@ -16,7 +16,7 @@ export interface KafkaSourceOptions {
   readonly wholeBytesMax: number;
 }
 
-/** How far behind the end a reader may be and still count as up to date, in messages of one partition. */
+/** How far behind the end a reader may be and still count as up to date, in messages. */
 const nearMessages = 5000n;
 const readingsMax = 8;
 
@@ -35,13 +35,8 @@ export class KafkaSource implements ChangeSource {
     const { kafka, topic } = this.#options;
     const connection = new TopicConnection(kafka, topic);
     try {
-      const { generation, partitions } = await inspectTopic(connection);
-      const held = heldPositions(partitions);
-      return {
-        generation: generation ?? '',
-        first: new Map([...held].map(([partition, { first }]) => [partition, first])),
-        end: new Map([...held].map(([partition, { end }]) => [partition, end])),
-      };
+      const extent = await inspectTopic(connection);
+      return { logId: extent.logId ?? '', ...heldPositions(extent) };
     } catch (cause) {
       throw translate(cause, topic);
     } finally {
@@ -49,7 +44,7 @@ export class KafkaSource implements ChangeSource {
     }
   }
 
-  open({ generation, positions: _from }: OriginPosition): Promise<ChangeLogReader> {
+  open({ logId }: OriginPosition): Promise<ChangeLogReader> {
     const { kafka, topic, origin, codec, wholeBytesMax } = this.#options;
     return Promise.resolve(
       new KafkaLogReader({
@@ -58,7 +53,7 @@ export class KafkaSource implements ChangeSource {
         origin: origin.number,
         codec,
         wholeBytesMax,
-        generation: generation === '' ? null : generation,
+        logId: logId === '' ? null : logId,
       }),
     );
   }

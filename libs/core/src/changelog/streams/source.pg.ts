@@ -59,8 +59,8 @@ export class WalSource implements ChangeSource {
   }
 
   async held(): Promise<HeldLog> {
-    const { generation, first, end } = await this.#anchor();
-    return { generation, first: new Map([[0, first]]), end: new Map([[0, end]]) };
+    const { logId, first, end } = await this.#anchor();
+    return { logId, first, end };
   }
 
   /** Returns the anchor slot, and creates it if needed. Creating a slot waits for all running transactions to end. */
@@ -71,11 +71,11 @@ export class WalSource implements ChangeSource {
     );
   }
 
-  async open({ generation, positions }: OriginPosition): Promise<ChangeLogReader> {
+  async open({ logId, position: start }: OriginPosition): Promise<ChangeLogReader> {
     const { node, cluster, peers, transactionBytesMax } = this.#options;
     const anchor = await this.#anchor();
     await node.run(deadlineIn(answerWithinMs), touchAnchor);
-    if (anchor.generation !== generation)
+    if (anchor.logId !== logId)
       throw new PgquorumError('position_lost', `the slot ${anchor.slot} was dropped and created again`);
     const log = new WalChangeLog({
       node: node.address,
@@ -87,14 +87,14 @@ export class WalSource implements ChangeSource {
       confirmed: true,
       transactionBytesMax,
     });
-    const reading = { position: positions.get(0) ?? 0n, ended: new AbortController() };
+    const reading = { position: start, ended: new AbortController() };
     this.#watch(reading);
     return {
       origin: log.origin,
       read: (options) => readWatched(log, reading, options),
-      confirm: (stream, position) => {
+      confirm: (position) => {
         reading.position = position;
-        log.confirm(stream, position);
+        log.confirm(position);
       },
       positions: () => log.positions(),
       close: async () => {

@@ -3,7 +3,7 @@
  * order of its log. Clients can store their position in the stream and continue from it. If an origin cannot be read,
  * the stream waits for it while the others continue.
  */
-import type { LogBatch, Position } from '../../model/changes/change.ts';
+import type { LogBatch } from '../../model/changes/change.ts';
 import { FetchQueue } from '../kafka/fetch-queue.ts';
 import { hasCode, isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 
@@ -41,16 +41,14 @@ export interface OpenOptions {
   readonly caller?: Claimant | undefined;
   /**
    * Returns a barrier for each origin: a position in its WAL. The stream ends when it has returned all commits before
-   * these barriers. To detect that, every partition of the log must get a commit after the barrier, such as a
-   * heartbeat.
+   * these barriers. To detect that, each log must get a commit after its barrier, such as a heartbeat.
    */
   readonly until?: (() => Promise<ReadonlyMap<string, bigint>>) | undefined;
 }
 
-/** One stream of an origin's log that has not reached its barrier yet. */
+/** An origin whose log has not reached its barrier yet. */
 interface Unreached {
   readonly origin: string;
-  readonly stream: number;
   readonly barrier: bigint;
 }
 
@@ -103,10 +101,10 @@ export class ChangeStreams {
 
   async #unreached(until: NonNullable<OpenOptions['until']>): Promise<Unreached[]> {
     const [ends, barriers] = await Promise.all([this.#positionNow('now'), until()]);
-    return [...ends].flatMap(([origin, { positions }]) => {
+    return [...ends.keys()].map((origin) => {
       const barrier = barriers.get(origin);
       if (barrier === undefined) throw new PgquorumError('position_expired', `node ${origin} was removed`);
-      return [...positions.keys()].map((stream) => ({ origin, stream, barrier }));
+      return { origin, barrier };
     });
   }
 
@@ -117,13 +115,13 @@ export class ChangeStreams {
   async #positionNow(from: (typeof fromWords)[number]): Promise<StreamPosition> {
     const places = await Promise.all(
       this.#channels.map(async (channel): Promise<[string, OriginPosition]> => {
-        const { generation, first, end } = await channel.source.held().catch((cause: unknown) => {
+        const { logId, first, end } = await channel.source.held().catch((cause: unknown) => {
           if (!isTemporary(cause) && !hasCondition(cause, ...busy)) throw cause;
           throw new PgquorumError('replicas_unavailable', `the changes of ${channel.origin} cannot be read`, {
             cause,
           });
         });
-        return [channel.origin, { generation, positions: from === 'now' ? end : first }];
+        return [channel.origin, { logId, position: from === 'now' ? end : first }];
       }),
     );
     return new Map(places);
@@ -178,11 +176,8 @@ export class ChangeStreams {
         if (taken === null) return;
         const { origin, batch } = taken.value;
         if (batch !== null && batch.position !== null) {
-          const { generation, positions } = position.get(origin)!;
-          position.set(origin, { generation, positions: advanced(positions, batch.stream, batch.position) });
-          left &&= left.filter(
-            (one) => one.origin !== origin || one.stream !== batch.stream || one.barrier > batch.commitLsn,
-          );
+          position.set(origin, { logId: position.get(origin)!.logId, position: batch.position });
+          left &&= left.filter((one) => one.origin !== origin || one.barrier > batch.commitLsn);
         }
         yield { origin, batch, position, waiting, isLast: left?.length === 0 };
         if (left?.length === 0) return;
@@ -205,12 +200,6 @@ const closeAll = async (channels: readonly ChangeChannel[]): Promise<void> => {
   await Promise.all(channels.map((channel) => channel.close()));
 };
 
-const advanced = (
-  positions: ReadonlyMap<number, Position>,
-  stream: number,
-  position: Position,
-): ReadonlyMap<number, Position> => new Map(positions).set(stream, position);
-
 interface Pump extends Pick<OpenOptions, 'signal' | 'caller'> {
   readonly channel: ChangeChannel;
   readonly position: OriginPosition;
@@ -221,20 +210,16 @@ interface Pump extends Pick<OpenOptions, 'signal' | 'caller'> {
 /** Copies the batches of one origin into the queue. Never rejects. A permanent error ends the stream. */
 async function pump({ channel, position, queue, waiting, signal, caller }: Pump): Promise<void> {
   const { origin } = channel;
-  const held = new Map(position.positions);
+  let held = position;
   while (!signal.aborted) {
     try {
-      checkHeld(origin, { generation: position.generation, positions: held }, await channel.source.held());
-      for await (const batch of channel.follow(
-        { generation: position.generation, positions: held },
-        signal,
-        caller,
-      )) {
+      checkHeld(origin, held, await channel.source.held());
+      for await (const batch of channel.follow(held, signal, caller)) {
         waiting.delete(origin);
         await queue.waitForCapacity();
         if (signal.aborted) return;
         queue.put({ origin, batch }, 1);
-        if (batch.position !== null) held.set(batch.stream, batch.position);
+        if (batch.position !== null) held = { logId: held.logId, position: batch.position };
       }
     } catch (cause) {
       if (signal.aborted) return;

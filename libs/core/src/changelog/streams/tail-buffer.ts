@@ -2,18 +2,16 @@
  * Buffers the newest batches of one origin's log, so that one reader can serve all followers (client streams) in a
  * process. No I/O; it keeps only its own state and the callers that wait.
  *
- * Invariant: a cursor gets every batch after the positions with which it joined, or an error. No batch is left out. The
+ * Invariant: a cursor gets every batch after the position with which it joined, or an error. No batch is left out. The
  * buffer keeps all batches that a cursor has not taken yet, until `drop` disconnects that cursor.
  */
 import type { LogBatch, Position } from '../../model/changes/change.ts';
-import type { Positions } from '../port.ts';
 
 export interface TailBufferOptions {
-  readonly from: Positions;
+  readonly from: Position;
   readonly bytesMax: number;
 }
 
-const beforeAll = -1n;
 /** Approximate memory of a batch and of a change, without their rows. */
 const batchBytes = 200;
 const changeBytes = 500;
@@ -27,16 +25,16 @@ export class TailBuffer {
   #first = 0;
   #bytes = 0;
   /**
-   * Maps each stream to the position after which the buffer has everything. Null if the first part of a transaction was
-   * evicted, but not its last part.
+   * The position after which the buffer has everything. Null if the first part of a transaction was evicted, but not
+   * its last part.
    */
-  readonly #start: Map<number, Position | null>;
+  #start: Position | null;
   readonly #cursors = new Set<TailCursor>();
   readonly #waiting = new Set<() => void>();
   #failure: Error | null = null;
 
   constructor({ from, bytesMax }: TailBufferOptions) {
-    this.#start = new Map(from);
+    this.#start = from;
     this.#bytesMax = bytesMax;
   }
 
@@ -60,29 +58,21 @@ export class TailBuffer {
   }
 
   /** Returns null if the buffer no longer has everything after `held`. */
-  join(held: Positions): TailCursor | null {
+  join(held: Position): TailCursor | null {
     if (this.#failure !== null) return null;
-    for (const stream of new Set([...this.#start.keys(), ...held.keys()])) {
-      const start = this.#startOf(stream);
-      if (start === null || (held.get(stream) ?? beforeAll) < start) return null;
-    }
+    // If the first part of a transaction was evicted, the buffer is complete only after that transaction.
+    const start = this.#start ?? this.endFrom(this.#first);
+    if (start === null || held < start) return null;
     const cursor = new TailCursor(this, this.#first, held);
     this.#cursors.add(cursor);
     return cursor;
   }
 
-  #startOf(stream: number): Position | null {
-    const start = this.#start.get(stream) ?? (this.#start.has(stream) ? null : beforeAll);
-    if (start !== null) return start;
-    // If the first part of a transaction was evicted, the buffer is complete only after that transaction.
-    return this.endFrom(this.#first, stream);
-  }
-
-  /** @internal The first position of the stream in entry number `at` or a later entry. Null if none has arrived yet. */
-  endFrom(at: number, stream: number): Position | null {
+  /** @internal The first position in entry number `at` or a later entry. Null if none has arrived yet. */
+  endFrom(at: number): Position | null {
     for (let index = Math.max(at - this.#first, 0); index < this.#entries.length; index += 1) {
       const batch = this.#entries[index]!;
-      if (batch.stream === stream && batch.position !== null) return batch.position;
+      if (batch.position !== null) return batch.position;
     }
     return null;
   }
@@ -145,7 +135,7 @@ export class TailBuffer {
     while (this.#bytes > this.#bytesMax && gone < this.#entries.length && this.#first < needed) {
       const batch = this.#entries[gone]!;
       this.#bytes -= sizeOf(batch);
-      this.#start.set(batch.stream, batch.position);
+      this.#start = batch.position;
       this.#first += 1;
       gone += 1;
     }
@@ -163,16 +153,16 @@ export class TailBuffer {
 /** The position of one follower in the buffer. */
 export class TailCursor {
   readonly #buffer: TailBuffer;
-  readonly #held: Positions;
-  /** The streams in which this cursor has returned a part of a transaction, but not its end. */
-  readonly #inside = new Set<number>();
+  readonly #held: Position;
+  /** Whether this cursor has returned a part of a transaction, but not its end. */
+  #isInside = false;
   #at: number;
   #failure: Error | null = null;
 
-  constructor(buffer: TailBuffer, at: number, held: Positions) {
+  constructor(buffer: TailBuffer, at: number, held: Position) {
     this.#buffer = buffer;
     this.#at = at;
-    this.#held = new Map(held);
+    this.#held = held;
   }
 
   /** The number of the entry that this cursor takes next. */
@@ -208,17 +198,18 @@ export class TailCursor {
    * not arrived yet, the transaction may be delivered again, but never with a position before the follower's own.
    */
   #wanted(batch: LogBatch): LogBatch | null {
-    const { stream, position } = batch;
-    const held = this.#held.get(stream) ?? beforeAll;
+    const { position } = batch;
+    const held = this.#held;
     if (position !== null) {
-      const isInside = this.#inside.delete(stream);
+      const wasInside = this.#isInside;
+      this.#isInside = false;
       if (position > held) return batch;
-      return isInside ? { ...batch, position: held } : null;
+      return wasInside ? { ...batch, position: held } : null;
     }
-    if (this.#inside.has(stream)) return batch;
-    const end = this.#buffer.endFrom(this.#at, stream);
+    if (this.#isInside) return batch;
+    const end = this.#buffer.endFrom(this.#at);
     if (end !== null && end <= held) return null;
-    this.#inside.add(stream);
+    this.#isInside = true;
     return batch;
   }
 

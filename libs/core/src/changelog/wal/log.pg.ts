@@ -2,10 +2,10 @@
  * The change log of an origin, read directly from its WAL. It reads the messages of a slot, joins them by transaction,
  * and returns them as batches.
  *
- * There is one stream, number 0. A position is the end LSN of a commit, or the LSN of a keepalive, with which an idle
- * reader advances. LSNs inside transactions are not used, because they are not monotonic.
+ * A position is the end LSN of a commit, or the LSN of a keepalive, with which an idle reader advances. LSNs inside
+ * transactions are not used, because they are not monotonic.
  */
-import type { LogBatch, Position } from '../../model/changes/change.ts';
+import { beforeAll, type LogBatch, type Position } from '../../model/changes/change.ts';
 import type { NodeNumber } from '../../model/clocks/dot.ts';
 import type { EdgeKind } from '../../model/names.ts';
 import type { Limiter } from '../../platform/bandwidth/limiter.ts';
@@ -14,7 +14,7 @@ import { monotonicMs } from '../../platform/runtime.ts';
 import { connect } from '../../postgres/connect.pg.ts';
 import type { Querying } from '../../postgres/driver/statements.pg.ts';
 import { lsnFromText } from '../lsn.ts';
-import type { ChangeLogReader, HeldPositions, Positions } from '../port.ts';
+import type { ChangeLogReader, HeldPositions } from '../port.ts';
 import { OriginCatalog } from './catalog.pg.ts';
 import { TransactionJoin, type Joined, type RelationRole } from './join.ts';
 import { OriginSession, type OriginSessionOptions } from './origin-session.pg.ts';
@@ -87,10 +87,9 @@ export class WalChangeLog implements ChangeLogReader {
     return this.stream?.bytesAhead ?? 0;
   }
 
-  async *read({ from, signal }: { from: Positions; signal: AbortSignal }): AsyncGenerator<LogBatch> {
+  async *read({ from, signal }: { from: Position; signal: AbortSignal }): AsyncGenerator<LogBatch> {
     const { node, slot, publication } = this.options;
-    const start = from.get(0);
-    if (start === undefined)
+    if (from === beforeAll)
       throw new PgquorumError('invariant_broken', `slot ${slot} cannot be read without a start position`);
     await using session = new OriginSession(this.options);
     await session.own();
@@ -98,7 +97,7 @@ export class WalChangeLog implements ChangeLogReader {
     const stream = new SlotStream({
       node,
       slot,
-      from: start,
+      from,
       publication,
       kind,
       copyOf,
@@ -111,7 +110,7 @@ export class WalChangeLog implements ChangeLogReader {
     try {
       await stream.open();
       this.stream = stream;
-      using reading = new Reading({ ...this.options, stream, session, signal, from: start });
+      using reading = new Reading({ ...this.options, stream, session, signal, from });
       await reading.begin();
       yield* reading.batches();
     } catch (cause) {
@@ -123,7 +122,7 @@ export class WalChangeLog implements ChangeLogReader {
     }
   }
 
-  confirm(_stream: number, position: Position): void {
+  confirm(position: Position): void {
     this.stream?.confirm(position);
   }
 
@@ -142,9 +141,9 @@ export class WalChangeLog implements ChangeLogReader {
         [this.options.slot],
       );
       const { first, end } = rows.rows[0]!;
-      return first === null
-        ? new Map()
-        : new Map([[0, { first: lsnFromText(first), end: lsnFromText(end) }]]);
+      if (first === null)
+        throw new PgquorumError('position_lost', `the slot ${this.options.slot} does not exist`);
+      return { first: lsnFromText(first), end: lsnFromText(end) };
     } finally {
       await client.end();
     }
@@ -323,7 +322,6 @@ class Reading {
     this.reached = position;
     return {
       origin: this.options.origin,
-      stream: 0,
       changes: [],
       position,
       commitTimeMs: 0,

@@ -208,7 +208,6 @@ export class Rereader {
     const { changes, bytes, position, rowByRow } = part;
     const batch = {
       origin: this.#options.origin,
-      stream: 0,
       changes,
       position,
       commitTimeMs,

@@ -31,7 +31,7 @@ const closeSql = `with closed as (
   )
   delete from pgquorum.pause u using closed c where u.origin = c.origin and u.missed`;
 
-const openSql = `insert into pgquorum.source (origin, log, state, slot, generation, since, kind, read_kind)
+const openSql = `insert into pgquorum.source (origin, log, state, slot, log_id, since, kind, read_kind)
   select p.number, n.log, 'creating', case n.log when 'wal' then $2 || p.number || '_' || n.number end, '',
     p.since, p.kind, p.kind
   from (${peersSql}) p, pgquorum.node n

@@ -83,10 +83,9 @@ const moving = `${msSql('clock_timestamp()')}, case when not ($2 and ${isKnownSq
   (select coalesce(max(b.position), 0)::float8 from pgquorum.pulse b
     where b.at < statement_timestamp() - interval '${graceMs} milliseconds'),
   (select coalesce(json_agg(json_build_array(p.origin, p.reached, p.at_ms)), '[]')
-    from (select g.origin, min(${reachedSql('g')})::float8 as reached,
-        case when bool_and(g.commit_time is not null) then ${msSql('min(g.commit_time)')} end as at_ms
+    from (select g.origin, (${reachedSql('g')})::float8 as reached, ${msSql('g.commit_time')} as at_ms
       from pgquorum.progress g join pgquorum.source s on s.origin = g.origin and s.log = g.log
-      where s.log <> 'capture' group by g.origin) p)) end`;
+      where s.log <> 'capture') p)) end`;
 
 type Steady = Omit<ProbeAnswer, 'nowMs' | 'position' | 'before' | 'applied'>;
 type Positions = [

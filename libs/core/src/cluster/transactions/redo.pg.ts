@@ -61,19 +61,19 @@ export class Redoer implements AsyncDisposable {
         ({ collection, shards }) => collection === state.collection && shards.includes(state.shard),
       ),
     );
-    const request = { progress: null, whole: true, lockTimeoutMs };
+    const request = { kind: 'delivery', ifDropped: 'skip', lockTimeoutMs } as const;
     const mark = () => this.#mark(session, writeSet, shares);
     const unregister = node.whenLost(() => destroySocket(session.client));
     try {
-      await applyTransaction(session, { ...request, changes, also: mark });
+      await applyTransaction(session, { ...request, changes, sendStatements: mark });
     } catch (cause) {
       const { kind } = classifyFailure(cause);
       if (kind !== 'wait-for-other' && kind !== 'poison') throw cause;
       // A constraint refuses the rows. Park them like replicated changes. At worst they become dead letters.
       const commit = { origin: part.origin as NodeNumber, commitLsn: 0n, commitTimeMs: wallClockMs() };
       const items = changes.map((change) => ({ change, commit }));
-      const also = () => awaitAll([park(session, part.origin, items), mark()]);
-      await applyTransaction(session, { ...request, changes: [], also });
+      const sendStatements = () => awaitAll([park(session, part.origin, items), mark()]);
+      await applyTransaction(session, { ...request, changes: [], sendStatements });
     } finally {
       unregister();
     }

@@ -102,9 +102,9 @@ const holdingsSql = `select n.number, ${confirmedSql} as "isConfirmed",
     (case when pg_is_in_recovery() then pg_last_wal_replay_lsn() else pg_current_wal_lsn() end
       - '0/0'::pg_lsn)::float8 as position,
     (select coalesce(json_object_agg(p.origin, p.reached), '{}') from (
-      select g.origin, min(${reachedSql('g')})::float8 as reached
+      select g.origin, (${reachedSql('g')})::float8 as reached
       from pgquorum.progress g join pgquorum.source s on s.origin = g.origin and s.log = g.log
-      where s.log <> 'capture' and s.state = 'ready' group by g.origin) p) as applied,
+      where s.log <> 'capture' and s.state = 'ready') p) as applied,
     array(select c.name from pgquorum.collection c,
       lateral (select from pgquorum.parked p where p.collection = c.name order by p.origin limit 1) p) as parked,
     (select coalesce(

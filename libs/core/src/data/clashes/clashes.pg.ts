@@ -293,7 +293,7 @@ async function replace(
   const counts = await losing.remove();
   await session.client.query(`set local pgquorum.apply = 'on'`);
   try {
-    await applyTransaction(session, { changes: state, progress: null, lockTimeoutMs, within: true });
+    await applyTransaction(session, { kind: 'nested', changes: state });
   } catch (cause) {
     // The row that stays may clash with a third row too. Its changes then wait on this node, and are applied when that
     // clash ends.

@@ -168,7 +168,7 @@ class Round {
     const [session, { node, nodes, logger }] = [this.#session, this.#options];
     await using applier = new ParkedApplier({ target: node, nodes: nodes.all, logger });
     const oldestFirst = parked.toReversed();
-    const apply = () => applier.apply(session, oldestFirst, { lockTimeoutMs: 300 });
+    const apply = () => applier.apply(session, oldestFirst, { lockTimeoutMs: 300, actions: 'wait' });
     await applyTogether(
       oldestFirst.map(({ change }) => change),
       { node: node.address, logger, retries: 1, session: () => session, apply },

@@ -171,11 +171,12 @@ const applyDeadLetters = (
   letters: readonly Pick<DeadLetter, 'number' | 'change'>[],
 ): Promise<ApplyCounts> =>
   applyTransaction(session, {
+    kind: 'retry',
     changes: letters.map(({ change }) => change),
-    progress: null,
     lockTimeoutMs,
     actions: 'version',
-    also: ({ client }) => Promise.all(letters.map(({ number }) => client.query(replayedSql, [number, by]))),
+    sendStatements: ({ client }) =>
+      Promise.all(letters.map(({ number }) => client.query(replayedSql, [number, by]))),
   });
 
 interface PayloadRow {

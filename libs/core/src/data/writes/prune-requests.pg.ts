@@ -19,7 +19,7 @@ const repeatedWithin = '10 minutes';
  */
 const raiseHorizonSql = `with reached as (
     select least(clock_timestamp(), min(case when s.state = 'ready' then coalesce((
-      select min(coalesce(p.commit_time, 'epoch')) from pgquorum.progress p
+      select p.commit_time from pgquorum.progress p
       where p.origin = s.origin and p.log = s.log), 'epoch') else 'epoch' end)) - interval '${repeatedWithin}' as at
     from pgquorum.source s where s.log <> 'capture'
   )

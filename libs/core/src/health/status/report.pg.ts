@@ -101,9 +101,9 @@ const moving = `${baseSql}, ${beforeSql('clock_timestamp()')},
   (select coalesce(json_agg(json_build_array(${beforeSql('p.at')}, p.dot, p.position) order by p.position), '[]')
     from pgquorum.pulse p where p.position > case when ${isKnownSql} then $2::bigint else -1 end),
   (select coalesce(json_agg(json_build_array(p.origin, p.log, p.reached, p.commit_time_ms, p.changes)), '[]')
-    from (select origin, log, min(${reachedSql('g')})::float8 as reached, sum(changes)::text as changes,
-        case when bool_or(commit_time is null) then null else ${beforeSql('min(commit_time)')} end as commit_time_ms
-      from pgquorum.progress g group by origin, log) p),
+    from (select origin, log, (${reachedSql('g')})::float8 as reached, changes::text as changes,
+        ${beforeSql('commit_time')} as commit_time_ms
+      from pgquorum.progress g) p),
   array(select case when pg_is_in_recovery() then null else greatest(0, pg_current_wal_lsn() - restart_lsn)::float8 end
     from slot order by slot_name),
   (select json_build_array(${beforeSql('c.at')}, c.found) from pgquorum.clock_view c)`;

@@ -57,7 +57,7 @@ export interface NodeFacts extends NodeState {
     /** When the resync or the problem began. */
     readonly sinceMs?: number | null;
   }[];
-  /** For each origin and log: how far the slowest stream is in the WAL of the origin, and the commit time there. */
+  /** For each origin and log: how far this node is in the WAL of the origin, and the commit time there. */
   readonly progress: readonly {
     readonly origin: number;
     readonly log: string;

@@ -404,9 +404,9 @@ async function makeCapture(
   // the slot, as it does when the slot was lost.
   const slot = logSlot(options.cluster, number);
   const { rowCount } = await client.query(
-    `insert into pgquorum.source as s (origin, log, state, slot, generation)
+    `insert into pgquorum.source as s (origin, log, state, slot, log_id)
       select $1, 'capture', 'creating', $2, '' from pgquorum.node n where n.former is null
-      on conflict (origin, log) do update set slot = s.slot where s.state = 'creating' and s.generation = ''`,
+      on conflict (origin, log) do update set slot = s.slot where s.state = 'creating' and s.log_id = ''`,
     [number, slot],
   );
   const wait = { ...options, node: address };
@@ -440,12 +440,10 @@ async function makeSource(options: SourceOptions): Promise<void> {
     throw new PgquorumError('node_misfit', `the publication ${publicationNames.join(' or ')} is missing`);
   await target.query(
     `with first as (
-       insert into pgquorum.progress (origin, log, stream, position) values ($1, $2, 0, $5)
-       on conflict (origin, log, stream) do update set position = excluded.position
-     ), others as (
-       delete from pgquorum.progress where origin = $1 and log = $2 and stream <> 0
+       insert into pgquorum.progress (origin, log, position) values ($1, $2, $5)
+       on conflict (origin, log) do update set position = excluded.position
      )
-     update pgquorum.source set state = 'ready', publication = $3, generation = $4, problem = null,
+     update pgquorum.source set state = 'ready', publication = $3, log_id = $4, problem = null,
      problem_since = null where origin = $1 and log = $2`,
     [number, log, publication, made.lsn, String(made.position)],
   );

@@ -214,17 +214,31 @@ export const changeBytes = (change: DataChange): number =>
       )
     : 200;
 
-/** A position in one stream of a log: an LSN in the WAL, an offset in Kafka. It only grows along a stream. */
+/** The bytes of the rows in a change. */
+export function rowBytes(change: Change): number {
+  if (change.kind === 'heartbeat' || change.kind === 'gap') return 0;
+  if (change.kind === 'schema') return change.row.length;
+  if (change.kind === 'request') return change.record.content?.length ?? 0;
+  if (change.kind === 'conflict') return change.record.row?.length ?? 0;
+  let bytes = 0;
+  for (const value of (change.row ?? change.shown ?? change.delta)?.values ?? []) bytes += value?.length ?? 0;
+  for (const loser of change.losers) bytes += loser.row?.length ?? 0;
+  return bytes;
+}
+
+/** A position in a log: an LSN in the WAL, an offset in Kafka. It only grows along the log. */
 export type Position = bigint;
+
+/** The position before the first change of a log. */
+export const beforeAll: Position = -1n;
 
 /**
  * Why the rows of a transaction may become visible one by one on a target:
  * - size: the transaction is larger than a limit.
- * - partitions: its topic has several partitions, which have no common order.
  * - fetched: states were read again from the table, and may be newer than the transaction.
  * - incomplete: the reader of a topic began in the middle of the transaction, as it may after a resync.
  */
-export type RowByRow = 'size' | 'partitions' | 'fetched' | 'incomplete';
+export type RowByRow = 'size' | 'fetched' | 'incomplete';
 
 /**
  * The changes of one transaction of the origin, in commit order. A transaction is one batch with a position, or several
@@ -232,8 +246,6 @@ export type RowByRow = 'size' | 'partitions' | 'fetched' | 'incomplete';
  */
 export interface LogBatch {
   readonly origin: NodeNumber;
-  /** A part of the log with its own order: 0 for the WAL, the partition for Kafka. */
-  readonly stream: number;
   readonly changes: readonly Change[];
   /**
    * A reader that has stored this position has everything up to the end of this batch. Null for all parts of a large

@@ -247,7 +247,7 @@ export const backupSettings = {
   ),
 } as const;
 
-export const changeFormats = ['protobuf', 'cloudevents', 'debezium', 'debezium-schema'] as const;
+export const changeFormats = ['protobuf', 'debezium', 'debezium-schema'] as const;
 
 export const rebalanceModes = ['off', 'suggest', 'on'] as const;
 export type RebalanceMode = (typeof rebalanceModes)[number];
@@ -633,12 +633,6 @@ export const settingsTable = {
     commaList,
     undefined,
     'Comma-separated list of host:port. If set, Kafka is the change log.',
-  ),
-  kafkaPartitions: setting(
-    'PGQUORUM_KAFKA_PARTITIONS',
-    integer(1, 1024),
-    1,
-    'Number of partitions of a new change topic. Transactions arrive whole only with one partition.',
   ),
   kafkaReplication: setting(
     'PGQUORUM_KAFKA_REPLICATION',

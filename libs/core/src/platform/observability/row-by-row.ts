@@ -5,7 +5,7 @@
  */
 
 export type RowByRowReason =
-  'size' | 'partitions' | 'fetched' | 'incomplete' | 'constraint' | 'refused' | 'copy' | 'delivery';
+  'size' | 'fetched' | 'incomplete' | 'constraint' | 'refused' | 'copy' | 'delivery';
 
 export interface RowByRowCount {
   /** The name of the node that received the changes. */
@@ -34,7 +34,7 @@ export const rowByRowMetric = {
   name: 'pgquorum_row_by_row_changes_total',
   help:
     'Changes that may have become visible apart from their transaction, or out of its order. The reason is size, ' +
-    'partitions, fetched, incomplete, constraint, refused, copy or delivery.',
+    'fetched, incomplete, constraint, refused, copy or delivery.',
   labelNames: ['target', 'reason'] as const,
   collect(this: Counter): void {
     this.reset();

@@ -166,12 +166,11 @@ export class StateDelivery {
 function apply(session: ApplySession, batch: readonly Waiting[]): Promise<ApplyCounts> {
   const topologies = new Map(batch.map(({ expected }) => [JSON.stringify(expected), expected]));
   const request: ApplyRequest = {
+    kind: 'delivery',
     changes: batch.flatMap(({ changes }) => changes),
-    progress: null,
-    whole: true,
-    refusesDropped: true,
+    ifDropped: 'refuse',
     lockTimeoutMs,
-    also: ({ client }) =>
+    sendStatements: ({ client }) =>
       awaitAll([
         ...[...topologies.values()].map((one) => assertTopology(client, one)),
         ...batch.map(({ read }) => read?.(client)),

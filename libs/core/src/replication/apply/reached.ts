@@ -10,11 +10,11 @@ export const reachedSql = (row: string): string =>
   `case ${row}.log when 'kafka' then coalesce(${row}.commit_lsn, 0) else ${row}.position end`;
 
 /**
- * Whether a node has applied, in all streams, everything that the origin of this pgquorum.source row had
- * committed at a position, and has no missed changes that must still be copied.
+ * Whether a node has applied everything that the origin of this pgquorum.source row had committed at a position, and
+ * has no missed changes that must still be copied.
  */
 export const hasReachedSql = (source: string, position: string): string =>
-  `(${source}.state = 'ready' and coalesce((select min(${reachedSql('g')}) >= ${position}
+  `(${source}.state = 'ready' and coalesce((select ${reachedSql('g')} >= ${position}
       from pgquorum.progress g where g.origin = ${source}.origin and g.log = ${source}.log), false))`;
 
 /**
@@ -43,20 +43,16 @@ export interface Reached {
   readonly commitTimeMs: number;
 }
 
-/** The position that each stream has reached, by stream number. */
-export type ReachedByStream = ReadonlyMap<number, Reached>;
-
 /**
- * Combines two positions of a stream. Keeps the time of the last commit, not the greatest time, because clocks may be
- * set back. Changes that are delivered again have a lower LSN, and leave the commit LSN and time as they are.
+ * Combines two positions of a log. Keeps the time of the last commit, not the greatest time, because clocks may be set
+ * back. Changes that are delivered again have a lower LSN, and leave the commit LSN and time as they are.
  */
-export const advance = (before: Reached | undefined, next: Reached): Reached =>
-  before === undefined || (next.commitLsn >= before.commitLsn && next.commitTimeMs > 0)
+export const advance = (before: Reached | null, next: Reached): Reached =>
+  before === null || (next.commitLsn >= before.commitLsn && next.commitTimeMs > 0)
     ? next
     : { ...before, position: next.position };
 
-/** The position that the edge reaches in a stream when a run is committed. */
+/** The position that the edge reaches when a run is committed. */
 export interface Watermark extends Reached {
-  readonly stream: number;
   readonly changes: number;
 }

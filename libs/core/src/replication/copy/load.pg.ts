@@ -41,7 +41,7 @@ export interface Load {
   readonly hasTombstones: boolean;
   readonly shards: readonly number[];
   readonly withRequests: boolean;
-  /** If true, states under the target's purge horizon are loaded too (see `ApplyRequest.copied`). */
+  /** If true, states under the target's purge horizon are loaded too (see `CopyRequest`). */
   readonly copied: boolean;
   /** Called before the target commits. Must make the states durable on the source, and may end its transaction. */
   readonly beforeCommit: () => Promise<unknown>;

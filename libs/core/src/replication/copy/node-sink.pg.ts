@@ -25,7 +25,7 @@ export interface NodeSinkOptions {
   readonly logger: Logger;
   /**
    * Set this only if the source has all data, and the target has lost these keys or never had them. Then states under
-   * the purge horizon are merged too (see ApplyRequest).
+   * the purge horizon are merged too (see CopyRequest).
    */
   readonly copied?: boolean;
   /**
@@ -137,10 +137,10 @@ export class NodeSink implements StateSink {
     counts: { written: number; conflicts: number },
   ): Promise<void> {
     const applied = await applyTransaction(await this.session(), {
+      kind: 'copy',
       changes,
-      progress: null,
       lockTimeoutMs,
-      copied: this.#options.copied ?? false,
+      mayLackData: this.#options.copied ?? false,
     });
     countRowByRow(this.#options.target.name, 'copy', applied.written);
     counts.written += applied.written;

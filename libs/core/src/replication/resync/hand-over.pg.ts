@@ -4,7 +4,8 @@
  */
 import type pg from 'pg';
 import type { Limiters } from '../../platform/bandwidth/limiter.ts';
-import { beforeAll, offsetOf } from '../../changelog/index.ts';
+import { offsetOf } from '../../changelog/index.ts';
+import { beforeAll } from '../../model/changes/change.ts';
 import { copyRecords } from '../../changelog/index.pg.ts';
 import { listCollections } from '../../collections/catalog.pg.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
@@ -88,13 +89,13 @@ export async function waitForNoParkedChanges(
 }
 
 export interface TopicApplied {
-  /** The end of the topic, for each stream. */
-  readonly positions: ReadonlyMap<number, bigint>;
+  /** The end of the topic. */
+  readonly end: bigint;
   /**
-   * Whether a transaction ends between these positions and the end. The topic of a lost node may end with a part of a
+   * Whether a transaction ends between this position and the end. The topic of a lost node may end with a part of a
    * transaction, which no node applies.
    */
-  readonly hasTransactionAfter: (from: ReadonlyMap<number, bigint>) => Promise<boolean>;
+  readonly hasTransactionAfter: (from: bigint) => Promise<boolean>;
   readonly signal: AbortSignal;
   /** Default: 30 s. */
   readonly withinMs?: number;
@@ -103,15 +104,15 @@ export interface TopicApplied {
 }
 
 /**
- * Resolves when these nodes have applied the topic of a removed node up to these positions. If a node has lost its
- * position in the topic, nobody can say what it lacks. This function does not wait for such a node: the later
- * comparison copies what it lacks. It also does not wait for nodes without an open edge from the removed node, because
- * they do not read the topic.
+ * Resolves when these nodes have applied the topic of a removed node up to `end`. If a node has lost its position in
+ * the topic, nobody can say what it lacks. This function does not wait for such a node: the later comparison copies
+ * what it lacks. It also does not wait for nodes without an open edge from the removed node, because they do not read
+ * the topic.
  */
 export async function hasAppliedTopic(
   node: Pick<ClusterNode, 'name' | 'number'>,
   others: readonly ClusterNode[],
-  { positions, hasTransactionAfter, signal, withinMs: limitMs = withinMs, onBehind }: TopicApplied,
+  { end, hasTransactionAfter, signal, withinMs: limitMs = withinMs, onBehind }: TopicApplied,
 ): Promise<void> {
   await using sessions = new Sessions(others, connection);
   await awaitAll(
@@ -119,23 +120,19 @@ export async function hasAppliedTopic(
       const isReadSql = `select from pgquorum.source s where s.origin = $1 and s.state <> 'creating'`;
       if ((await client.query(isReadSql, [node.number])).rowCount === 0) return;
       let isReported = false;
-      const stands = { at: '', polls: 0 };
+      const stands = { at: beforeAll, polls: 0 };
       const isApplied = async (): Promise<boolean> => {
-        const { rows } = await client.query<{ stream: number; position: string; lost: boolean }>(
-          `select p.stream, p.position::text,
+        const { rows } = await client.query<{ position: string; lost: boolean }>(
+          `select p.position::text,
             exists (select from pgquorum.resync r where r.origin = $1 and r.phase = 'noting') as lost
            from pgquorum.progress p where p.origin = $1 and p.log = 'kafka'`,
           [node.number],
         );
-        const at = new Map(rows.map(({ stream, position }) => [stream, BigInt(position)]));
-        const behind = [...positions].some(
-          ([stream, end]) => offsetOf(end) > offsetOf(at.get(stream) ?? beforeAll),
-        );
-        if (!behind || rows.some(({ lost }) => lost)) return true;
+        const at = BigInt(rows[0]?.position ?? beforeAll);
+        if (offsetOf(at) >= offsetOf(end) || rows[0]?.lost === true) return true;
         // The topic may end with an incomplete transaction. Check that only if the node makes no progress, and rarely.
-        const place = [...at].join();
-        stands.polls = place === stands.at ? stands.polls + 1 : 0;
-        stands.at = place;
+        stands.polls = at === stands.at ? stands.polls + 1 : 0;
+        stands.at = at;
         if (stands.polls % 100 === 5 && !(await hasTransactionAfter(at))) return true;
         if (!isReported) onBehind?.(name);
         isReported = true;

@@ -59,8 +59,8 @@ export async function pinSlotPosition(
     return {
       slot,
       publication: made.publication,
-      generation: made.lsn,
-      positions: new Map([[0, made.position]]),
+      logId: made.lsn,
+      position: made.position,
     };
   });
 }
@@ -99,16 +99,16 @@ async function requireDecided(
 /** Returns the end of a topic, after everything in the topic up to there is visible on the origin. */
 export async function pinTopicPosition(
   origin: Place,
-  end: () => Promise<{ readonly generation: string; readonly positions: ReadonlyMap<number, bigint> }>,
+  end: () => Promise<{ readonly logId: string; readonly position: bigint }>,
   { signal, onWaiting }: PinOptions,
 ): Promise<PinnedPosition> {
   return onOrigin(origin, signal, async (client) => {
     const { rows } = await client.query<{ gap: string }>(
       `select coalesce((select s.gap from pgquorum.source s where s.log = 'capture'), '') as gap`,
     );
-    const { generation, positions } = await end();
+    const { logId, position } = await end();
     await waitForRunningTransactions(client, signal, { node: origin, onWaiting });
-    return { slot: null, publication: null, generation, positions, gap: rows[0]!.gap };
+    return { slot: null, publication: null, logId, position, gap: rows[0]!.gap };
   });
 }
 

@@ -110,7 +110,7 @@ class PostgresEdgeEnds implements EdgeEnds<PinnedPosition> {
     await this.#control.use((client) => savePinnedPosition(client, this.#id, position));
     failpoint('resync-position-kept');
     this.#options.logger.info(
-      { generation: position.generation },
+      { logId: position.logId },
       'recorded the position from which changes are read after the resync: copying the missed changes',
     );
   }

@@ -69,7 +69,7 @@ async function recreateFeed(
       ]);
       await client.query('delete from pgquorum.sent');
       await client.query(
-        `update pgquorum.source set state = 'ready', publication = $3, generation = $4, gap = $4,
+        `update pgquorum.source set state = 'ready', publication = $3, log_id = $4, gap = $4,
         synced = synced + 1, problem = null, problem_since = null where origin = $1 and log = $2`,
         [id.origin, id.log, made.publication, made.lsn],
       );

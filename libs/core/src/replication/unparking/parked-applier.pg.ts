@@ -10,7 +10,7 @@ import { monotonicMs } from '../../platform/runtime.ts';
 import { removeParked, type ParkedChange } from '../apply/parking/parking.pg.ts';
 import { RowsNeeded } from '../apply/target/outcomes.ts';
 import type { ApplySession } from '../apply/target/session.pg.ts';
-import { applyTransaction, type ApplyRequest } from '../apply/transaction/transaction.pg.ts';
+import { applyTransaction, type RetryRequest } from '../apply/transaction/transaction.pg.ts';
 import { StateFetcher, type Peer } from './state-fetcher.pg.ts';
 
 interface ParkedApplierOptions {
@@ -39,16 +39,16 @@ export class ParkedApplier implements AsyncDisposable {
   async apply(
     session: ApplySession,
     parked: readonly ParkedChange[],
-    how: Pick<ApplyRequest, 'lockTimeoutMs' | 'actions'>,
+    how: Pick<RetryRequest, 'lockTimeoutMs' | 'actions'>,
   ): Promise<void> {
     const changes = parked.map(({ change }) => this.#states.get(change) ?? change);
     const ids = parked.map(({ id }) => id);
     try {
       await applyTransaction(session, {
+        kind: 'retry',
         ...how,
         changes,
-        progress: null,
-        also: () => removeParked(session, ids),
+        sendStatements: () => removeParked(session, ids),
       });
     } catch (cause) {
       if (!(cause instanceof RowsNeeded) || !(await this.#fetch(parked, cause))) throw cause;

@@ -33,7 +33,7 @@ import {
 import { reachedSql } from '../apply/reached.ts';
 import { originPrefix } from '../../model/names.ts';
 import { ApplySession } from '../apply/target/session.pg.ts';
-import type { ApplyRequest } from '../apply/transaction/transaction.pg.ts';
+import type { ForeignKeyActions } from '../apply/transaction/transaction.pg.ts';
 import { findBlockingRow, noteClash } from './blocking-row.pg.ts';
 import { DriftRecovery, type ParkedDrainOptions } from './drift-recovery.pg.ts';
 import { ParkedApplier } from './parked-applier.pg.ts';
@@ -66,15 +66,15 @@ const laggingMs = 120_000;
 const laggingSql = `select exists (select from pgquorum.pause)
   or exists (select from pgquorum.source s where s.log = $1 and (s.state <> 'ready' or not exists (
     select from pgquorum.progress p where p.origin = s.origin and p.log = s.log
-    having min(coalesce(p.commit_time, '-infinity')) > clock_timestamp() - interval '${laggingMs} milliseconds'
-      and max(p.commit_time) < clock_timestamp() + interval '${laggingMs} milliseconds'))) as late`;
+      and p.commit_time > clock_timestamp() - interval '${laggingMs} milliseconds'
+      and p.commit_time < clock_timestamp() + interval '${laggingMs} milliseconds'))) as late`;
 const rowLost = 'the change has left out unchanged values, and no node has its whole row';
 /** In an error message, the text after this separator contains keys, which must not be logged. */
 const bothRows = ': the row with key ';
 const anyParkedSql = '(exists (select from pgquorum.parked) or exists (select from pgquorum.pause))';
-/** Finds a stream of the log of origin $1 that this node has not yet applied up to the commit LSN $3. */
+/** Returns a row if this node has not yet applied the log of origin $1 up to the commit LSN $3. */
 const behindSql = `select from pgquorum.progress p where p.origin = $1 and p.log = $2
-  and ${reachedSql('p')} < $3::bigint limit 1`;
+  and ${reachedSql('p')} < $3::bigint`;
 
 /** Runs until the signal aborts or something breaks. The caller starts it again. */
 export async function drainParked(options: ParkedDrainOptions, signal: AbortSignal): Promise<void> {
@@ -87,8 +87,6 @@ export async function drainParked(options: ParkedDrainOptions, signal: AbortSign
     await lock.release();
   }
 }
-
-type Actions = NonNullable<ApplyRequest['actions']>;
 
 class ParkedDrain {
   private readonly options: ParkedDrainOptions;
@@ -318,7 +316,10 @@ class ParkedDrain {
   }
 
   /** Applies all of these changes or none. Returns the reason if that fails. */
-  private async apply(parked: readonly ParkedChange[], actions: Actions = 'wait'): Promise<Obstacle | null> {
+  private async apply(
+    parked: readonly ParkedChange[],
+    actions: ForeignKeyActions = 'wait',
+  ): Promise<Obstacle | null> {
     const { target, logger } = this.options;
     const obstacle = await applyTogether(parked, {
       node: target.address,
@@ -337,7 +338,7 @@ class ParkedDrain {
     return true;
   }
 
-  private async tryOne(flow: Flow, one: ParkedChange, actions: Actions = 'wait'): Promise<boolean> {
+  private async tryOne(flow: Flow, one: ParkedChange, actions: ForeignKeyActions = 'wait'): Promise<boolean> {
     const obstacle = await this.apply([one], actions);
     if (obstacle === null) return true;
     switch (obstacle.kind) {

@@ -132,7 +132,7 @@ export class TransactionDrain {
   }
 
   async #apply(round: Round, rows: readonly ParkedChange[]): Promise<void> {
-    await this.#options.applier.apply(round.session, rows, { lockTimeoutMs });
+    await this.#options.applier.apply(round.session, rows, { lockTimeoutMs, actions: 'wait' });
     await this.#resume(round, collectionsOf(rows.map(({ change }) => change)));
   }
 

@@ -84,7 +84,7 @@ export async function planSchemas(open: readonly Place[], options: PlanOptions):
     readDatabases(places, { ...options, schemas: request.schemas, own }),
   );
   const source = databases[0]!;
-  const { schemaNode, note } = await changesPlan(places, schemaChangesOf(topology), defaults);
+  const { schemaNode, note } = await changesPlan(places, schemaChangesOf(topology));
   const tables = planTables(surveyed, { request, defaults, topology, replicatesDdl: schemaNode !== null });
   const replicated = tables.filter(isReplicated);
   const creations = await awaitAll(
@@ -131,13 +131,9 @@ async function betweenChanges<T>(places: readonly Place[], read: () => Promise<T
   throw new PgquorumError('not_ready', 'a schema change has not reached all nodes yet: try again');
 }
 
-async function changesPlan(
-  places: readonly Place[],
-  present: SchemaChanges | null,
-  defaults: CollectionDefaults,
-) {
+async function changesPlan(places: readonly Place[], present: SchemaChanges | null) {
   const scripts = await awaitAll(places.map(({ client }) => hasScript(client)));
-  if (defaults.hasPartitions === true || scripts.includes(false))
+  if (scripts.includes(false))
     return {
       schemaNode: null,
       note: 'Schema changes will not be replicated: see docs/operating/schema-changes.md.',

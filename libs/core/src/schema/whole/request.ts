@@ -34,8 +34,6 @@ export type SchemaRequest = z.output<typeof schemaRequest>;
 export interface CollectionDefaults {
   readonly shards: number;
   readonly strategy: Strategy;
-  /** Schema changes cannot travel through Kafka topics with several partitions. */
-  readonly hasPartitions?: boolean;
 }
 
 export const tableActions = ['attach', 'attached', 'local', 'refused'] as const;

@@ -1,9 +1,9 @@
 /**
- * Knows how far an edge has applied each stream, and when that must be written to pgquorum.progress. Progress need not
- * be written with each transaction: after a crash, changes that were applied since are skipped as known.
+ * Knows how far an edge has applied its log, and when that must be written to pgquorum.progress. Progress need not be
+ * written with each transaction: after a crash, changes that were applied since are skipped as known.
  */
 import { monotonicMs } from '../../../platform/runtime.ts';
-import { advance, type ReachedByStream, type Watermark, type Reached } from '../reached.ts';
+import { advance, type Watermark, type Reached } from '../reached.ts';
 
 /** How often an edge that applies changes writes its progress. */
 const busyMsMax = 100;
@@ -24,8 +24,8 @@ export interface ProgressOptions {
 
 export class EdgeProgress {
   readonly #options: ProgressOptions;
-  /** By stream: the positions that the edge has reached, but has not yet written to pgquorum.progress. */
-  readonly #pending = new Map<number, Reached>();
+  /** The position that the edge has reached, but has not yet written to pgquorum.progress. */
+  #pending: Reached | null = null;
   /** Changes that are applied but not counted in pgquorum.progress. */
   #uncounted = 0;
   #writtenMs = -Infinity;
@@ -37,9 +37,8 @@ export class EdgeProgress {
 
   /** The time until progress must be written in a transaction of its own. Null if there is nothing to write. */
   get dueInMs(): number | null {
-    if (this.#pending.size === 0) return null;
-    const isUrgent =
-      this.isExpedited && [...this.#pending.values()].some(({ commitTimeMs }) => commitTimeMs > 0);
+    if (this.#pending === null) return null;
+    const isUrgent = this.isExpedited && this.#pending.commitTimeMs > 0;
     const everyMs = isUrgent ? 0 : this.#uncounted > 0 ? this.#busyMs : this.#idleMs;
     return Math.max(0, this.#writtenMs + everyMs - monotonicMs());
   }
@@ -60,33 +59,33 @@ export class EdgeProgress {
   }
 
   /**
-   * Returns the watermarks that an apply transaction must write. `watermarks` are the positions that this transaction
+   * Returns the watermark that an apply transaction must write, if any. `reached` is the position that this transaction
    * reaches, and `changes` is the number of changes that it applies.
    */
-  toWrite(watermarks: ReachedByStream, changes: number): Watermark[] {
-    const all = new Map(this.#pending);
-    for (const [stream, reached] of watermarks) all.set(stream, advance(all.get(stream), reached));
-    return watermarksOf(all, this.#uncounted + changes);
+  toWrite(reached: Reached | null, changes: number): Watermark | null {
+    return watermarkOf(this.#advancedTo(reached), this.#uncounted + changes);
   }
 
-  /** Call this when everything before the watermarks is applied or parked. */
-  reach(watermarks: ReachedByStream): void {
-    for (const [stream, reached] of watermarks)
-      this.#pending.set(stream, advance(this.#pending.get(stream), reached));
+  /** Call this when everything before the position is applied or parked. */
+  reach(reached: Reached | null): void {
+    this.#pending = this.#advancedTo(reached);
+  }
+
+  #advancedTo(reached: Reached | null): Reached | null {
+    return reached === null ? this.#pending : advance(this.#pending, reached);
   }
 
   count(changes: number): void {
     this.#uncounted += changes;
   }
 
-  /** Call this after `reach` and `count`, when the watermarks are committed. */
-  written(watermarks: readonly Watermark[]): void {
-    if (watermarks.length > 0) this.#writtenMs = monotonicMs();
-    for (const watermark of watermarks) {
-      this.#uncounted -= watermark.changes;
-      this.#pending.delete(watermark.stream);
-      this.#options.onHeld(watermark);
-    }
+  /** Call this after `reach` and `count`, when the watermark is committed. */
+  written(watermark: Watermark | null): void {
+    if (watermark === null) return;
+    this.#writtenMs = monotonicMs();
+    this.#uncounted -= watermark.changes;
+    this.#pending = null;
+    this.#options.onHeld(watermark);
   }
 
   get #idleMs(): number {
@@ -99,5 +98,5 @@ export class EdgeProgress {
   }
 }
 
-export const watermarksOf = (watermarks: ReachedByStream, changes: number): Watermark[] =>
-  [...watermarks].map(([stream, reached], at) => ({ ...reached, stream, changes: at === 0 ? changes : 0 }));
+export const watermarkOf = (reached: Reached | null, changes: number): Watermark | null =>
+  reached === null ? null : { ...reached, changes };

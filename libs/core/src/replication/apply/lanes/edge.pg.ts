@@ -98,7 +98,7 @@ async function runUnderLock(options: EdgeOptions, lock: NodeLock, signal: AbortS
     const start = await control.use((client) => readStart(client, { origin: origin.number, log }));
     reader = await options.openReader(start, control);
     const confirmed = reader;
-    const flushed = new FlushedPositions(lock, (stream, position) => confirmed.confirm(stream, position));
+    const flushed = new FlushedPositions(lock, (position) => confirmed.confirm(position));
     const running = new RunningEdge({ ...options, lock, flushed }, start, reader, hard.signal);
     const work = Promise.all([running.run(signal, control), flushed.run(running.stopped)]);
     work.catch(() => undefined); // if the lock is lost first, nobody awaits this error
@@ -128,7 +128,7 @@ class RunningEdge {
   private readonly lanes: Lanes;
   private readonly hard: AbortSignal;
   private readonly ended = new AbortController();
-  /** The gaps in the Kafka topic that are already recorded. Each partition reports the same gap, at different times. */
+  /** The gaps in the Kafka topic that are already recorded. Every batch after a gap names it. */
   private readonly topicGaps = new Set<string>();
 
   constructor(options: RunningOptions, start: EdgeStart, reader: ChangeLogReader, hard: AbortSignal) {
@@ -247,7 +247,7 @@ class RunningEdge {
    * only its position.
    */
   private async replay(replay: SchemaReplay, batch: LogBatch, signal: AbortSignal): Promise<LogBatch> {
-    const earlier = this.queue.takeIncomplete(batch.stream);
+    const earlier = this.queue.takeIncomplete();
     await this.lanes.waitUntilIdle(signal);
     const changes = batch.changes.map((change) => (isDataChange(change) ? asWritten(change) : change));
     await replay.apply({ ...batch, changes: [...earlier, ...changes] });

@@ -17,20 +17,21 @@ const idlePollMs = 10_000;
 
 export class FlushedPositions {
   readonly #client: Querying;
-  readonly #confirm: (stream: number, position: bigint) => void;
-  readonly #held = new Map<number, bigint>();
+  readonly #confirm: (position: bigint) => void;
+  /** The newest position that is committed, but not yet confirmed. */
+  #held: bigint | null = null;
   #wake: (() => void) | null = null;
   /** Aborted when changes are applied. */
   #idle = new AbortController();
 
-  constructor(client: Querying, confirm: (stream: number, position: bigint) => void) {
+  constructor(client: Querying, confirm: (position: bigint) => void) {
     this.#client = client;
     this.#confirm = confirm;
   }
 
   /** Notes that everything up to this position is committed on the target. */
-  record({ stream, position, changes }: Watermark): void {
-    this.#held.set(stream, position);
+  record({ position, changes }: Watermark): void {
+    this.#held = position;
     if (changes > 0) this.#idle.abort();
     this.#wake?.();
   }
@@ -41,7 +42,7 @@ export class FlushedPositions {
     signal.addEventListener('abort', woken);
     try {
       for (let pauseMs = firstPollMs; !signal.aborted;) {
-        if (this.#held.size === 0) await new Promise<void>((resolve) => (this.#wake = resolve));
+        if (this.#held === null) await new Promise<void>((resolve) => (this.#wake = resolve));
         this.#wake = null;
         if (signal.aborted) return;
         await pauseTogether(firstPollMs, signal);
@@ -57,14 +58,14 @@ export class FlushedPositions {
     }
   }
 
-  /** Flushes the WAL and confirms the recorded positions at once. Call it when the edge ends. */
+  /** Flushes the WAL and confirms the recorded position at once. Call it when the edge ends. */
   finish(): Promise<void> {
     return this.#round(0);
   }
 
   async #round(withinMs: number): Promise<void> {
-    const held = [...this.#held];
-    if (held.length === 0) return;
+    const position = this.#held;
+    if (position === null) return;
     const { rows } = await this.#client.query<{ followed: boolean; flushed: boolean }>({
       name: 'flushed',
       text: `select current_setting('synchronous_standby_names') <> '' as followed,
@@ -74,9 +75,7 @@ export class FlushedPositions {
     // To wait for the synchronous standby, this session must commit something itself.
     if (followed || (!flushed && withinMs === 0)) await this.#client.query(flushSql);
     else if (!flushed) await waitFlushed(this.#client, { patienceMs: withinMs, everyMs });
-    for (const [stream, position] of held) {
-      if (this.#held.get(stream) === position) this.#held.delete(stream);
-      this.#confirm(stream, position);
-    }
+    if (this.#held === position) this.#held = null;
+    this.#confirm(position);
   }
 }

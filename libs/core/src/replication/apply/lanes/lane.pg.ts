@@ -30,9 +30,10 @@ import { changesOf, collectionsOf, Waits } from '../parking/waits.ts';
 import type { Watermark } from '../reached.ts';
 import type { ApplyCounts } from '../target/outcomes.ts';
 import type { ApplySession } from '../target/session.pg.ts';
-import { applyTransaction, tryProgress, writeProgressAlone } from '../transaction/transaction.pg.ts';
+import { applyTransaction } from '../transaction/transaction.pg.ts';
+import { tryProgress, writeProgressAlone } from '../transaction/write-progress.pg.ts';
 import { mayBeFlushedLater } from './early-commits.ts';
-import { watermarksOf, type EdgeProgress } from './edge-progress.ts';
+import { watermarkOf, type EdgeProgress } from './edge-progress.ts';
 import { LaneSession, type LaneSessionOptions } from './lane-session.pg.ts';
 import type { Run } from './run.ts';
 import type { SourceTransaction } from './transaction-queue.ts';
@@ -135,7 +136,7 @@ export class Lane {
 
   async #workAhead(run: Run): Promise<number | null> {
     const { edge, onApplied } = this.#options;
-    const { transactions, watermarks, changes } = run.taken;
+    const { transactions, reached, changes } = run.taken;
     const session = await this.#connection.open();
     run.pid = session.pid;
     if (edge.mayHaveParked) {
@@ -149,9 +150,9 @@ export class Lane {
       await waitForTurn(run, session);
       waitedMs += monotonicMs() - since;
     };
-    const written = watermarksOf(watermarks, changes);
+    const written = watermarkOf(reached, changes);
     const counts = await this.#write(changesOf(transactions), written, turn);
-    edge.progress.reach(watermarks);
+    edge.progress.reach(reached);
     edge.progress.count(changes);
     edge.progress.written(written);
     const tookMs = monotonicMs() - began - waitedMs;
@@ -161,7 +162,7 @@ export class Lane {
 
   async #applyAsHead(run: Run, signal: AbortSignal): Promise<number | null> {
     const { origin, log, edge } = this.#options;
-    const { transactions, watermarks } = run.taken;
+    const { transactions, reached } = run.taken;
     const head: Head = {
       run,
       signal,
@@ -180,19 +181,19 @@ export class Lane {
       await this.#park(head);
     } else if (this.#connection.current === null && (await this.#tryProgress(run))) return null;
     await this.#connection.use(async (session) => {
-      edge.progress.reach(watermarks);
-      const written = edge.progress.toWrite(watermarks, 0);
-      if (written.length > 0) await writeProgressAlone(session, { origin, log, watermarks: written });
+      edge.progress.reach(reached);
+      const written = edge.progress.toWrite(reached, 0);
+      if (written !== null) await writeProgressAlone(session, { origin, log, watermark: written });
       edge.progress.written(written);
     }, signal);
     return null;
   }
 
-  async #tryProgress({ taken: { watermarks } }: Run): Promise<boolean> {
+  async #tryProgress({ taken: { reached } }: Run): Promise<boolean> {
     const { origin, log, edge, lock } = this.#options;
-    edge.progress.reach(watermarks);
-    const written = edge.progress.toWrite(watermarks, 0);
-    if (written.length > 0 && !(await tryProgress(lock, { origin, log, watermarks: written }))) return false;
+    edge.progress.reach(reached);
+    const written = edge.progress.toWrite(reached, 0);
+    if (written !== null && !(await tryProgress(lock, { origin, log, watermark: written }))) return false;
     edge.progress.written(written);
     return true;
   }
@@ -288,12 +289,12 @@ export class Lane {
   async #attempt(head: Head, changes: readonly DataChange[], isAll: boolean): Promise<void> {
     const { edge, onApplied } = this.#options;
     const { progress } = edge;
-    const { watermarks } = head.run.taken;
+    const { reached } = head.run.taken;
     const began = monotonicMs();
     const isDue = isAll && (this.#connection.isDraining || progress.isDue);
-    const written = isDue ? progress.toWrite(watermarks, changes.length) : [];
+    const written = isDue ? progress.toWrite(reached, changes.length) : null;
     const counts = await this.#write(changes, written);
-    if (isAll) progress.reach(watermarks);
+    if (isAll) progress.reach(reached);
     progress.count(changes.length);
     progress.written(written);
     const tookMs = monotonicMs() - began;
@@ -303,17 +304,18 @@ export class Lane {
 
   async #write(
     changes: readonly DataChange[],
-    watermarks: readonly Watermark[],
+    watermark: Watermark | null,
     turn?: () => Promise<void>,
   ): Promise<ApplyCounts> {
     const { origin, log, edge, logger } = this.#options;
     const session = this.#connection.current!;
     const counts = await applyTransaction(session, {
+      kind: 'log',
       changes,
-      progress: watermarks.length > 0 ? { origin, log, watermarks } : null,
+      progress: watermark === null ? null : { origin, log, watermark },
       lockTimeoutMs,
       flushedLater: mayBeFlushedLater(changes, wallClockMs()),
-      ...(turn === undefined ? {} : { turn }),
+      turn,
     }).catch(async (cause: unknown) => {
       // Ignore an error of `refresh`: if the connection is lost, the next attempt reports that.
       if (hasCondition(cause, 'lock_not_available'))

@@ -151,7 +151,7 @@ export class Lanes {
     const limit = this.#limit();
     let waitMs: number | null = 0;
     if (queue.changes === 0) {
-      progress.reach(queue.takeWatermarks());
+      progress.reach(queue.takeWatermark());
       waitMs = progress.dueInMs;
     } else if (queue.changes < limit.changes) {
       // Do not pause while callers wait for this edge (`isExpedited`). They write nothing meanwhile, so a pause would

@@ -9,7 +9,6 @@ const changeOf = (key: string): DataChange => ({ kind: 'write', collection: 'doc
 
 const batch = (keys: string, position: number | null, rowByRow?: RowByRow): LogBatch => ({
   origin,
-  stream: 0,
   changes: keys.split('').map(changeOf),
   position: position === null ? null : BigInt(position),
   commitTimeMs: 1,
@@ -25,11 +24,8 @@ function queueOf(...batches: LogBatch[]) {
   const queue = new TransactionQueue({ origin, wholeBytesMax: 1000, onRowByRow });
   for (const one of batches) queue.add(one);
   const take = (changes: number): [string[], bigint | undefined] => {
-    const { transactions, watermarks } = queue.take({ changes, bytes: Infinity });
-    return [
-      transactions.map((one) => one.changes.map(({ key }) => key[0]).join('')),
-      watermarks.get(0)?.position,
-    ];
+    const { transactions, reached } = queue.take({ changes, bytes: Infinity });
+    return [transactions.map((one) => one.changes.map(({ key }) => key[0]).join('')), reached?.position];
   };
   return { queue, counted, take };
 }
@@ -49,13 +45,13 @@ test('a transaction above the limit is not held back, and has its position only 
   expect([take(1), take(1), counted]).toEqual([[['g'], undefined], [['h'], 1n], { size: 8 }]);
 });
 
-test('rows of several partitions go one by one, fetched states stay together, and both are counted', () => {
+test('rows of an incomplete transaction go one by one, fetched states stay together, and both count', () => {
   const { counted, take } = queueOf(
-    batch('ab', 1, 'partitions'),
+    batch('ab', 1, 'incomplete'),
     batch('c', null, 'fetched'),
     batch('de', 2),
   );
-  expect([take(10), counted]).toEqual([[['a', 'b', 'cde'], 2n], { partitions: 2, fetched: 3 }]);
+  expect([take(10), counted]).toEqual([[['a', 'b', 'cde'], 2n], { incomplete: 2, fetched: 3 }]);
 });
 
 test('changes that come as their transaction wrote them do not count as fetched', () => {

@@ -1,6 +1,6 @@
 /**
  * The queue of an edge: the transactions of the origin in their order, and between them watermarks that say which
- * position of a stream was reached. A transaction enters only when all its batches have arrived. The exception is a
+ * position of the log was reached. A transaction enters only when all its batches have arrived. The exception is a
  * transaction that is applied row by row: each of its changes enters when it arrives, as a transaction of its own.
  * Pure.
  */
@@ -13,7 +13,7 @@ import {
   type RowByRow,
 } from '../../../model/changes/change.ts';
 import { keyName, type Ordered } from '../parking/waits.ts';
-import { advance, type ReachedByStream, type Reached } from '../reached.ts';
+import { advance, type Reached } from '../reached.ts';
 
 export interface SourceTransaction extends Ordered {
   readonly kind: 'transaction';
@@ -25,15 +25,15 @@ export interface SourceTransaction extends Ordered {
 
 interface QueuedWatermark {
   readonly kind: 'watermark';
-  readonly stream: number;
   readonly reached: Reached;
 }
 
-/** Consecutive transactions, and the positions that the streams have reached after them. */
+/** Consecutive transactions, and the position that the log has reached after them. */
 export interface Taken {
   readonly transactions: readonly SourceTransaction[];
   readonly changes: number;
-  readonly watermarks: ReachedByStream;
+  /** Null if there is no new position, as inside a transaction that is applied row by row. */
+  readonly reached: Reached | null;
 }
 
 export interface Amount {
@@ -70,7 +70,7 @@ export const asWritten = (change: DataChange): DataChange =>
 
 export class TransactionQueue {
   readonly #options: QueueOptions;
-  readonly #incomplete = new Map<number, Incomplete>();
+  #incomplete: Incomplete | null = null;
   #entries: (SourceTransaction | QueuedWatermark | undefined)[] = [];
   #head = 0;
   #order = 0;
@@ -94,8 +94,8 @@ export class TransactionQueue {
   }
 
   add(batch: LogBatch): void {
-    const { stream, position, origin, commitTimeMs, commitLsn } = batch;
-    const open = this.#incomplete.get(stream) ?? { changes: [], bytes: 0, rowByRow: undefined };
+    const { position, origin, commitTimeMs, commitLsn } = batch;
+    const open = this.#incomplete ?? { changes: [], bytes: 0, rowByRow: undefined };
     for (const received of batch.changes) {
       if (!isDataChange(received)) continue;
       const change = asWritten(received);
@@ -106,11 +106,11 @@ export class TransactionQueue {
     if (!isDivided(open.rowByRow) && open.bytes > this.#options.wholeBytesMax) open.rowByRow = 'size';
     // Do not keep a reference to the batch: one waiting change would keep all other changes of the batch in memory.
     if (position !== null || isDivided(open.rowByRow)) this.#enter(open, { origin, commitTimeMs, commitLsn });
-    if (position === null) return void this.#incomplete.set(stream, open);
-    this.#incomplete.delete(stream);
+    this.#incomplete = position === null ? open : null;
+    if (position === null) return;
     // A node keeps its Kafka topic when it gets a new node number. LSNs from the time of the earlier number may belong
     // to another WAL and cannot be compared, so they are replaced by 0.
-    this.#watermark(stream, {
+    this.#watermark({
       position,
       commitTimeMs,
       commitLsn: origin === this.#options.origin ? commitLsn : 0n,
@@ -118,9 +118,9 @@ export class TransactionQueue {
   }
 
   /** Removes the changes that wait for the end of their transaction. The caller applies them. */
-  takeIncomplete(stream: number): DataChange[] {
-    const open = this.#incomplete.get(stream);
-    this.#incomplete.delete(stream);
+  takeIncomplete(): DataChange[] {
+    const open = this.#incomplete;
+    this.#incomplete = null;
     return open?.changes ?? [];
   }
 
@@ -150,11 +150,11 @@ export class TransactionQueue {
     [open.changes, open.bytes] = [[], 0];
   }
 
-  #watermark(stream: number, reached: Reached): void {
+  #watermark(reached: Reached): void {
     const last = this.#entries.at(-1);
-    if (last?.kind === 'watermark' && last.stream === stream)
+    if (last?.kind === 'watermark')
       this.#entries[this.#entries.length - 1] = { ...last, reached: advance(last.reached, reached) };
-    else this.#entries.push({ kind: 'watermark', stream, reached });
+    else this.#entries.push({ kind: 'watermark', reached });
   }
 
   /** The next transactions that fit into the limit. The first one always fits. */
@@ -189,18 +189,17 @@ export class TransactionQueue {
     return this.#take([...this.#next(limit)]);
   }
 
-  /** Takes the watermarks before the next transaction. */
-  takeWatermarks(): ReachedByStream {
-    return this.#take([]).watermarks;
+  /** Takes the watermark before the next transaction. */
+  takeWatermark(): Reached | null {
+    return this.#take([]).reached;
   }
 
   #take(transactions: readonly SourceTransaction[]): Taken {
-    const watermarks = new Map<number, Reached>();
+    let reached: Reached | null = null;
     let changes = 0;
     for (let left = transactions.length; !this.isEmpty; this.#entries[this.#head++] = undefined) {
       const entry = this.#entries[this.#head]!;
-      if (entry.kind === 'watermark')
-        watermarks.set(entry.stream, advance(watermarks.get(entry.stream), entry.reached));
+      if (entry.kind === 'watermark') reached = advance(reached, entry.reached);
       else if (left-- === 0) break;
       else {
         changes += entry.changes.length;
@@ -210,6 +209,6 @@ export class TransactionQueue {
     this.#changes -= changes;
     if (this.#head >= 1024 && this.#head * 2 >= this.#entries.length)
       [this.#entries, this.#head] = [this.#entries.slice(this.#head), 0];
-    return { transactions, changes, watermarks };
+    return { transactions, changes, reached };
   }
 }

@@ -146,8 +146,8 @@ const emitSql = (happened: string, from: string, further = ''): string =>
 /** A change that is delivered again does not create a second dead letter. */
 export const insertDeadLetterSql = `with d as (
     insert into pgquorum.dead_letter
-    (origin, log, stream, position, collection, key, sqlstate, message, payload, change, code, commit_time)
-    values ($1, $2, 0, $3, $4, $5, $6, $7, $8, $9, $10, to_timestamp($11::float8 / 1000))
+    (origin, log, position, collection, key, sqlstate, message, payload, change, code, commit_time)
+    values ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, to_timestamp($11::float8 / 1000))
     on conflict (origin, change, sha256(payload)) do nothing returning id, origin, collection, key, sqlstate)
   ${emitSql('buried', 'd')}`;
 

@@ -76,8 +76,10 @@ export async function collectionsAtFault(
   const found = new Map<string, Obstacle>();
   const apply = (some: readonly DataChange[]): Promise<unknown> =>
     applyTransaction(how.session()!, {
+      kind: 'log',
       changes: some,
       progress: null,
+      flushedLater: false,
       lockTimeoutMs: trialLockTimeoutMs,
       turn: () => Promise.reject(rehearsed),
     }).catch((cause: unknown) => {

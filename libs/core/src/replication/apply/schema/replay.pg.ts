@@ -22,13 +22,12 @@ import { park, recordMissed, type ApplyItem } from '../parking/parking.pg.ts';
 import { collectionsOf } from '../parking/waits.ts';
 import type { ApplyCounts } from '../target/outcomes.ts';
 import type { ApplySession } from '../target/session.pg.ts';
-import { applyTransaction, writeProgress } from '../transaction/transaction.pg.ts';
+import { applyTransaction } from '../transaction/transaction.pg.ts';
+import { writeProgress } from '../transaction/write-progress.pg.ts';
 import { catchUp, obtain, type CatchUpOptions } from './catch-up.pg.ts';
 import {
   awaited,
   beginSchemaTransaction,
-  failed,
-  lockTimeoutMs,
   openSchemaSession,
   parseSchemaChange,
   readSchemaNumber,
@@ -118,7 +117,6 @@ export class SchemaReplay {
         );
         continue;
       }
-      if (batch.rowByRow === 'partitions') throw failed(row, 'its topic has several partitions');
       if (row.node !== this.#options.origin.name && this.#open === null) await obtain(row, this.#options);
       else {
         if (this.#open === null) await this.#begin(row);
@@ -197,7 +195,7 @@ export class SchemaReplay {
 
   async #write({ session, hasAltered }: OpenTransaction, changes: readonly DataChange[]): Promise<void> {
     const began = monotonicMs();
-    const request = { changes, progress: null, lockTimeoutMs, within: true };
+    const request = { kind: 'nested', changes } as const;
     let counts = await applyTransaction(session, request);
     if (hasAltered && counts.skipped > 0 && (await this.#distrustEarly(session, changes)))
       counts = await applyTransaction(session, request);
@@ -234,18 +232,17 @@ export class SchemaReplay {
     return isAny;
   }
 
-  async #commit({ origin, stream, commitLsn, commitTimeMs }: LogBatch, position: bigint): Promise<void> {
+  async #commit({ origin, commitLsn, commitTimeMs }: LogBatch, position: bigint): Promise<void> {
     if (this.#open === null) return;
     const { session, changes } = this.#open;
     const { number } = this.#options.origin;
     const watermark = {
-      stream,
       position,
       commitLsn: origin === number ? commitLsn : 0n,
       commitTimeMs,
       changes,
     };
-    await writeProgress(session, { origin: number, log: this.#options.log, watermarks: [watermark] });
+    await writeProgress(session, { origin: number, log: this.#options.log, watermark });
     await session.client.query('commit');
     failpoint('apply-committed');
     await this.#close();

@@ -59,6 +59,9 @@ export async function prepareAll(works: readonly CollectionWork[], counts: Apply
   for (const work of works) await work.prepare(counts, { disturbed });
 }
 
+/** In which shards a write under the purge horizon is merged, although this node has no version of its key. */
+export type HorizonIgnored = 'nowhere' | 'in-joining-shards' | 'everywhere';
+
 export class CollectionWork {
   private readonly statements: CollectionStatements;
   private readonly local: LocalStates;
@@ -69,8 +72,7 @@ export class CollectionWork {
   private readonly passedCount: number;
   private readonly copying: boolean;
   private readonly writes: RowWriting;
-  private readonly copied: boolean;
-  private readonly whole: boolean;
+  private readonly horizonIgnored: HorizonIgnored;
   private readonly lacking: IncompleteRows;
   /** The key order of the batch. Null if rows must not be written with `copy`. */
   private order: KeyOrder | null = null;
@@ -97,18 +99,13 @@ export class CollectionWork {
     session: ApplySession,
     table: TargetTable,
     changes: readonly DataChange[],
-    {
-      writing,
-      copied,
-      whole,
-    }: { readonly writing: RowWriting; readonly copied: boolean; readonly whole: boolean },
+    { writing, horizonIgnored }: { readonly writing: RowWriting; readonly horizonIgnored: HorizonIgnored },
   ) {
     this.statements = new CollectionStatements(session, table);
     this.local = new LocalStates(this.statements);
     this.copying = writing === 'copy' && table.copyable;
     this.writes = writing;
-    this.copied = copied;
-    this.whole = whole;
+    this.horizonIgnored = horizonIgnored;
     this.lacking = new IncompleteRows(this.statements);
     const { applied, skipped } = session.roles.split(table.collection, changes);
     this.skippedShards = skipped;
@@ -175,8 +172,9 @@ export class CollectionWork {
           ? absentState // a conflict record may arrive before the first write of its key
           : { winner: { version: local.version, row: { kind: 'local' } }, seen: local.seen, losers };
       const copying = this.local.roles.get(work.shard) === 'joining';
-      const copied = this.copied || (this.whole && copying);
-      const horizon = copied ? noHorizon : (this.local.horizons.get(work.shard) ?? noHorizon);
+      const isIgnored =
+        this.horizonIgnored === 'everywhere' || (this.horizonIgnored === 'in-joining-shards' && copying);
+      const horizon = isIgnored ? noHorizon : (this.local.horizons.get(work.shard) ?? noHorizon);
       const requests = this.local.requests.get(text) ?? noRequests;
       const present = this.local.present.has(text);
       const { merging } = this.local;

@@ -46,7 +46,7 @@ export interface FastPathRequest {
   readonly flushedLater: boolean;
   /** Sends the statement that stores the progress. */
   readonly writeProgress?: (() => Promise<void>) | undefined;
-  /** Resolves when the earlier transactions have committed. See `ApplyRequest.turn`. */
+  /** Resolves when the earlier transactions have committed. See `LogRequest.turn`. */
   readonly turn?: (() => Promise<void>) | undefined;
 }
 

@@ -564,27 +564,3 @@ export const knownRequestsSql = `select r.key, r.request::text as request, r.ori
   r.hlc::text as hlc from unnest($2::text[], $3::uuid[]) u(key, request)
   cross join lateral (select * from pgquorum.request r where r.collection = $1 and r.key = u.key
   and r.request = u.request offset 0) r`;
-
-const progressOn = (
-  from: string,
-): string => `insert into pgquorum.progress as p (origin, log, stream, position, commit_lsn, commit_time, changes)
-  select $1, $2, u.stream, u.position, nullif(u.commit_lsn, 0), to_timestamp(nullif(u.commit_ms, 0) / 1000.0),
-  u.changes
-  from ${from} unnest($3::int[], $4::bigint[], $5::bigint[], $6::bigint[], $7::bigint[])
-  u(stream, position, commit_lsn, commit_ms, changes)
-  on conflict (origin, log, stream) do update set position = greatest(p.position, excluded.position), 
-    commit_lsn = greatest(p.commit_lsn, excluded.commit_lsn),
-    commit_time = case when excluded.commit_lsn < p.commit_lsn then p.commit_time else
-    coalesce(excluded.commit_time, p.commit_time) end,
-    changes = p.changes + excluded.changes`;
-
-export const progressSql = progressOn('');
-/**
- * Writes progress without waiting for the disk. Run it outside a transaction block, so that the setting applies to this
- * statement only.
- */
-export const progressAloneSql = `with later as materialized (select set_config('synchronous_commit', 'off', true))
-  ${progressOn('later,')}`;
-/** Like progressAloneSql, but as two statements in one protocol message. Writes nothing if the subquery has no row. */
-export const progressIfSql = (subquery: string): string =>
-  `set local synchronous_commit = off; ${progressOn(`${subquery} required,`)}`;

@@ -1,25 +1,28 @@
 /**
- * The apply transaction. These rules keep it correct:
- * - A row and its version change together or not at all. Versions are written by compare-and-set against what the plan
- *   was made from. If the number of written versions is wrong, a local write was committed in between: the statement
- *   refuses the commit, everything is rolled back, and the transaction is repeated.
- * - Rows are locked before versions, and both in key order, as users' statements lock them. The version of a tombstone
- *   is never locked before its row exists: a user's insert would hold the row and wait for our lock, while we wait for
- *   the row.
- * - The applier yields to users: it has a short lock_timeout, then starts over.
- * - The commit is sent together with the writes. So no answer may need a check on this side before the commit:
- *   everything that can go wrong must make a statement fail, or refuse the commit.
- * - One statement takes the locks and a later one reads. A locking statement may return rows from its older snapshot.
+ * The apply transaction: merges changes of other nodes into the tables of this node. `ApplyRequest` lists its callers.
+ *
+ * Most changes replace exactly the version that this node has. They need no merge, and take the fast path
+ * (fast-path.pg.ts). All other batches take the slow path, which is `applyOnce` in this file:
+ *
+ *   1. Lock the rows and versions of the keys, and read their local states.
+ *   2. Merge the changes into these states, in memory (model/versioning/merge.ts). This finds the conflicts.
+ *   3. Write the rows and versions that win, and a conflict record for each write that loses.
+ *   4. Commit.
+ *
+ * This file owns the order of these steps, and the retries. A `CollectionWork` has the statements for one collection.
+ *
+ * Invariant: a row, its version and its conflict records change together or not at all. So a row that loses a conflict
+ * is never overwritten without its record. Applying a change again writes nothing, so a caller may repeat any request.
  */
-import type pg from 'pg';
+import { collectionEpochOf } from '../../../collections/epoch.ts';
 import { keyText, type DataChange, type KeyTexts } from '../../../model/changes/change.ts';
 import { hasCode, PgquorumError } from '../../../platform/errors/error.ts';
-import { isConnectionError } from '../../../postgres/classify.ts';
-import { flushSql } from '../../../postgres/flush.pg.ts';
 import { failpoint } from '../../../platform/faults/failpoint.ts';
-import { rollBack, beginRefusable, commitUnlessRefused } from '../../../postgres/transaction.pg.ts';
-import { versionRows } from './prefer-row.pg.ts';
-import { causedRows } from './caused-changes.ts';
+import { textArray } from '../../../postgres/binary-array.ts';
+import { hold } from '../../../postgres/driver/pipeline.pg.ts';
+import { flushSql } from '../../../postgres/flush.pg.ts';
+import { hasCondition } from '../../../postgres/sqlstate.ts';
+import { beginRefusable, commitUnlessRefused, rollBack } from '../../../postgres/transaction.pg.ts';
 import {
   AttemptUnfit,
   ConcurrentLocalWrite,
@@ -28,313 +31,266 @@ import {
   ShardRolesChanged,
   type ApplyCounts,
 } from '../target/outcomes.ts';
-import type { RowWriting } from './row-writes.pg.ts';
 import type { ApplySession } from '../target/session.pg.ts';
-import type { Watermark } from '../reached.ts';
-import { findNamed } from '../target/target.pg.ts';
 import { withAddedColumns, type TargetTable } from '../target/target-table.ts';
-import type { NodeLock } from '../../../postgres/node-lock.pg.ts';
-import { quoteText } from '../../../postgres/identifier.ts';
-import { hasCondition } from '../../../postgres/sqlstate.ts';
-import { hold } from '../../../postgres/driver/pipeline.pg.ts';
-import { progressAloneSql, progressIfSql, progressSql } from './statements.ts';
-import { int4Array, int8Array, textArray } from '../../../postgres/binary-array.ts';
-import { CollectionWork, prepareAll } from './collection-work.pg.ts';
-import { collectionEpochOf } from '../../../collections/epoch.ts';
+import { findNamed } from '../target/target.pg.ts';
+import { causedRows } from './caused-changes.ts';
+import { CollectionWork, prepareAll, type HorizonIgnored } from './collection-work.pg.ts';
 import { applyOnFastPath } from './fast-path.pg.ts';
 import { readEpoch } from './local-states.pg.ts';
+import { versionRows } from './prefer-row.pg.ts';
+import type { RowWriting } from './row-writes.pg.ts';
+import { writeProgress, type ProgressWrite } from './write-progress.pg.ts';
 
-export interface ProgressWrite {
-  readonly origin: number;
-  readonly log: string;
-  readonly watermarks: readonly Watermark[];
+export type ApplyRequest = LogRequest | CopyRequest | DeliveryRequest | RetryRequest | NestedRequest;
+
+interface OwnTransaction {
+  readonly changes: readonly DataChange[];
+  /** The applier yields to users. If it waits this long for a lock, it fails, and the caller starts over. */
+  readonly lockTimeoutMs: number;
 }
 
-export interface ApplyRequest {
-  readonly changes: readonly DataChange[];
+/** The usual case: changes from the change log of another node (lanes/lane.pg.ts). */
+export interface LogRequest extends OwnTransaction {
+  readonly kind: 'log';
+  /** The position in the log, to be committed with the changes. Null if a later transaction stores it. */
   readonly progress: ProgressWrite | null;
-  /** Further statements in the same transaction, for example to delete parked changes. */
-  readonly also?: (session: ApplySession) => Promise<unknown>;
-  readonly lockTimeoutMs: number;
   /**
-   * What to do if a foreign key would change other rows along with the written ones. `wait` (default): write nothing,
-   * because the changes of those rows must come first. `version`: let the foreign key act, and record the result as
-   * writes of this node.
+   * If true, the commit does not wait for the disk, because the log still has the changes (lanes/early-commits.ts).
+   * After any other commit, everything that the transaction wrote or found here is durable.
    */
-  readonly actions?: 'wait' | 'version';
+  readonly flushedLater: boolean;
   /**
-   * The changes are whole states, copied from a complete holder of the shard to a node that is new or may lack data.
-   * They are merged as they are. Without this flag, a version that is under the purge horizon and absent here counts as
-   * purged, and is kept as a `returned` conflict.
+   * Set if earlier transactions of the log must commit first. It is called when the rows are written, and resolves when
+   * this transaction may commit. If it rejects, this transaction is rolled back.
    */
-  readonly copied?: boolean;
-  /**
-   * Like `copied`, but only for shards that this node is joining. The node has not yet merged all writes under the
-   * purge horizon of such a shard, so an absent version must not count as purged.
-   */
-  readonly whole?: boolean;
-  /** Fails with `schema_drift` instead of skipping changes of a dropped collection. */
-  readonly refusesDropped?: boolean;
-  /**
-   * The commit does not wait for the disk: see early-commits.ts. Without this flag, everything that the transaction
-   * wrote or found here is durable when the call returns.
-   */
-  readonly flushedLater?: boolean;
-  /**
-   * Set if other transactions must commit first. The function is called when the rows are written, and resolves when
-   * this transaction may commit. If it rejects, this transaction is rolled back. `progress` is written only after it
-   * has resolved, because the earlier transactions write the same row of pgquorum.progress.
-   */
-  readonly turn?: () => Promise<void>;
-  /** The caller has a transaction open, with `pgquorum.apply` on. The changes are applied in a savepoint of it. */
-  readonly within?: boolean;
+  readonly turn?: (() => Promise<void>) | undefined;
+}
+
+/** Whole states of keys, copied from another node (copy/node-sink.pg.ts). */
+interface CopyRequest extends OwnTransaction {
+  readonly kind: 'copy';
+  /** True if the source has all data, and this node is new or has lost some. See `whereHorizonIsIgnored`. */
+  readonly mayLackData: boolean;
 }
 
 /**
- * How often the transaction is repeated after ShardRolesChanged. Each attempt starts with the shard roles that the
- * previous attempt read.
+ * Whole states of keys that do not wait for the change log. A gateway sends them to reach a consistency level
+ * (replica/postgres/state-delivery.pg.ts), and recovery sends those of a decided transaction (redo.pg.ts).
  */
-const roleRetriesMax = 3;
-
-/** Tries the fast path (fast-path.pg.ts). If the batch cannot take it, uses the slow path: lock, read, plan, write. */
-export async function applyTransaction(session: ApplySession, request: ApplyRequest): Promise<ApplyCounts> {
-  const { changes, progress, lockTimeoutMs, turn } = request;
-  // With `also`, skip the fast path. The driver may fail to send a statement of `also`. The server would not notice
-  // that, and would commit the other statements.
-  const fast =
-    request.also !== undefined || request.within === true
-      ? 'unfit'
-      : await applyOnFastPath(session, {
-          changes,
-          lockTimeoutMs,
-          flushedLater: request.flushedLater === true,
-          writeProgress: progress === null ? undefined : () => writeProgress(session, progress),
-          turn,
-        });
-  if (typeof fast !== 'string') return fast;
-  return { ...(await applyAfterReading(session, request)), path: fast === 'refused' ? 'refused' : 'slow' };
+interface DeliveryRequest extends OwnTransaction {
+  readonly kind: 'delivery';
+  /** What to do with a write of a collection that was dropped since. All other requests skip it. */
+  readonly ifDropped: 'skip' | 'refuse';
+  /** Checks, for example, that this node holds the shards. */
+  readonly sendStatements: SendStatements;
 }
 
-async function applyAfterReading(session: ApplySession, request: ApplyRequest): Promise<ApplyCounts> {
-  const hasSeveral = request.changes.length > 1;
-  let refusal: unknown;
-  for (let retries = 0, writing: RowWriting = 'copy'; ;) {
+/** Changes that could not be applied when they arrived: parked changes and dead letters. */
+export interface RetryRequest extends OwnTransaction {
+  readonly kind: 'retry';
+  /** All other requests use `wait`. */
+  readonly actions: ForeignKeyActions;
+  /** Deletes the changes from the table in which they have waited. */
+  readonly sendStatements: SendStatements;
+}
+
+/**
+ * A part of the caller's transaction, which replays a schema change or resolves a clash. The caller has turned
+ * `pgquorum.apply` on. The changes are applied in a savepoint.
+ */
+interface NestedRequest {
+  readonly kind: 'nested';
+  readonly changes: readonly DataChange[];
+}
+
+/**
+ * Sends statements of the caller, which commit or fail with the changes. It must send all of them before it awaits any,
+ * because the commit may be sent right after the call.
+ */
+export type SendStatements = (session: ApplySession) => Promise<unknown>;
+
+/**
+ * What to do if a foreign key, for example with `on delete cascade`, changes rows that are not in the request.
+ * - wait: write nothing and fail, because the changes of those rows must come first.
+ * - version: let the foreign key act, and record the result as writes of this node.
+ */
+export type ForeignKeyActions = 'wait' | 'version';
+
+/** Applies all changes of the request, or none of them. */
+export async function applyTransaction(session: ApplySession, request: ApplyRequest): Promise<ApplyCounts> {
+  const fastOutcome = await tryFastPath(session, request);
+  if (fastOutcome !== 'unfit' && fastOutcome !== 'refused') return fastOutcome;
+  const counts = await applyOnSlowPath(session, request);
+  return { ...counts, path: fastOutcome === 'refused' ? 'refused' : 'slow' };
+}
+
+/** Returns `unfit` if the request cannot take the fast path, and `refused` if the server has refused its commit. */
+async function tryFastPath(
+  session: ApplySession,
+  request: ApplyRequest,
+): Promise<ApplyCounts | 'unfit' | 'refused'> {
+  switch (request.kind) {
+    case 'log': {
+      const { changes, lockTimeoutMs, flushedLater, progress, turn } = request;
+      return applyOnFastPath(session, {
+        changes,
+        lockTimeoutMs,
+        flushedLater,
+        writeProgress: progress === null ? undefined : () => writeProgress(session, progress),
+        turn,
+      });
+    }
+    case 'copy': {
+      const { changes, lockTimeoutMs } = request;
+      return applyOnFastPath(session, { changes, lockTimeoutMs, flushedLater: false });
+    }
+    case 'delivery':
+    case 'retry':
+      // The driver may fail to send a statement of the caller. The fast path would commit the other statements.
+      return 'unfit';
+    case 'nested':
+      // The fast path always commits.
+      return 'unfit';
+  }
+}
+
+/** How often a transaction is repeated because this node has gained or lost shards since the session last read them. */
+const roleRetriesMax = 3;
+
+/** Begins with the cheapest way to write rows. If the table refuses it, repeats the transaction in another way. */
+async function applyOnSlowPath(session: ApplySession, request: ApplyRequest): Promise<ApplyCounts> {
+  let writing: RowWriting = 'copy';
+  let violation: unknown;
+  let roleRetries = 0;
+  for (;;) {
     try {
       return await applyOnce(session, request, writing);
     } catch (cause) {
-      if (cause instanceof CopyRefused && writing === 'copy') writing = 'upsert';
-      else if (
-        hasCondition(cause, ...valueTaken) &&
-        writing !== 'replace' &&
-        writing !== 'together' &&
-        hasSeveral
-      )
-        [writing, refusal] = ['replace', cause];
-      else if (hasCondition(cause, 'foreign_key_violation') && writing !== 'together' && hasSeveral)
-        [writing, refusal] = ['together', cause];
-      else if (cause instanceof AttemptUnfit) throw refusal;
-      else if (cause instanceof ShardRolesChanged && retries < roleRetriesMax) retries += 1;
-      else throw cause;
+      const remedy: RowWriting | null =
+        request.changes.length > 1 ? writingAfterViolation(cause, writing) : null;
+      if (cause instanceof CopyRefused && writing === 'copy') {
+        writing = 'upsert';
+      } else if (remedy !== null) {
+        writing = remedy;
+        violation = cause;
+      } else if (cause instanceof AttemptUnfit) {
+        // The remedy is not possible for these rows. The caller needs to know which constraint they violate.
+        throw violation;
+      } else if (cause instanceof ShardRolesChanged && roleRetries < roleRetriesMax) {
+        roleRetries += 1;
+      } else {
+        throw cause;
+      }
     } finally {
+      // An attempt may have turned the replication origin off, so that its writes reach other nodes.
       await session.restoreOrigin();
     }
   }
 }
 
-/** Writes the progress of an edge that has nothing to apply, in one statement that does not wait for the disk. */
-export async function writeProgressAlone(session: ApplySession, progress: ProgressWrite): Promise<void> {
-  await checkWritten(progress, session.run('progress alone', progressAloneSql, valuesOf(progress)));
+/**
+ * Several rows may violate a constraint only because of the order in which they are written. Returns a way to write
+ * them in which that order does not matter, or null if there is none left to try.
+ */
+function writingAfterViolation(cause: unknown, tried: RowWriting): RowWriting | null {
+  if (tried === 'together') return null;
+  // Rows may have exchanged unique values. `replace` frees all old values before it writes the new ones.
+  if (tried !== 'replace' && hasCondition(cause, 'unique_violation', 'exclusion_violation')) return 'replace';
+  // Rows may refer to each other. `together` writes all tables in one statement.
+  if (hasCondition(cause, 'foreign_key_violation')) return 'together';
+  return null;
 }
 
-/**
- * Like `writeProgressAlone`, on the session that holds the lock of the edge. Returns false if the server has refused,
- * or the lock is no longer valid. The statements are one message, so they are one transaction, and no other statement
- * comes between them.
- */
-export async function tryProgress(
-  lock: NodeLock,
-  { origin, log, watermarks }: ProgressWrite,
-): Promise<boolean> {
-  const arrays = (['stream', 'position', 'commitLsn', 'commitTimeMs', 'changes'] as const).map(
-    (field) =>
-      `{${watermarks.map(({ [field]: one }) => (typeof one === 'bigint' ? one : Math.round(one))).join()}}`,
-  );
-  const values = [String(origin), quoteText(log), ...arrays.map((array) => quoteText(array))];
-  const text = progressIfSql(lock.validKeySql).replace(
-    /\$(\d)/g,
-    (_, place: string) => values[Number(place) - 1]!,
-  );
-  try {
-    const results = await lock.query(`set local lock_timeout = 100; ${text}`);
-    return (results as unknown as pg.QueryResult[]).at(-1)!.rowCount !== 0;
-  } catch (cause) {
-    if (isConnectionError(cause)) throw cause;
-    return false;
-  }
+/** One transaction on the slow path. */
+interface Attempt {
+  readonly session: ApplySession;
+  readonly request: ApplyRequest;
+  readonly writing: RowWriting;
+  /** One for each collection that has changes. */
+  readonly works: readonly CollectionWork[];
 }
-
-/**
- * The errors that mean that another row has the unique value which a row needs. A later write of the batch may change
- * that other row.
- */
-const valueTaken = ['unique_violation', 'exclusion_violation'] as const;
 
 async function applyOnce(
   session: ApplySession,
   request: ApplyRequest,
   writing: RowWriting,
 ): Promise<ApplyCounts> {
-  const counts: ApplyCounts = { written: 0, skipped: 0, conflicts: 0, found: [], vanished: 0 };
-  const { progress, turn } = request;
-  const works = await worksOf(session, request, writing);
-  const started = begin(session, request);
+  const works = await groupByCollection(session, request, writing);
+  const attempt: Attempt = { session, request, writing, works };
   try {
-    // All statements are sent at once. The server runs them in order, so the locks are taken before the reads.
-    await all([started, session.setCommitTime(), ...works.map((work) => work.read())]);
-    const dropped = works.find((work) => work.hasDropped);
-    if (request.refusesDropped === true && dropped !== undefined)
-      throw new PgquorumError(
-        'schema_drift',
-        `the write was made in a collection ${dropped.collection} that is dropped`,
-      );
-    await prepareAll(works, counts);
-    const sent: Promise<unknown>[] = [];
-    let checked: boolean;
-    // Send the commit with the writes, to save a round trip. If a write fails, the commit becomes a rollback.
-    const letGo = hold(session.client);
-    try {
-      const mustCheck =
-        writing === 'together'
-          ? CollectionWork.writeTogether(works, sent)
-          : works.map((work) => work.remove(sent)).some(Boolean);
-      checked = works.map((work) => work.send(sent)).every(Boolean) && !mustCheck && turn === undefined;
-      if (progress !== null && turn === undefined) sent.push(writeProgress(session, progress));
-      // A commit without writes does not wait for the disk. But the changes were skipped because this node has versions
-      // that may not be on disk yet (early-commits.ts). So flush explicitly.
-      if (counts.written === 0 && counts.skipped > 0 && request.flushedLater !== true)
-        sent.push(session.client.query(flushSql));
-      // `also` must send all its statements before it awaits any of them: the commit may be sent right after.
-      if (request.also) sent.push(request.also(session));
-      checked &&= await allLeft(sent);
-      if (checked) sent.push(commit(session, request));
-    } catch (cause) {
-      letGo();
-      await Promise.allSettled(sent); // statements before the failed one were sent already
-      throw cause;
-    }
-    letGo();
-    if (checked && works.length > 0) failpoint('apply-commit-sent');
-    await all(sent);
-    if (!checked) {
-      await versionCaused(session, works, request.actions ?? 'wait');
-      await commitInTurn(session, request);
+    await lockAndReadStates(attempt);
+    const counts = await mergeChanges(attempt);
+    const state = await writeMergedStates(attempt, counts);
+    if (state === 'open') {
+      await versionCausedChanges(attempt);
+      await commitInTurn(attempt);
     }
     return counts;
   } catch (cause) {
-    await undo(session, request);
-    throw hasCondition(cause, 'commit_refused')
-      ? new ConcurrentLocalWrite('rows or versions changed while planning', { cause })
-      : cause;
+    await rollBackTransaction(attempt);
+    if (hasCondition(cause, 'commit_refused'))
+      throw new ConcurrentLocalWrite('rows or versions changed while planning', { cause });
+    throw cause;
   }
 }
 
-function begin({ client }: ApplySession, request: ApplyRequest): Promise<unknown> {
-  if (request.within === true) return client.query('savepoint apply');
-  return beginRefusable(client, {
-    lock_timeout: String(request.lockTimeoutMs),
-    'pgquorum.apply': 'on',
-    synchronous_commit: request.flushedLater === true ? 'off' : 'on',
-  });
-}
+// Before the transaction: find the tables
 
-const commit = ({ client }: ApplySession, { within }: ApplyRequest): Promise<unknown> =>
-  within === true ? client.query('release savepoint apply') : commitUnlessRefused(client);
-
-const undo = ({ client }: ApplySession, { within }: ApplyRequest): Promise<unknown> =>
-  within === true ? client.query('rollback to savepoint apply; release savepoint apply') : rollBack(client);
-
-/** Commits a transaction whose writes have succeeded. */
-async function commitInTurn(session: ApplySession, request: ApplyRequest): Promise<void> {
-  const { turn, progress } = request;
-  await turn?.();
-  if (turn !== undefined && progress !== null) await writeProgress(session, progress);
-  await commit(session, request);
-}
-
-/** Gives versions to rows that foreign keys changed along with the written rows: see caused-changes.ts. */
-async function versionCaused(
-  session: ApplySession,
-  works: readonly CollectionWork[],
-  actions: NonNullable<ApplyRequest['actions']>,
-): Promise<void> {
-  const watched = works.flatMap((work) => work.watched);
-  if (watched.length === 0) return;
-  const caused = causedRows(watched, new Map(works.map((work) => [work.collection, work.written()])));
-  for (const [collection, keys] of caused) {
-    if (actions === 'wait' || (await anyParked(session, collection, keys)))
-      throw new RowsStillReferenced(
-        `${keys.length} rows of ${collection} refer to the rows of the change, and a foreign key would change them`,
-      );
-  }
-  if (caused.size > 0) await session.publish();
-  for (const [collection, keys] of caused) {
-    await versionRows(session.client, await session.catalog.table(collection), keys);
-  }
-}
-
-/** Whether changes of these rows are parked here. */
-async function anyParked(
-  session: ApplySession,
-  collection: string,
-  keys: readonly KeyTexts[],
-): Promise<boolean> {
-  const parked = await session.run(
-    'parked',
-    'select from pgquorum.parked where collection = $1 and key = any($2::text[]) limit 1',
-    [collection, textArray(keys.map(keyText))],
-  );
-  return parked.rows.length > 0;
-}
-
-async function worksOf(
+async function groupByCollection(
   session: ApplySession,
   request: ApplyRequest,
   writing: RowWriting,
 ): Promise<CollectionWork[]> {
+  const skipsDropped = !refusesDropped(request);
+  const horizonIgnored = whereHorizonIsIgnored(request);
   const works: CollectionWork[] = [];
-  const skipsDropped = request.refusesDropped !== true;
-  for (const [collection, given] of Map.groupBy(request.changes, (change) => change.collection)) {
-    const table = await (skipsDropped
-      ? findTable(session, collection, given)
-      : session.catalog.table(collection));
+  for (const [collection, received] of Map.groupBy(request.changes, (change) => change.collection)) {
+    const table = skipsDropped
+      ? await findTableUnlessDropped(session, collection, received)
+      : await session.catalog.table(collection);
     if (table === null) continue;
-    // A dropped collection may have had other columns, keys and shards, so its changes must not be compared with this
-    // table. The definition may be out of date: CollectionWork checks the epoch again under its locks.
-    const live = skipsDropped ? given.filter((change) => epochOf(change) >= BigInt(table.epoch)) : given;
-    const changes = live.map((change) => {
-      if (change.kind !== 'write' || change.row === null) return change;
-      const row = withAddedColumns(table, change.row);
-      return row === change.row ? change : { ...change, row };
-    });
-    if (changes.length === 0) continue;
-    works.push(
-      new CollectionWork(session, table, changes, {
-        writing,
-        copied: request.copied ?? false,
-        whole: request.whole ?? false,
-      }),
-    );
-    const rows = changes.flatMap((one) => (one.kind === 'write' && one.row !== null ? [one.row] : []));
-    if (table.columns.some(({ named }) => named !== null)) await findNamed(session.client, table, rows);
+
+    // A dropped collection of the same name may have had other columns, keys and shards, so its changes must not be
+    // compared with this table. The definition may be out of date: step 1 checks the epoch again under its locks.
+    const live = skipsDropped
+      ? received.filter((change) => epochOf(change) >= BigInt(table.epoch))
+      : received;
+    if (live.length === 0) continue;
+
+    const changes = live.map((change) => fillAddedColumns(table, change));
+    works.push(new CollectionWork(session, table, changes, { writing, horizonIgnored }));
+
+    // Values that refer to database objects travel as names, because OIDs differ between nodes.
+    if (table.columns.some((column) => column.named !== null)) {
+      const rows = changes.flatMap((change) =>
+        change.kind === 'write' && change.row !== null ? [change.row] : [],
+      );
+      await findNamed(session.client, table, rows);
+    }
   }
   return works;
+}
+
+const refusesDropped = (request: ApplyRequest): boolean =>
+  request.kind === 'delivery' && request.ifDropped === 'refuse';
+
+/**
+ * All replicas have merged the writes under the purge horizon of a shard. If such a write arrives and its key has no
+ * version here, the row was deleted and its tombstone purged. The write is then kept as a conflict of the kind
+ * `returned`, and the row stays deleted. That conclusion is wrong if this node may never have received the write.
+ */
+function whereHorizonIsIgnored(request: ApplyRequest): HorizonIgnored {
+  if (request.kind === 'copy' && request.mayLackData) return 'everywhere';
+  if (request.kind === 'delivery') return 'in-joining-shards';
+  return 'nowhere';
 }
 
 /**
  * Returns null if the collection was dropped and all changes belong to the dropped one. Throws `schema_drift` if the
  * collection does not exist here yet.
  */
-async function findTable(
+async function findTableUnlessDropped(
   session: ApplySession,
   collection: string,
   changes: readonly DataChange[],
@@ -349,51 +305,247 @@ async function findTable(
   }
 }
 
+/** The epoch tells apart collections that have had the same name. A later collection has a greater one. */
 const epochOf = (change: DataChange): bigint =>
   collectionEpochOf(change.kind === 'write' ? change.version : change.record.loser);
+
+/** A row may have been written before a schema change added columns to its table. */
+function fillAddedColumns(table: TargetTable, change: DataChange): DataChange {
+  if (change.kind !== 'write' || change.row === null) return change;
+  const row = withAddedColumns(table, change.row);
+  return row === change.row ? change : { ...change, row };
+}
+
+// Step 1: lock and read
+
+/**
+ * Begins the transaction, and reads the local state of each key: its version, the writes that it has seen, and its open
+ * conflicts. The statements are sent at once, and the server runs them in order. They follow these rules:
+ * - Rows are locked before versions, and both in key order, as users' statements lock them.
+ * - The version of a tombstone is never locked before its row exists. A user's insert would hold the row and wait for
+ *   our lock, while we wait for the row. So a user can still write a key that has no row: step 3 detects that.
+ * - One statement takes the locks and a later one reads. A locking statement may return rows from its older snapshot.
+ */
+async function lockAndReadStates(attempt: Attempt): Promise<void> {
+  const { session, request, works } = attempt;
+  await awaitStatements([
+    beginTransaction(attempt),
+    session.setCommitTime(),
+    ...works.map((work) => work.read()),
+  ]);
+  const dropped = works.find((work) => work.hasDropped);
+  if (dropped !== undefined && refusesDropped(request))
+    throw new PgquorumError(
+      'schema_drift',
+      `the write was made in a collection ${dropped.collection} that is dropped`,
+    );
+}
+
+function beginTransaction({ session, request }: Attempt): Promise<unknown> {
+  if (request.kind === 'nested') return session.client.query('savepoint apply');
+  return beginRefusable(session.client, {
+    lock_timeout: String(request.lockTimeoutMs),
+    // The changes bring their versions, so the triggers of the collection must not give them new ones.
+    'pgquorum.apply': 'on',
+    synchronous_commit: isFlushedLater(request) ? 'off' : 'on',
+  });
+}
+
+const isFlushedLater = (request: ApplyRequest): boolean => request.kind === 'log' && request.flushedLater;
+
+// Step 2: merge
+
+/**
+ * Merges the changes of each key into its local state with `mergeStates` (merge.ts). Each work keeps the difference to
+ * the local state as its plan (plan.ts). Nothing is written yet. There are three cases for an incoming write:
+ * - This node has already seen the write. It is skipped.
+ * - The write has seen the local version. It replaces that version, and supersedes the losers that it has seen too.
+ * - Neither has seen the other. This is a conflict: the greater version wins, and the other one is the loser.
+ *
+ * Each new loser gets a conflict record with its version and its whole row. If the local row loses, it is read now,
+ * before step 3 overwrites it. Every node that gets both writes chooses the same winner, and derives a record with the
+ * same id. In a table with counters or merged columns, the two rows may be combined instead (plan-merge.ts).
+ *
+ * Throws `RowsNeeded` if a change has only some columns, and this node lacks the row on which it builds.
+ */
+async function mergeChanges({ works }: Attempt): Promise<ApplyCounts> {
+  const counts: ApplyCounts = { written: 0, skipped: 0, conflicts: 0, found: [], vanished: 0 };
+  await prepareAll(works, counts);
+  return counts;
+}
+
+// Step 3: write
+
+/** The statements that were sent without waiting for their answers. */
+type Pipeline = Promise<unknown>[];
+
+/**
+ * When the commit may be sent:
+ * - with-writes: in the same pipeline, which saves a round trip. No answer is checked before the commit. So everything
+ *   that can go wrong must make a statement fail, or refuse the commit. The commit then becomes a rollback.
+ * - after-answers: in step 4.
+ */
+type CommitTiming = 'with-writes' | 'after-answers';
+
+/** Sends all writes in one pipeline, and waits for their answers. Returns the state of the transaction. */
+async function writeMergedStates(attempt: Attempt, counts: ApplyCounts): Promise<'committed' | 'open'> {
+  const { session, request, works } = attempt;
+  const pipeline: Pipeline = [];
+  let timing: CommitTiming;
+
+  const releasePipeline = hold(session.client);
+  try {
+    timing = sendPlannedWrites(attempt, pipeline);
+    sendBookkeeping(attempt, counts, pipeline);
+    if (request.kind === 'log' && request.turn !== undefined) timing = 'after-answers';
+    if (timing === 'with-writes') {
+      const isComplete = await hasDriverAccepted(pipeline);
+      if (isComplete) pipeline.push(commitTransaction(attempt));
+      else timing = 'after-answers';
+    }
+  } catch (cause) {
+    releasePipeline();
+    // The statements before the failure are on their way, and must end before the rollback.
+    await Promise.allSettled(pipeline);
+    throw cause;
+  }
+  releasePipeline();
+
+  if (timing === 'with-writes' && works.length > 0) failpoint('apply-commit-sent');
+  await awaitStatements(pipeline);
+  return timing === 'with-writes' ? 'committed' : 'open';
+}
+
+/**
+ * Sends the deletes of all collections. Then sends, for each collection: the winning rows, their versions, the new
+ * records for pgquorum.conflict, and the updates that close the records of superseded losers.
+ *
+ * Versions are written by compare-and-set against what step 1 has read. If a local write was committed in between, the
+ * statement refuses the commit. The caller then gets `ConcurrentLocalWrite`, and repeats the request.
+ *
+ * The commit waits for the answers if a delete, a foreign key or a user's trigger may have changed further rows.
+ */
+function sendPlannedWrites({ works, writing }: Attempt, pipeline: Pipeline): CommitTiming {
+  let timing: CommitTiming = 'with-writes';
+  if (writing === 'together') {
+    // This statement has both the deletes and the rows, so `send` leaves the rows out.
+    const hasRows = CollectionWork.writeTogether(works, pipeline);
+    if (hasRows) timing = 'after-answers';
+  } else {
+    for (const work of works) {
+      const hasDeletes = work.remove(pipeline);
+      if (hasDeletes) timing = 'after-answers';
+    }
+  }
+  for (const work of works) {
+    const mayCommitAtOnce = work.send(pipeline);
+    if (!mayCommitAtOnce) timing = 'after-answers';
+  }
+  return timing;
+}
+
+/** Sends what must commit together with the changes. */
+function sendBookkeeping({ session, request }: Attempt, counts: ApplyCounts, pipeline: Pipeline): void {
+  if (request.kind === 'log' && request.progress !== null && request.turn === undefined)
+    pipeline.push(writeProgress(session, request.progress));
+
+  // A commit without writes does not wait for the disk. But the changes were skipped because this node has versions
+  // that may not be on disk yet (lanes/early-commits.ts). So flush explicitly.
+  const hasSkippedAll = counts.written === 0 && counts.skipped > 0;
+  if (hasSkippedAll && !isFlushedLater(request)) pipeline.push(session.client.query(flushSql));
+
+  if (request.kind === 'delivery' || request.kind === 'retry') pipeline.push(request.sendStatements(session));
+}
 
 /**
  * Returns false if the driver refused to send a statement. The server does not know of it and would commit the others.
  * The driver reports this within one turn of the event loop.
  */
-async function allLeft(sent: readonly Promise<unknown>[]): Promise<boolean> {
-  let left = true;
-  for (const one of sent) one.catch(() => (left = false));
+async function hasDriverAccepted(pipeline: Pipeline): Promise<boolean> {
+  let isAccepted = true;
+  for (const statement of pipeline) {
+    statement.catch(() => {
+      isAccepted = false;
+    });
+  }
   await new Promise((resolve) => setImmediate(resolve));
-  return left;
+  return isAccepted;
 }
 
 /**
  * Waits for all statements, then throws the first error. No statement of a failed transaction may still be running when
  * it is rolled back.
  */
-async function all(work: readonly Promise<unknown>[]): Promise<void> {
-  const results = await Promise.allSettled(work);
-  const failed = results
+async function awaitStatements(pipeline: Pipeline): Promise<void> {
+  const results = await Promise.allSettled(pipeline);
+  const errors = results
     .filter((result) => result.status === 'rejected')
     .map((result) => result.reason as unknown);
   // After the first error all further statements fail with 25P02. Prefer an error that names the cause.
-  const cause = failed.find((reason) => !hasCondition(reason, 'in_failed_sql_transaction')) ?? failed[0];
+  const cause = errors.find((error) => !hasCondition(error, 'in_failed_sql_transaction')) ?? errors[0];
   if (cause !== undefined) throw cause;
 }
 
-export const writeProgress = (session: ApplySession, progress: ProgressWrite): Promise<void> =>
-  checkWritten(progress, session.run('progress', progressSql, valuesOf(progress)));
+// Step 4: commit, unless the commit was sent with the writes
 
-const valuesOf = ({ origin, log, watermarks }: ProgressWrite): unknown[] => [
-  origin,
-  log,
-  int4Array(watermarks.map((watermark) => watermark.stream)),
-  int8Array(watermarks.map((watermark) => watermark.position)),
-  int8Array(watermarks.map((watermark) => watermark.commitLsn)),
-  int8Array(watermarks.map((watermark) => Math.round(watermark.commitTimeMs))),
-  int8Array(watermarks.map((watermark) => watermark.changes)),
-];
+/**
+ * Foreign keys may have changed rows that were not in the plan (caused-changes.ts). No row may change without its
+ * version, so either these rows get new versions, or the transaction fails.
+ */
+async function versionCausedChanges({ session, request, works }: Attempt): Promise<void> {
+  const watched = works.flatMap((work) => work.watched);
+  if (watched.length === 0) return;
+  const plannedKeys = new Map(works.map((work) => [work.collection, work.written()]));
+  const causedKeys = causedRows(watched, plannedKeys);
+  if (causedKeys.size === 0) return;
 
-async function checkWritten(
-  { watermarks }: ProgressWrite,
-  writing: Promise<{ readonly rowCount: number | null }>,
-): Promise<void> {
-  if ((await writing).rowCount !== watermarks.length)
-    throw new PgquorumError('invariant_broken', 'the replication progress could not be stored');
+  const actions = request.kind === 'retry' ? request.actions : 'wait';
+  for (const [collection, keys] of causedKeys) {
+    const mustWait = actions === 'wait' || (await hasParkedChanges(session, collection, keys));
+    if (mustWait)
+      throw new RowsStillReferenced(
+        `${keys.length} rows of ${collection} refer to the rows of the change, and a foreign key would change them`,
+      );
+  }
+
+  // Applied changes are not sent on to other nodes. But these are writes of this node, which the others need.
+  await session.publish();
+  for (const [collection, keys] of causedKeys) {
+    const table = await session.catalog.table(collection);
+    await versionRows(session.client, table, keys);
+  }
+}
+
+async function hasParkedChanges(
+  session: ApplySession,
+  collection: string,
+  keys: readonly KeyTexts[],
+): Promise<boolean> {
+  const parked = await session.run(
+    'parked',
+    'select from pgquorum.parked where collection = $1 and key = any($2::text[]) limit 1',
+    [collection, textArray(keys.map(keyText))],
+  );
+  return parked.rows.length > 0;
+}
+
+async function commitInTurn(attempt: Attempt): Promise<void> {
+  const { session, request } = attempt;
+  if (request.kind === 'log' && request.turn !== undefined) {
+    await request.turn();
+    // The progress is written only now, because the earlier transactions write the same row of pgquorum.progress.
+    if (request.progress !== null) await writeProgress(session, request.progress);
+  }
+  await commitTransaction(attempt);
+}
+
+function commitTransaction({ session, request }: Attempt): Promise<unknown> {
+  if (request.kind === 'nested') return session.client.query('release savepoint apply');
+  return commitUnlessRefused(session.client);
+}
+
+function rollBackTransaction({ session, request }: Attempt): Promise<unknown> {
+  if (request.kind === 'nested')
+    return session.client.query('rollback to savepoint apply; release savepoint apply');
+  return rollBack(session.client);
 }

@@ -1,3 +1,0 @@
-import { kafkaLogContract } from './kafka-log.ts';
-
-await kafkaLogContract(4);
