@@ -68,7 +68,7 @@ comment on column pgquorum.topology_node.failures is
 
 create view pgquorum.topology_collection as
   select p.name, (p.value ->> 'epoch')::bigint as epoch, (p.value ->> 'revision')::integer as revision,
-    p.value -> 'live' -> 'definition' as definition, p.value -> 'live' -> 'statements' as statements
+    p.value -> 'live' -> 'definition' as definition
   from pgquorum.topology_part p where p.kind = 'collections';
 comment on view pgquorum.topology_collection is
   'The collections as they should be on every node. A dropped one has no definition.';
@@ -146,7 +146,6 @@ create table pgquorum.reconciled (
   collection text collate "C" not null,
   epoch bigint not null default 0,
   revision integer not null default 0,
-  statements integer not null default 0,
   problem text collate "C",
   problem_since timestamptz,
   constraint reconciled_pkey primary key (collection)
@@ -155,7 +154,6 @@ comment on table pgquorum.reconciled is
   'How far each collection on this node is reconciled with the topology. The row stays after a drop.';
 comment on column pgquorum.reconciled.epoch is
   'Changes with a lower epoch belong to a dropped collection of this name, and are skipped.';
-comment on column pgquorum.reconciled.statements is 'How many of its "alter table" statements have run here.';
 comment on column pgquorum.reconciled.problem is 'Why the next revision cannot be applied.';
 
 -- The dump of the database's owner

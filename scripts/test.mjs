@@ -22,7 +22,7 @@ import { runWatching } from './watch.mjs';
 
 const usage = `usage:
   npm test                      the guard
-  npm test ddl kafka/           the files whose path has one of these words
+  npm test raft kafka/          the files whose path has one of these words
   npm run test:all              every file; with -- --part=2/6, one of six parts
   npm run test:times [word…]    every file, or the guard and these files; records their times in test/times.json
   npm run test:long [word…]     the long form of random tests, which takes hours

@@ -8783,7 +8783,6 @@ CREATE TABLE pgquorum.reconciled (
     collection text NOT NULL COLLATE pg_catalog."C",
     epoch bigint DEFAULT 0 NOT NULL,
     revision integer DEFAULT 0 NOT NULL,
-    statements integer DEFAULT 0 NOT NULL,
     problem text COLLATE pg_catalog."C",
     problem_since timestamp with time zone
 );
@@ -8799,12 +8798,6 @@ COMMENT ON TABLE pgquorum.reconciled IS 'How far each collection on this node is
 --
 
 COMMENT ON COLUMN pgquorum.reconciled.epoch IS 'Changes with a lower epoch belong to a dropped collection of this name, and are skipped.';
-
---
--- Name: COLUMN reconciled.statements; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.reconciled.statements IS 'How many of its "alter table" statements have run here.';
 
 --
 -- Name: COLUMN reconciled.problem; Type: COMMENT; Schema: pgquorum; Owner: -
@@ -9307,8 +9300,7 @@ CREATE VIEW pgquorum.topology_collection AS
  SELECT name,
     ((value ->> 'epoch'::text))::bigint AS epoch,
     ((value ->> 'revision'::text))::integer AS revision,
-    ((value -> 'live'::text) -> 'definition'::text) AS definition,
-    ((value -> 'live'::text) -> 'statements'::text) AS statements
+    ((value -> 'live'::text) -> 'definition'::text) AS definition
    FROM pgquorum.topology_part p
   WHERE (kind = 'collections'::text);
 

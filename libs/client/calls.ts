@@ -13,7 +13,6 @@ export const routes = {
   dropCollection: { method: 'DELETE', path: '/v1/collections/{name}', repeatable: false },
   attachTable: { method: 'POST', path: '/v1/collections/{name}/attach', repeatable: false },
   detachTable: { method: 'POST', path: '/v1/collections/{name}/detach', repeatable: false },
-  alterTable: { method: 'POST', path: '/v1/collections/{name}/ddl', repeatable: false },
   planSchemas: { method: 'POST', path: '/v1/attach/plan', repeatable: true },
   attachSchemas: { method: 'POST', path: '/v1/attach', repeatable: false },
   listAliases: { method: 'GET', path: '/v1/aliases', repeatable: true },

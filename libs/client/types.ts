@@ -54,6 +54,8 @@ export interface CollectionDefinition {
     | { readonly column: string; readonly language: string };
   readonly embedder?: Embedder;
   readonly nextEmbedder?: NextEmbedder;
+  /** During a move to another model: the vector column that searches do not use. */
+  readonly spareColumn?: { readonly name: string; readonly dimension: number };
   /** The column of the vectors, after a move to another model. */
   readonly embeddingColumn?: string;
   readonly tenant?: { readonly field: string } | { readonly column: string };

@@ -143,11 +143,6 @@ export class Collections extends CollectionsCalls {
       ...options,
     });
   }
-
-  /** Alters the table on all nodes. */
-  ddl(name: string, statement: string, options?: CallOptions): Promise<StartedJob> {
-    return this.transport.json(requestTo(routes.alterTable, { name }, { body: { statement } }), options);
-  }
 }
 
 /**

@@ -283,7 +283,6 @@ test('there is a method for every route', async () => {
     () => client.collections.planSchemas({ schemas: ['nobody'] }),
     () => client.collections.attachSchemas({ schemas: ['nobody'] }),
     () => client.collections.detach('nobody', { losers: 'public.losers' }),
-    () => client.collections.ddl('nobody', 'create index on nobody (id)'),
     () => client.collections.drop('nobody'),
     () => client.aliases.list(),
     () => client.aliases.put('other', { collection: 'nobody' }),

@@ -97,23 +97,13 @@ test.each([
   expect((await gateway.send('GET', `/v1/collections/${name}/vectors/${large}0`)).status).toBe(200);
 });
 
-test('one call widens a composite key on all nodes, and a loser with a large key can be restored', async () => {
+test('a composite key is widened on all nodes, and a loser with a large key can be restored', async () => {
   await attached('pairs', 'id smallint, code varchar(2), primary key (id, code)');
   await sql(0, `insert into pairs values (1, 'a')`);
-  const ddl = (actions: string) =>
-    post('collections/pairs/ddl', { statement: `alter table pairs ${actions}` });
-  for (const actions of [
-    'alter code type varchar(1)',
-    'alter id type text',
-    'alter id type bigint using id + 1',
-    'alter column "id" set data type bigint using (id + 1)',
-    'alter code type text collate "C"',
-  ])
-    expect((await ddl(actions)).body).toMatchObject({
-      code: 'ddl_refused',
-      detail: expect.stringContaining('in the key'),
-    });
-  await resultOf(ddl('alter id type bigint, alter code type varchar(40), alter word type text using word'));
+  await cluster.converged('pairs');
+  await cluster.everywhere(
+    'alter table pairs alter id type bigint, alter code type varchar(40), alter word type text using word',
+  );
 
   for (const node of [0, 1])
     await sql(node, `begin; insert into pairs values (3000000000, 'a long code', 'of ${node}')`);

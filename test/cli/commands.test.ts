@@ -61,12 +61,10 @@ async function withoutReplicator(work: () => Promise<void>): Promise<void> {
   }
 }
 
-test('collections are created, changed, altered and shown, and a wrong name gets the right ones', async () => {
+test('collections are created, changed and shown, and a wrong name gets the right ones', async () => {
   await text('collections create docs --dimension 3 --shards 4 --conflicts vector-clock --index none');
   await text('collections change docs --metadata-index --range-fields year,price');
-  await text('collections alter docs', 'alter table docs add column year int');
-  expect(await cluster.query(1, 'select year from docs')).toEqual([]);
-  expect(await run('collections alter docs', 'alter table docs drop column year')).toMatchObject({ code: 2 });
+  await cluster.everywhere('alter table docs add column year int');
   expect(await text('collections')).toMatch(
     /^NAME .*\ndocs +0 .*B +vector\(3\) +cosine +none +4 +all +vector-clock +any\n$/,
   );

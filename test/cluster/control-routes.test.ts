@@ -82,10 +82,9 @@ test('the leadership goes to the node that is named, or to any other, and the hi
   });
 });
 
-test('the history names the caller who creates, changes, alters, drops, attaches or detaches', async () => {
+test('the history names the caller who creates, changes, drops, attaches or detaches', async () => {
   await client.collections.put('brief', { dimension: 2 });
   await client.collections.change('brief', { consistency: 'all' });
-  await client.jobs.wait(await client.collections.ddl('brief', 'alter table brief add n integer'));
   await client.collections.drop('brief');
   await gateway.sql(0, 'create table own (id text primary key, embedding vector(2))');
   await client.jobs.wait(await client.collections.attach('own', { table: 'public.own' }));
@@ -95,7 +94,7 @@ test('the history names the caller who creates, changes, alters, drops, attaches
     1,
     `select who, what from pgquorum.topology_history where what ~ 'brief|own' and what !~ 'horizon|is down'`,
   );
-  expect(rows.map(({ who }) => who)).toEqual(Array(6).fill('key:ops'));
+  expect(rows.map(({ who }) => who)).toEqual(Array(5).fill('key:ops'));
   const indexes = (await client.cluster.history({ limit: 3 })).map(({ index }) => index);
   expect(indexes).toEqual(indexes.toSorted((a, b) => b - a));
   expect(indexes).toHaveLength(3);

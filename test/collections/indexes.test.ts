@@ -324,21 +324,26 @@ test('a job that waited for the table does not take an index that another job ha
 });
 
 test('a job shows how much of an index is built', async () => {
+  // The text index reads its column through a cast, which waits at one row.
   await everywhere(
-    `create function held(n integer) returns integer immutable language plpgsql
-     as 'begin if n = 4000 then perform pg_advisory_xact_lock_shared(1); end if; return n; end'`,
+    `create type held as (n integer);
+     create function held_text(value held) returns text immutable language plpgsql
+       as 'begin if value.n = 4000 then perform pg_advisory_xact_lock_shared(1); end if; return value.n; end';
+     create cast (held as text) with function held_text as implicit;
+     alter table docs add words held generated always as (row((metadata ->> 'n')::integer)::held) stored`,
   );
   await cluster.clients[1]!.query('select pg_advisory_lock(1)');
-  const body = { statement: `create index by_n on docs (public.held((metadata ->> 'n')::integer))` };
-  const answer = await cluster.gateway.send('POST', '/v1/collections/docs/ddl', { body });
+  const body = { textSearch: { column: 'words' } };
+  const answer = await cluster.gateway.send('PATCH', '/v1/collections/docs', { body });
   const { id } = (answer.body as { job: JobView }).job;
   await eventually('the first node is done, and the second one in part', async () => {
     const { progress } = (await cluster.gateway.send('GET', `/v1/jobs/${id}`)).body as JobView;
     return progress.done > 1 && progress.done < 2;
   });
   await cluster.clients[1]!.query('select pg_advisory_unlock(1)');
-  expect((await built(id)).progress).toEqual({ done: 2, total: 2, unit: 'nodes' });
-  await everywhere('drop function held cascade');
+  expect((await built(id)).progress).toEqual({ done: 2, total: 2, unit: 'indexes' });
+  await change({ textSearch: null });
+  await everywhere('drop type held cascade');
 });
 
 test('indexes that the definition does not ask for any more are gone', async () => {

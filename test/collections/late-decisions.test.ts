@@ -76,15 +76,31 @@ test('a late drop leaves a table alone that a user has put in the place of ours'
   expect(await cluster.query(1, 'select x from late')).toEqual([{ x: 1 }]);
 });
 
-test('a late statement does not alter a table that a user has put in the place of ours', async () => {
+test('a late change of the definition does not alter a table that a user has put in the place of ours', async () => {
   await cluster.create('swapped');
-  const statement = { job: 'a job', sql: 'alter table public.swapped add n integer' };
-  await decideOnly('swapped', () => ({ kind: 'alter-table', statement }));
+  const definition = { ...testDefinition, spareColumn: { name: 'n', dimension: 2 } };
+  await decideOnly('swapped', () => ({ kind: 'change-collection', definition }));
   await cluster.query(1, 'alter table swapped rename to aside; create table swapped (x int)');
   expect([await catchUp(0), await catchUp(1)]).toEqual([true, false]);
   await cluster.query(1, 'drop table swapped; alter table aside rename to swapped');
   expect(await catchUp(1)).toBe(true);
   await cluster.everywhere('select n from swapped');
+});
+
+test('a node that has missed whole moves to other models gets the columns of the last definition', async () => {
+  await cluster.create('moved', { spareColumn: { name: 'embedding_2', dimension: 2 } });
+  const definition = {
+    ...testDefinition,
+    embeddingColumn: 'embedding_2',
+    dimension: 4,
+    spareColumn: { name: 'embedding_3', dimension: 1 },
+  };
+  await decideOnly('moved', () => ({ kind: 'change-collection', definition }));
+  expect([await catchUp(0), await catchUp(1)]).toEqual([true, true]);
+  const insert = `insert into moved (id, embedding_2, embedding_3) values ('a', '[1,2,3,4]', '[1]') returning *`;
+  expect(await cluster.query(1, insert)).toEqual([
+    { id: 'a', metadata: {}, embedding_2: '[1,2,3,4]', embedding_3: '[1]' },
+  ]);
 });
 
 test('a late detach keeps the losing rows where the request wanted them', async () => {

@@ -209,6 +209,15 @@ describe('on three nodes with two gateways', () => {
     await embedded(cluster, 'parts');
   });
 
+  test('a backup waits while the nodes that it reads have different columns', async () => {
+    await cluster.query(1, 'alter table parts add note text');
+    const started = await client.backups.create({ collections: ['parts'] });
+    const error = await eventually('the job waits', async () => (await cluster.job(started.job.id)).error);
+    expect(error.detail).toContain('the table of parts is being altered');
+    await cluster.everywhere('alter table parts add if not exists note text');
+    await done(started);
+  });
+
   test('rows that wait get their embedding after a restore, and after a node has joined', async () => {
     endpoint.before = () => ({ status: 503 });
     await client.vectors.upsert('parts', later(10, 'waiting'));
@@ -246,6 +255,13 @@ test('the table of an application keeps its embedder through migrations, and on 
   await cluster.ready();
   await asApp(cluster, 3, `update note set body = 'from the new node' where id = 7`);
   await embedded(cluster, 'note', note);
+  endpoint.before = ({ input }) => (input.includes('pgquorum') ? undefined : { status: 503 });
+  const cancelled = await cluster.client().collections.reembed('note', { model: 'other-2' });
+  await eventually('all nodes have the new column', () => cluster.everywhere('select embedding_2 from note'));
+  await cluster.client().jobs.cancel(cancelled.job.id);
+  expect(await cluster.finished(cancelled.job.id)).toMatchObject({ state: 'cancelled' });
+  for (const [row] of await cluster.everywhere('table note')) expect(row).not.toHaveProperty('embedding_2');
+  endpoint.before = () => undefined;
   const moved = await cluster.client().collections.reembed('note', { model: 'second-6' });
   expect(await cluster.finished(moved.job.id, longWait)).toMatchObject({ state: 'done' });
   await migrate('alter table note drop column embedding');

@@ -52,48 +52,7 @@ async function existingTables(cluster: Cluster): Promise<void> {
   }
 }
 
-/**
- * Users write on both nodes meanwhile, including the same keys. So there are losing rows without the new column and
- * losing rows with it.
- */
-async function alter(cluster: Cluster, replicator: Program): Promise<void> {
-  const altering = await start(cluster, 'ddl', {
-    collection: 'items',
-    statement: 'alter table items add column note text',
-  });
-  const insert = async (): Promise<void> => {
-    for (let at = 0; at < 20; at += 1)
-      for (const place of [0, 1])
-        await cluster.query(
-          place,
-          `insert into items (id, embedding)
-            values ('${place}-${at}', array_fill(1, array[8])::vector),
-            ('both-${at}', array_fill(${place} + 1, array[8])::vector)
-           on conflict (id) do update set embedding = excluded.embedding`,
-        );
-  };
-  await replicator.dies('ddl-committed', { during: insert });
-  await insertLast(cluster);
-  await replicator.start();
-  await done(cluster, altering.id);
-  await cluster.converged('items');
-  for (const place of [0, 1])
-    expect(
-      await cluster.query(
-        place,
-        `select count(*)::int as n, count(note)::int as notes from items where id ~ '^[01]-'`,
-      ),
-    ).toEqual([{ n: 42, notes: 1 }]);
-}
-
-/** Inserts rows while only the first node has the column. */
-async function insertLast(cluster: Cluster): Promise<void> {
-  const values = `array_fill(1, array[8])::vector`;
-  await cluster.query(0, `insert into items (id, embedding, note) values ('0-last', ${values}, 'new')`);
-  await cluster.query(1, `insert into items (id, embedding) values ('1-last', ${values})`);
-}
-
-test('an attach and a statement on all nodes are finished by whoever comes next', async () => {
+test('an attach is finished by whoever comes next', async () => {
   await using cluster = await startCluster(options);
   const nodes = cluster.addresses();
   await existingTables(cluster);
@@ -114,7 +73,6 @@ test('an attach and a statement on all nodes are finished by whoever comes next'
   await first.start();
   await done(cluster, attaching.id);
   await users.audit();
-  await alter(cluster, first);
   expect(cluster.reached).toEqual(failpointsOf('attach').toSorted());
 });
 

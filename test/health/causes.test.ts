@@ -147,9 +147,9 @@ test('a lagging edge names the lock that stops it', async () => {
 
 test('a collection that cannot be brought up to date names the lock on its table', async () => {
   await using user = await holding('select from docs');
-  const { revision } = collectionNamed(await newestTopology(cluster.addresses()), 'docs');
-  const statement = { job: 'a job', sql: 'alter table public.docs add column note text' };
-  await decideOn(cluster.addresses(), { kind: 'alter-table', name: 'docs', revision, statement });
+  const { revision, live } = collectionNamed(await newestTopology(cluster.addresses()), 'docs');
+  const definition = { ...live!.definition, spareColumn: { name: 'embedding_2', dimension: 2 } };
+  await decideOn(cluster.addresses(), { kind: 'change-collection', name: 'docs', revision, definition });
   const problem = await untilProblem(gateway, { code: 'collection_behind', node: 'n2', collection: 'docs' });
   expect(problem).toMatchObject({
     cause: 'lock',

@@ -26,12 +26,8 @@ async function prepared(log: LogName): Promise<Cluster> {
     'alter table docs add constraint short check (length(note) < 20)',
     'create index docs_note on docs (note)',
     'create unique index docs_both on docs (id, note)',
-  ]) {
-    const { job } = await cluster.call<{ job: { id: string } }>('POST', '/v1/collections/docs/ddl', {
-      statement,
-    });
-    expect(await cluster.finished(job.id, jobWait)).toMatchObject({ state: 'done' });
-  }
+  ])
+    await cluster.everywhere(statement);
   await cluster.query(
     0,
     `insert into docs (id, embedding, note) select 'k' || n, array[n, 1, 1]::vector, 'note ' || n

@@ -234,14 +234,9 @@ describe('counters', () => {
     expect(JSON.stringify(await cluster.call('PUT', '/v1/collections/own', own))).toContain('only attached');
   });
 
-  test('a schema change that would break a counter is refused, or reported if it is made by hand', async () => {
+  test('a schema change by hand that breaks a counter is reported', async () => {
     expect((await change('unfit', { counters: ['fine'] })).status).toBe(200);
-    const statement = 'alter table unfit add check (fine > 0)';
-    expect(await cluster.call('POST', '/v1/collections/unfit/ddl', { statement })).toMatchObject({
-      code: 'ddl_refused',
-      detail: expect.stringContaining('fine cannot be a counter'),
-    });
-    await cluster.query(1, statement);
+    await cluster.query(1, 'alter table unfit add check (fine > 0)');
     await followAdvice(cluster.gateway, { code: 'merge_unfit', node: 'n2', collection: 'unfit' }, () =>
       change('unfit', { counters: [] }),
     );

@@ -11,20 +11,13 @@ const farthestMs = 150;
 let cluster: RegionalCluster;
 let client: PgquorumClient;
 
-/**
- * A trigger that records for each Raft proposal whether a session blocks the readers of a table. While the table `held`
- * has a row, the trigger delays proposals of `alter-table`.
- */
+/** A trigger that records for each Raft proposal whether a session blocks the readers of a table. */
 const watchProposalsSql = `create table proposed (kind text, blocks_readers boolean);
-  create table held (is_held boolean);
   create function note_proposal() returns trigger language plpgsql as $$ begin
     insert into public.proposed select new.body -> 'command' ->> 'kind', exists (
       select from pg_locks l join pg_class c on c.oid = l.relation and c.relnamespace = 'public'::regnamespace
       where l.mode = 'AccessExclusiveLock' and l.granted
         and l.database = (select d.oid from pg_database d where d.datname = current_database()));
-    while new.body -> 'command' ->> 'kind' = 'alter-table' and exists (select from public.held) loop
-      perform pg_sleep(0.01);
-    end loop;
     return new;
   end $$;
   create trigger note before insert on pgquorum.proposal for each row execute function note_proposal()`;
@@ -32,7 +25,7 @@ const watchProposalsSql = `create table proposed (kind text, blocks_readers bool
 beforeAll(async () => {
   // The election timeout is so long that no latency in these tests causes an election.
   const env = { PGQUORUM_ELECTION_TIMEOUT_MS: '5000' };
-  cluster = await startRegions({ env, collections: { altered: {}, dropped: {}, busy: {} } }, 0.5);
+  cluster = await startRegions({ env, collections: { dropped: {} } }, 0.5);
   ({ client } = cluster.sites[0]);
   await cluster.everywhere(watchProposalsSql);
 });
@@ -50,8 +43,6 @@ const onAll = async (sql: string): Promise<object[]> =>
 
 interface Pipeline {
   readonly text: string;
-  /** The number of round trips that the application had made to the node before this pipeline. */
-  readonly after: number;
 }
 
 /** Returns what the other regions send to the farthest node during `work`, and the proposals of that time. */
@@ -60,14 +51,14 @@ async function watch(application: RegExp, work: () => Promise<unknown>) {
   await cluster.everywhere('delete from proposed');
   for (const from of ['n1', 'n2'])
     cluster.regions.link(from, 'n3').toServer.swallowFrom = (piece) => {
-      pipelines.push({ text: piece.toString('latin1'), after: farTrips(application) });
+      pipelines.push({ text: piece.toString('latin1') });
       return false;
     };
   scale(cluster, 0.1);
   cluster.regions.clearTraffic();
   await work();
   const trips = farTrips(application);
-  const sql = `select distinct * from proposed where kind like '%-collection' or kind = 'alter-table'`;
+  const sql = `select distinct * from proposed where kind like '%-collection'`;
   const proposed = await onAll(sql);
   return { trips, proposed, sent: (pattern: RegExp) => pipelines.filter(({ text }) => pattern.test(text)) };
 }
@@ -80,9 +71,6 @@ const lead = (to: string): Promise<unknown> =>
       () => false,
     ),
   );
-
-const alter = async (name: string, rest: string): Promise<unknown> =>
-  client.jobs.wait((await client.collections.ddl(name, `alter table ${name} ${rest}`)).job.id);
 
 // This test must run first. A gateway reuses its pooled connections for this work only for distant nodes, and a node
 // that it has once measured as near stays near.
@@ -120,62 +108,6 @@ test('creating a collection takes three round trips to the farthest node, and th
   // would exceed the limit.
   await lead('n1');
   expect(await roundTrips(cluster, create, { atMost: 9.5, scale: 2 })).toBeLessThanOrEqual(9.5);
-});
-
-test('add column is decided while the table is free, and then locks out readers for one round trip', async () => {
-  const { proposed, sent } = await watch(/^pgquorum ddl/, () => alter('altered', 'add n integer default 1'));
-  expect(proposed).toContainEqual({ kind: 'alter-table', blocks_readers: false });
-  expect(proposed).not.toContainEqual({ kind: 'alter-table', blocks_readers: true });
-  const locks = sent(/lock table "public"."altered"/);
-  const [run, ...others] = locks.filter(({ text }) => !text.includes('rollback to savepoint'));
-  expect(others).toEqual([]);
-  expect(run!.text).toContain('add n integer');
-  const commit = sent(/^Q.{4}commit\0$/s).find(({ after }) => after > run!.after);
-  expect(commit!.after - run!.after).toBe(1);
-  await cluster.everywhere('select n from altered');
-});
-
-test('a statement that rows can refuse keeps the table locked until it is decided', async () => {
-  const { proposed } = await watch(/^pgquorum ddl/, () =>
-    alter('altered', 'add constraint few check (n < 9)'),
-  );
-  expect(proposed).toContainEqual({ kind: 'alter-table', blocks_readers: true });
-  expect(proposed).not.toContainEqual({ kind: 'alter-table', blocks_readers: false });
-});
-
-test('a check that is added as not valid and then validated is decided while the table is free', async () => {
-  const { proposed, sent } = await watch(/^pgquorum ddl/, async () => {
-    await alter('altered', 'add constraint some_n check (n > 0) not valid');
-    await alter('altered', 'validate constraint some_n');
-  });
-  expect(proposed).toContainEqual({ kind: 'alter-table', blocks_readers: false });
-  expect(proposed).not.toContainEqual({ kind: 'alter-table', blocks_readers: true });
-  expect(sent(/access exclusive.*validate constraint/s)).toEqual([]);
-  expect(await onAll(`select from pg_constraint where conname = 'some_n' and convalidated`)).toHaveLength(3);
-});
-
-test('a reader that begins after the trial delays the statement on all nodes', async () => {
-  const reader = new pg.Client(cluster.nodes[2]!.url);
-  await reader.connect();
-  try {
-    // This row delays the proposal. When the proposal waits, the trial run of the statement is over.
-    await cluster.everywhere('insert into held values (true)');
-    const altering = alter('busy', 'add n integer');
-    const sessions = (where: string) =>
-      onAll(`select from pg_stat_activity where datname = current_database() and ${where}`);
-    await eventually('the proposal waits', async () => (await sessions(`wait_event = 'PgSleep'`)).length > 0);
-    await reader.query('begin; select from busy');
-    await cluster.everywhere('delete from held');
-    const isWaiting = `application_name = 'pgquorum ddl' and wait_event = 'relation'`;
-    await eventually('the statement waits', async () => (await sessions(isWaiting)).length > 0);
-    await expect(cluster.query(0, 'select n from busy')).rejects.toMatchObject({ code: '42703' });
-    await reader.query('commit');
-    await altering;
-    await cluster.everywhere('select n from busy');
-  } finally {
-    await cluster.everywhere('delete from held');
-    await reader.end();
-  }
 });
 
 test('a drop locks out readers for no round trip', async () => {

@@ -5,7 +5,7 @@
 import { expect, test } from '@jest/globals';
 import { eventually } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
-import { whileWriting } from '../collections/ddl/users.ts';
+import { whileWriting } from '../collections/schema-drift/users.ts';
 import type { TestGateway } from '../support/gateway-fixture.ts';
 import { GrpcClient } from '../support/grpc-client.ts';
 import { metricIn, metricsAt, metricsPortIn } from '../support/metric-lines.ts';

@@ -269,40 +269,6 @@ test('a restart never returns to numbers that any node has drawn, also during th
   await schemasConverged(cluster);
 });
 
-test('a statement that is sent to the API takes its place in the log of schema changes', async () => {
-  await run(
-    `create table price (id int primary key, cents int, note text); insert into price values (1, 5, 'a')`,
-  );
-  const ask = async (statement: string) => {
-    const path = '/v1/collections/price/ddl';
-    const started = await eventually('the gateway knows the collection', async () => {
-      const answer = await cluster.gateway.send('POST', path, { body: { statement } });
-      return answer.status !== 404 && answer;
-    });
-    expect(started).toMatchObject({ status: 202 });
-    return cluster.finished((started.body as { job: { id: string } }).job.id);
-  };
-  const statements = [
-    'alter table price add size int',
-    'create index concurrently price_size on price (size)',
-    'alter table price alter cents type bigint using cents * 100',
-    'drop index price_size',
-  ];
-  for (const statement of statements) expect(await ask(statement)).toMatchObject({ state: 'done' });
-  expect(await ask('alter table price alter size set not null')).toMatchObject({
-    error: { code: 'ddl_failed' },
-  });
-  const logged = `select tag from pgquorum.schema_change where query like '%/* job %' order by number`;
-  const tags = ['ALTER TABLE', 'CREATE INDEX', 'ALTER TABLE', 'DROP INDEX'].map((tag) => ({ tag }));
-  expect(await cluster.everywhere(logged)).toEqual([tags, tags]);
-  await schemasConverged(cluster);
-  expect(await asApp(cluster, 1, 'table price')).toEqual([{ id: 1, cents: '500', note: 'a', size: null }]);
-  const body = { statement: 'alter table price add picture oid' };
-  expect((await cluster.gateway.send('POST', '/v1/collections/price/ddl', { body })).body).toMatchObject({
-    detail: expect.stringContaining('use bytea'),
-  });
-});
-
 test('keys may be domains or addresses', async () => {
   await run(`create domain code as varchar(4) check (value <> ''); create domain short_code as code;
     create domain amount as int check (value > 0);

@@ -591,7 +591,7 @@ test.each([
   ['papers', `org = 'acme'`],
 ])('the index that the guide makes for one tenant of %s is recognized', async (name, condition) => {
   const statement = `create index ${name}_acme on ${name} using hnsw (embedding vector_l2_ops) where ${condition}`;
-  await root.jobs.wait(await root.collections.ddl(name, statement));
+  await Promise.all(cluster.clients.map((session) => session.query(statement)));
   const client = cluster.clients[2]!;
   const collection = (await readCollection(client, name))!;
   for (const tenant of ['acme', ...neighbours])

@@ -204,8 +204,8 @@ const banned: readonly Banned[] = [
     pattern: /['`](drop index|reindex|create (unique )?index concurrently) [^'`]*\$\{/,
     instead: 'reconcileIndexes of schema/indexes/reconcile.pg.ts',
     where: product,
-    // Preflight only shows the statement to the operator. ddl/statement.ts turns a user's statement into a migration.
-    except: /schema\/(indexes\/reconcile\.pg|ddl\/statement)\.ts$|membership\/preflight\//,
+    // Preflight only shows the statement to the operator.
+    except: /schema\/indexes\/reconcile\.pg\.ts$|membership\/preflight\//,
     broken: inProduct('await client.query(`drop index concurrently ${name}`);'),
   },
   {

@@ -68,7 +68,6 @@ const commands: readonly Command[] = [
     revision: 1,
     definition: { ...definition, index: { type: 'none' } },
   },
-  { kind: 'alter-table', name: 'docs', revision: 2, statement: { job: uuid(3), sql: 'add size integer' } },
   {
     kind: 'change-shard',
     collection: 'docs',

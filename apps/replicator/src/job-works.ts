@@ -7,8 +7,8 @@ import {
   resizeWork,
   type RemoveWorkOptions,
 } from '#core/membership/index.pg.ts';
-import { attachJob, attachSchemaJob, ddlJob } from '#core/schema/index.ts';
-import { attachSchemaWork, attachWork, ddlWork, indexJob, indexWork } from '#core/schema/index.pg.ts';
+import { attachJob, attachSchemaJob } from '#core/schema/index.ts';
+import { attachSchemaWork, attachWork, indexJob, indexWork } from '#core/schema/index.pg.ts';
 import { backupJob, restoreJob, verifyBackupJob } from '#core/backup/index.ts';
 import { backupWork, restoreWork, verifyBackupWork } from '#core/backup/index.pg.ts';
 import {
@@ -73,7 +73,6 @@ export function jobWorks(r: Replication): JobWorks {
     ...attachSchemaJob.runBy(attachSchemaWork({ cluster, logger, limiters, pgBin: settings.pgBin })),
     ...backupJob.runBy(backupWork({ settings, logger })),
     ...verifyBackupJob.runBy(verifyBackupWork({ settings, logger, startNode: throwAwayNodes(settings) })),
-    ...ddlJob.runBy(ddlWork),
     ...deleteRowsJob.runBy(rows),
     ...patchRowsJob.runBy(rows),
     ...indexJob.runBy(indexWork),

@@ -210,9 +210,10 @@ def test_waits_for_a_job(client, docs):
     assert (job["state"], reports[-1]) == ("done", job)
 
 
-def test_raises_the_error_of_a_job_that_fails(direct, docs):
-    direct.vectors.upsert(docs, [{"id": "a", "embedding": None}])
-    started = direct.collections.ddl(docs, f"alter table {docs} add constraint never check (id <> 'a')")
+def test_raises_the_error_of_a_job_that_fails(direct, name):
+    direct.collections.put(name, 2, index={"type": "none"})
+    direct.vectors.upsert(name, [{"id": "a", "embedding": [70_000, 1]}], consistency="all")
+    started = direct.collections.change(name, index={"type": "hnsw"}, quantization="halfvec")
     with pytest.raises(errors.DdlFailed) as caught:
         direct.jobs.wait(started)
     assert caught.value.body["job"]["state"] == "failed"

@@ -86,6 +86,10 @@ export const definition = shows<CollectionDefinition>()(
         .optional(),
       embedder: embedder.optional(),
       nextEmbedder: nextEmbedder.optional(),
+      spareColumn: z
+        .object({ name: z.string(), dimension: z.int() })
+        .optional()
+        .describe('During a move to another model: the vector column that searches do not use.'),
       embeddingColumn: z
         .string()
         .optional()
@@ -395,19 +399,5 @@ export const collectionOperations = operations('collections', {
     body: detachRequest.meta({ id: 'DetachRequest' }),
     bodyOptional: true,
     answers: nothing,
-  },
-  alterTable: {
-    summary: 'Runs `alter table`, `create index` or `drop index` on all nodes, in a safe order.',
-    guide: 'operating/tables.md#altering-a-table-on-all-nodes',
-    http: 'POST /v1/collections/{name}/ddl',
-    rpc: 'Collections/Ddl',
-    client: { byHand: 'collections.ddl' },
-    // Needs `cluster:admin`, because a column default or a type conversion in the statement can call any function with
-    // the rights of pgquorum's role.
-    needs: ['cluster:admin'],
-    audit: { action: 'collections.ddl', fields: ['name'] },
-    params: named,
-    body: z.strictObject({ statement: z.string().min(1) }),
-    answers: accepted,
   },
 });

@@ -20,7 +20,6 @@ const bodies: Readonly<Record<string, object>> = {
   attachTable: { table: 'public.nobody', allow: { triggers: [] } },
   planSchemas: { schemas: ['nobody'], exclude: ['nobody.t'], merge: 'all' },
   attachSchemas: { schemas: ['nobody'], fix: true },
-  alterTable: { statement: 'alter table docs add column a int' },
   upsertVectors: { vectors: [item, { ...item, id: 'b', embedding: { base64: 'AACAPwAAAEAAAEBA' } }] },
   deleteVectors: { ids: ['a', 'b'] },
   getVectors: { ids: ['a', 'b'] },

@@ -78,7 +78,6 @@ const placeOf: Readonly<Record<Failpoint, Place>> = {
   'purge-horizons-raised': 'purge',
   'purge-tombstones-deleted': 'purge',
   'collections-committed': 'wal',
-  'ddl-committed': 'attach',
   'backup-snapshot-taken': 'backup',
   'backup-file-written': 'backup',
   'backup-files-written': 'backup',

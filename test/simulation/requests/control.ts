@@ -85,7 +85,7 @@ export class MemoryControl {
 
   /** Creates a collection on all nodes at once. */
   create({ name, epoch, table, definition, map = [] }: CollectionRow): void {
-    const decided = { name, epoch, revision: 1, live: { table, definition, map, statements: [] } };
+    const decided = { name, epoch, revision: 1, live: { table, definition, map } };
     const collections = withEntry(this.topology.collections, name, decided);
     this.#decide(withEdges({ ...this.topology, collections }, this.#log.index + 1));
     for (const node of this.nodes) node.follow(this.#log);

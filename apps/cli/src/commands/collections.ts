@@ -1,5 +1,5 @@
 /** The commands that create, change and remove collections. */
-import type { AttachJob, DdlJob, Refusal } from '#core/schema/index.ts';
+import type { AttachJob, Refusal } from '#core/schema/index.ts';
 import type {
   AttachPreview,
   AttachRequest,
@@ -237,20 +237,6 @@ const change = command({
   },
 });
 
-const alter = command({
-  use: 'alter <collection> <statement>',
-  about: 'Run alter table or create index on all nodes, in a safe order',
-  destroys: true,
-  startsJob: true,
-  examples: ["pgquorum collections alter papers 'alter table papers add column year int'"],
-  run: async ({ collection, statement }, cli) => {
-    if (/\bdrop\s+(?!(default|not|constraint|index)\b)/i.test(statement))
-      await cli.confirm(`This drops a column of ${collection} with its values, on all nodes.`);
-    const done = await cli.follow<DdlJob['result']>(await cli.client.collections.ddl(collection, statement));
-    cli.print(done, `${collection} is altered on ${counted(done.nodes.length, 'node')}`);
-  },
-});
-
 /** Retry options for a table that a backup has locked. A backup may take hours. */
 const whileBusy = { retries: Infinity, deadlineMs: 24 * 3_600_000 };
 
@@ -287,7 +273,6 @@ export const collections = group('collections', 'List, create, change and drop c
   embed,
   reembed,
   embedders,
-  alter,
   drop,
 ]);
 
@@ -456,7 +441,7 @@ async function confirmLossOfIndex(name: string, cli: Cli): Promise<void> {
   const remedy =
     found.definition.attached === undefined
       ? `pgquorum collections change ${name} --index hnsw`
-      : `pgquorum collections alter ${name} 'create index … using hnsw (…)'`;
+      : 'create index … using hnsw (…), as a migration or on each node';
   await cli.confirm(
     `This removes the vector index async of ${name}. To have the index of pgvector, first run: ${remedy}`,
   );

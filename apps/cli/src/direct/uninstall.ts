@@ -65,7 +65,7 @@ const describeIndexes = ({ losingIndex }: UninstallReport, dryRun: boolean): str
     if (!dryRun)
       return `the vector index async of ${collection} is gone: create an index of pgvector with SQL`;
     const remedy = isAttached
-      ? `pgquorum collections alter ${collection} 'create index … using hnsw (…)'`
+      ? 'create index … using hnsw (…), as a migration or on each node'
       : `pgquorum collections change ${collection} --index hnsw`;
     return `${collection} would lose its vector index async; to have that of pgvector, first run: ${remedy}`;
   });

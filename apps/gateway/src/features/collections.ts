@@ -4,7 +4,7 @@ import { Controller, Inject, Module } from '@nestjs/common';
 import { api, type Input, type Result } from '#api/catalog.ts';
 import { newReplicas, ShardPlacement } from '#core/cluster/topology/index.ts';
 import { shardsFrom } from '#core/model/placement/partitioning.ts';
-import { attachJob, ddlJob, parseAttach, parseDetach } from '#core/schema/index.ts';
+import { attachJob, parseAttach, parseDetach } from '#core/schema/index.ts';
 import { indexJob, type IndexArguments } from '#core/schema/index.pg.ts';
 import { RenewedLeases } from '#core/cluster/leases/index.ts';
 import { changeFactorJob } from '#core/shards/index.ts';
@@ -83,10 +83,11 @@ export class CollectionsController {
     checkCollectionName(name);
     const there = await this.#find(name);
     const { embedder, dimension } = await this.#tried(request, there?.definition);
-    const { embeddingColumn } = there?.definition ?? {};
+    const { embeddingColumn, spareColumn } = there?.definition ?? {};
     const definition = {
       ...parseDefinition({ ...request, embedder, dimension }, this.#defaults(there)),
       ...(embeddingColumn !== undefined && { embeddingColumn }),
+      ...(spareColumn !== undefined && { spareColumn }),
     };
     const { created } = await this.directory.create(name, {
       definition,
@@ -275,17 +276,6 @@ export class CollectionsController {
     { principal }: Call,
   ): Promise<Result<'detachTable'>> {
     await this.directory.detach(name, parseDetach(request), principal);
-  }
-
-  /** Starts a job that alters the table. Fails at once if it is already known that the statement cannot run. */
-  @Serves(api.alterTable)
-  async alter(
-    { name, statement }: Input<'alterTable'>,
-    { principal: by }: Call,
-  ): Promise<Result<'alterTable'>> {
-    await this.directory.checkDdl(name, statement, deadlineIn(defaultTimeoutMs));
-    const asked = { collection: name, statement, by };
-    return { job: await this.jobs.start(ddlJob.request(asked)) };
   }
 
   @Serves(api.dropCollection)

@@ -562,18 +562,9 @@ class NotResolvable(PgquorumError):
     code = "not_resolvable"
 
 
-class DdlRefused(PgquorumError):
-    """The statement cannot be run on all nodes. See docs/operating/tables.md for the statements that can run on all
-    nodes. Run other schema changes on each node yourself. Run a statement that writes rows on one node only,
-    because its rows are replicated (docs/guides/migrations.md).
-    """
-
-    code = "ddl_refused"
-
-
 class DdlFailed(PgquorumError):
-    """The statement failed on a node. The detail names the node that failed, and the nodes on which the statement
-    has succeeded. A failed alter table is undone on all nodes. Remove the cause and send the statement again.
+    """A job could not change an index or a column. The detail says what Postgres has refused. Remove the cause and
+    repeat the request.
     """
 
     code = "ddl_failed"

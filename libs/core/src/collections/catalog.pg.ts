@@ -146,10 +146,7 @@ export async function tryLockCollections(client: pg.Client): Promise<boolean> {
   return (await client.query<{ held: boolean }>(sql)).rows[0]!.held;
 }
 
-/**
- * How long `lockBriefly` waits. A DDL statement on a large table may hold the collections lock for hours
- * (schema/ddl/alter.pg.ts).
- */
+/** How long `lockBriefly` waits. A migration of a large table may hold the collections lock for hours. */
 const lockWithinMs = 5000;
 
 /**

@@ -85,6 +85,11 @@ export interface CollectionDefinition {
   /** Set while the collection moves to another embedding model. */
   readonly nextEmbedder?: NextEmbedder;
   /**
+   * The vector column that searches do not use during such a move: first the new one, and after the switch the old one.
+   * Each node adds the column when this field is set, and drops it when the field is removed.
+   */
+  readonly spareColumn?: VectorColumn;
+  /**
    * The column of the vectors, in a table that pgquorum has created. It changes with each move to another model.
    * Undefined: `embedding`.
    */
@@ -147,6 +152,11 @@ export interface CollectionTable {
   readonly embeddingColumn?: string | undefined;
   /** Set if an embedder fills columns of the table. */
   readonly embedded?: Embedded | undefined;
+}
+
+export interface VectorColumn {
+  readonly name: string;
+  readonly dimension: number;
 }
 
 export const tableNameOf = ({ schema, table }: Pick<CollectionTable, 'schema' | 'table'>): TableName => ({

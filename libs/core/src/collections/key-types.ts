@@ -52,13 +52,6 @@ export function keyFormats(types: readonly string[]): string {
 export const lengthOf = (type: string): number =>
   Number(/^character(?: varying)?\((\d+)\)$/.exec(type)?.[1] ?? Infinity);
 
-/** Whether the type `to` is of the same kind as the type `from`, and can hold all values of `from`. */
-export const isWidening = (from: string, to: string): boolean =>
-  widestType(from) === widestType(to) &&
-  integers.indexOf(from) <= integers.indexOf(to) &&
-  lengthOf(from) <= lengthOf(to) &&
-  (!/^(numeric|timestamp)\(/.test(to) || from === to);
-
 /**
  * Whether a column of this base type may hold OIDs of large objects. pgquorum.names_large_objects has the same rule.
  */

@@ -1,5 +1,5 @@
 import { expect, test } from '@jest/globals';
-import { isWidening, widestType } from './key-types.ts';
+import { widestType } from './key-types.ts';
 import { keyPartProblem } from './row-address.ts';
 
 test.each([
@@ -27,11 +27,4 @@ test.each([
   const column = { name: 'id', type: widestType(narrowType), narrowType };
   const all = [...accepted, ...refused];
   expect(all.filter((text) => keyPartProblem(column, text) === null)).toEqual(accepted);
-});
-
-test('a precision that may round keys is no widening', () => {
-  expect(isWidening('numeric(4,2)', 'numeric')).toBe(true);
-  expect(isWidening('character(2)', 'character(3)')).toBe(true);
-  expect(isWidening('numeric(4,2)', 'numeric(9,1)')).toBe(false);
-  expect(isWidening('timestamp with time zone', 'timestamp(0) with time zone')).toBe(false);
 });

@@ -29,7 +29,7 @@ export { classifyFailure } from './apply/parking/failure.ts';
 
 export { binaryRows } from './apply/target/copy-format.ts';
 export { CopyRefused, nothingWritten, RowsNeeded, type ApplyCounts } from './apply/target/outcomes.ts';
-export { whenMissing, type TargetTable } from './apply/target/target-table.ts';
+export type { TargetTable } from './apply/target/target-table.ts';
 
 export {
   awaitBarriers,

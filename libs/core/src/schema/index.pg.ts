@@ -13,6 +13,7 @@ export { detachCollection } from './attach/detach.pg.ts';
 export { Drain, refusing, type DrainReason, type Refusal } from './attach/drain.pg.ts';
 
 export { migrationRoleIn, whyNoSchemaChanges } from './changes/place.pg.ts';
+export { isAlteredByMigrations, runAsMigration } from './changes/own-migration.pg.ts';
 export { whileQuiesced, type QuiesceOptions } from './changes/quiesce.pg.ts';
 export {
   readSchemaChanges,
@@ -34,8 +35,6 @@ export {
 export { dropLoaded, markLoaded, readLoaded } from './create/loaded.pg.ts';
 export { readReconciled, reconcileCollection, takesCollections } from './create/reconcile-collection.pg.ts';
 
-export { checkDdl } from './ddl/check.pg.ts';
-export { ddlWork } from './ddl/ddl-job.pg.ts';
 export { indexJob, indexWork, type IndexArguments } from './ddl/index-job.pg.ts';
 export { failedOn, waitForOthers, withCurrentNodes, withNodes, type OpenNode } from './ddl/nodes.pg.ts';
 

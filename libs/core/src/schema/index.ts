@@ -13,8 +13,6 @@ export {
 } from './attach/attach-request.ts';
 export type { RowReport } from './attach/row-report.ts';
 
-export { ddlJob, type DdlJob } from './ddl/ddl-job.ts';
-
 export { indexedRowsMin } from './indexes/tail-plan.ts';
 export { wantedIndexes } from './indexes/wanted.ts';
 
@@ -27,6 +25,7 @@ export {
 export { keySequences, type KeySequences } from './tables/key-sequences.ts';
 export { isRanged, openEnd } from './tables/sequence-ranges.ts';
 export { createLikeStatements, notCreatable } from './tables/table-ddl.ts';
+export { addVectorColumnSql, dropColumnSql } from './tables/vector-columns.ts';
 
 export {
   attachSchemaJob,

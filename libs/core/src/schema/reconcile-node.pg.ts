@@ -82,7 +82,7 @@ export async function runNodeReconciler(options: NodeReconcilerOptions, schedule
   const hasWorkSql = workSql();
   await every(schedule, async () => {
     if (!isBehind() && !(await checks.isAny(hasWorkSql))) return;
-    // Do not use the time limits of `reconcileConnection`, because an `alter table` may have to rewrite a large table.
+    // Do not use the time limits of `reconcileConnection`, because a detach may have to save many losing rows.
     const connection = { application: reconcileConnection.application, signal: schedule.signal };
     const isDone = await withConnection(node.address, connection, (client) =>
       withWatchdog([{ node: node.address, client }], () => reconcileOnce(client, options, retryAt)),
@@ -250,7 +250,7 @@ async function reconcileLate(
     const like = isNew ? await upToDatePeer(sessions, decided) : undefined;
     const reconcile = (): Promise<void> =>
       reconcileCollection(client, decided, { node, when: 'late', like, logger });
-    // Read the peer in one snapshot, so that its table matches its count of `alter table` statements.
+    // Read the peer in one snapshot, so that its table matches its definition.
     await (like === undefined
       ? reconcile()
       : transactionWith(like, { isolation: 'repeatable read' }, reconcile));

@@ -22,7 +22,6 @@ const titles: Readonly<Record<string, string>> = {
   verify: 'Verification',
   'move-shard': 'Move a shard',
   'verify-backup': 'Verify a backup',
-  ddl: 'Alter a table',
   index: 'Build indexes',
   reembed: 'Move to another model',
 };

@@ -295,16 +295,6 @@ class AsyncCollectionsCalls(AsyncCalls):
         )
         await self._transport.json(request)
 
-    async def ddl(self, name: str, statement: str) -> api.StartedJob:
-        """Runs `alter table`, `create index` or `drop index` on all nodes, in a safe order."""
-        request = Request(
-            "POST",
-            "/v1/collections/{name}/ddl",
-            params={"name": name},
-            body={"statement": statement},
-        )
-        return cast(api.StartedJob, await self._transport.json(request))
-
     async def plan_schemas(
         self,
         schemas: Sequence[str],

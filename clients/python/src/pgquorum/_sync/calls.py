@@ -295,16 +295,6 @@ class CollectionsCalls(Calls):
         )
         self._transport.json(request)
 
-    def ddl(self, name: str, statement: str) -> api.StartedJob:
-        """Runs `alter table`, `create index` or `drop index` on all nodes, in a safe order."""
-        request = Request(
-            "POST",
-            "/v1/collections/{name}/ddl",
-            params={"name": name},
-            body={"statement": statement},
-        )
-        return cast(api.StartedJob, self._transport.json(request))
-
     def plan_schemas(
         self,
         schemas: Sequence[str],

@@ -96,7 +96,7 @@ export const restoreWork =
 export function restore(request: RestoreRequest, place: RestorePlace): Promise<RestoreResult> {
   const { target, nodes, signal, job, placement = { placement: 'ketama' } } = place;
   const id = job?.id ?? randomId();
-  const run = async ({ open }: { readonly open: readonly OpenNode[] }): Promise<RestoreResult> => {
+  const run = async (open: readonly OpenNode[]): Promise<RestoreResult> => {
     if (open.length === 0) throw new PgquorumError('replicas_unavailable', 'no node can be reached');
     await using store = new TopologyStore(nodes);
     const planning = {

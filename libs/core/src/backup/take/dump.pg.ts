@@ -8,6 +8,7 @@ import { versionTable } from '../../collections/trigger.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { failpoint } from '../../platform/faults/failpoint.ts';
 import { awaitAll, inLanes } from '../../postgres/await-all.ts';
+import { columnsFrom } from '../../postgres/columns.pg.ts';
 import { endOfRows } from '../format/backups.ts';
 import {
   dumpFolder,
@@ -31,8 +32,8 @@ interface Holding {
   /** The shards of which the node is a replica. */
   readonly shards: number[];
   readonly rowsByShard: Readonly<Record<number, number>>;
-  /** How many `alter table` statements the node has run on the collection. */
-  readonly statements: number;
+  /** The names and types of the table's columns. A restore loads the dumps of all nodes into one table. */
+  readonly columns: string;
 }
 
 export interface PlannedCollection {
@@ -49,7 +50,8 @@ async function holdingOf(snapshot: NodeSnapshot, { name, table }: CollectionRow)
       (select coalesce(jsonb_object_agg(s.shard, s.count), '{}')
        from (select v.shard, count(*) from ${versionTable(table)} v where not v.deleted group by v.shard) s)
         as "rowsByShard",
-      coalesce((select r.statements from pgquorum.reconciled r where r.collection = $1), 0) as statements`,
+      (select jsonb_object_agg(a.name, a.type)::text from pgquorum.collection c
+       join ${columnsFrom('type')} a on a.relation = c.relation where c.name = $1) as columns`,
     [name],
   );
   return { snapshot, ...rows[0]! };
@@ -71,7 +73,7 @@ export async function planDumps(
       collections.some((one) => one.name === name && one.epoch === epoch),
     );
     const holdings = await awaitAll(having.map((snapshot) => holdingOf(snapshot, collection)));
-    const other = holdings.find(({ statements }) => statements !== holdings[0]!.statements);
+    const other = holdings.find(({ columns }) => columns !== holdings[0]!.columns);
     if (other !== undefined)
       throw new PgquorumError(
         'not_ready',

@@ -64,7 +64,6 @@ export const commandVersions: Readonly<Record<AnyCommand['kind'], number>> = {
   'hold-shards': 1,
   'create-collection': 1,
   'change-collection': 1,
-  'alter-table': 1,
   'drop-collection': 1,
   'change-collections': 1,
   'change-shard': 1,

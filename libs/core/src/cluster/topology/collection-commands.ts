@@ -17,7 +17,6 @@ import { checkNoAlias, checkUnaliased } from './aliases.ts';
 import { twoNodes } from './lease-names.ts';
 import { refuseBusy } from './node-commands.ts';
 import {
-  type DecidedStatement,
   type Topology,
   type DecidedCollection,
   collectionNamed,
@@ -46,7 +45,6 @@ export type CollectionChange =
       /** For a collection that gets its first replication factor: all nodes for each shard, the primary first. */
       readonly replicas?: readonly (readonly string[])[];
     }
-  | { readonly kind: 'alter-table'; readonly statement: DecidedStatement }
   | ({ readonly kind: 'drop-collection'; readonly epoch: number } & Pick<DecidedCollection, 'losers'>);
 
 export type CollectionCommand = CollectionChange & { readonly name: string; readonly revision: number };
@@ -90,8 +88,6 @@ export function changedCollection(topology: Topology, command: CollectionCommand
         ...next,
         live: { ...live, definition: command.definition, map: mapAfter(topology, before, command) },
       };
-    case 'alter-table':
-      return { ...next, live: { ...live, statements: [...live.statements, command.statement] } };
     case 'drop-collection':
       checkUnaliased(topology, name);
       return { ...next, epoch: command.epoch, losers: command.losers ?? null, live: null };
@@ -167,7 +163,7 @@ function created(
     );
   refuseLeaving(topology, replicas.flat());
   const map = firstMap({ ...next, epoch }, replicas);
-  const live = { table, definition, statements: [], map, ...(restore === undefined ? {} : { restore }) };
+  const live = { table, definition, map, ...(restore === undefined ? {} : { restore }) };
   return { ...next, epoch, live };
 }
 
@@ -249,8 +245,6 @@ export function describeCollectionCommand(command: CollectionCommand | ShardComm
       return `${command.definition.attached === undefined ? 'create' : 'attach'} collection ${command.name}`;
     case 'change-collection':
       return `change the definition of collection ${command.name}`;
-    case 'alter-table':
-      return `alter the table of collection ${command.name} (job ${command.statement.job})`;
     case 'drop-collection':
       return `drop or detach collection ${command.name}`;
     case 'change-shard': {

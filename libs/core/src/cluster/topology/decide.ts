@@ -118,7 +118,6 @@ function applied(topology: Topology, { command, by, at }: TopologyProposal, inde
   switch (command.kind) {
     case 'create-collection':
     case 'change-collection':
-    case 'alter-table':
     case 'drop-collection':
       return withChange(topology, command);
     case 'change-collections':
@@ -221,7 +220,6 @@ function describe(command: Command): string {
   switch (command.kind) {
     case 'create-collection':
     case 'change-collection':
-    case 'alter-table':
     case 'drop-collection':
     case 'change-shard':
     case 'release-shards':

@@ -49,7 +49,7 @@ export function followed(
         epoch,
         revision: before.revision + 1,
         followed: { number, after: before.followed?.after ?? before.revision },
-        live: live && { statements: [], map: [], ...kept, table: live.table, definition: live.definition },
+        live: live && { map: [], ...kept, table: live.table, definition: live.definition },
       });
     }
     let settings = withEntry(topology.settings, followedSetting, { value: number, revision: number, by });

@@ -63,16 +63,9 @@ export interface Liveness {
   readonly failures: number;
 }
 
-/** An `alter table` that every node runs once. */
-export interface DecidedStatement {
-  readonly job: string;
-  readonly sql: string;
-}
-
 export interface LiveCollection {
   readonly table: CollectionTable;
   readonly definition: CollectionDefinition;
-  readonly statements: readonly DecidedStatement[];
   /** Empty if every node holds every shard. */
   readonly map: ShardMap;
   /** Set if the collection comes from a backup: the restore that has loaded its tables (schema/create/loaded.pg.ts). */

@@ -18,6 +18,7 @@ import { consistencySchema } from '../../platform/config/choices.ts';
 import { indexedAs, listsMax, type IndexPart } from '../../collections/indexes.ts';
 import { rangeFieldsMax } from '../../collections/range-index.ts';
 import {
+  embeddingColumn,
   dimensionMax,
   indexDimensionMax,
   ivfflatMetrics,
@@ -363,12 +364,17 @@ function checkEmbeddable(definition: CollectionDefinition): void {
 /** The definition once the collection has switched to this model. Throws if its vectors do not fit. */
 export function switchedTo(next: NextEmbedder, before: CollectionDefinition): CollectionDefinition {
   const { into, dimension, isFilled: _, ...embedder } = next;
-  const { nextEmbedder: __, attached, ...kept } = before;
+  const { nextEmbedder: __, spareColumn: ___, attached, ...kept } = before;
   const after = {
     ...kept,
     dimension,
     embedder,
-    ...(attached === undefined ? { embeddingColumn: into } : { attached: { ...attached, embedding: into } }),
+    ...(attached === undefined
+      ? {
+          embeddingColumn: into,
+          spareColumn: { name: embeddingColumn(before)!, dimension: before.dimension },
+        }
+      : { attached: { ...attached, embedding: into } }),
   };
   checkEmbeddable({ ...before, nextEmbedder: next });
   checkType(after);

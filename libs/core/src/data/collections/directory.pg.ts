@@ -6,7 +6,6 @@
 import {
   attachCollection,
   changeCollection,
-  checkDdl,
   createCollection,
   detachCollection,
   dropCollection,
@@ -249,14 +248,6 @@ export class CollectionDirectory {
   ): Promise<void> {
     return this.#changing(name, (request) =>
       changeCollection({ ...request, ...how, change, check: this.#check }),
-    );
-  }
-
-  /** Throws if something prevents this statement from running on all nodes. */
-  async checkDdl(name: string, statement: string, deadline: Deadline): Promise<void> {
-    checkCollectionName(name);
-    await onFirst(this.#nodes.anyOrder(name), deadline, (client) =>
-      checkDdl(client, { collection: name, statement }),
     );
   }
 

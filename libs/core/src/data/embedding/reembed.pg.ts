@@ -7,15 +7,21 @@
  * The definition of the collection records the progress of the move. So a second job for the same model continues the
  * move. A job for another model may use the same column name, and must not continue a move that was begun for a
  * different model.
+ *
+ * The nodes add and drop the second column as the definition says (`spareColumn`). Only a table in a replicated schema
+ * gets it by a migration. A change that still carries a dropped column is parked, and is replaced by the current row of
+ * its origin (replication/unparking/drift-recovery.pg.ts).
  */
 import type pg from 'pg';
 import { newestTopology } from '../../cluster/control/index.pg.ts';
 import { collectionNamed } from '../../cluster/topology/index.ts';
+import { settleIfInDoubt } from '../../cluster/transactions/index.pg.ts';
 import {
   embeddingColumn,
   tableNameOf,
   type CollectionDefinition,
   type CollectionTable,
+  type VectorColumn,
 } from '../../collections/definition.ts';
 import { jobWaits, type JobHandle, type JobNode, type JobWork } from '../../jobs/job.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
@@ -25,16 +31,22 @@ import { monotonicMs, sleep } from '../../platform/runtime.ts';
 import { columnsFrom } from '../../postgres/columns.pg.ts';
 import { quoteName, quoteTable } from '../../postgres/identifier.ts';
 import { awaitAll } from '../../postgres/await-all.ts';
+import { isStatementError, isTemporary } from '../../postgres/classify.ts';
+import { drain, lagText } from '../../replication/index.ts';
+import { logsOf } from '../../replication/index.pg.ts';
 import {
   changeCollection,
   checkEmbedder,
-  ddlWork,
   hasNextGraph,
   indexWork,
+  isAlteredByMigrations,
+  runAsMigration,
   waitForOthers,
   withCurrentNodes,
+  withNodes,
   type OpenNode,
 } from '../../schema/index.pg.ts';
+import { addVectorColumnSql, dropColumnSql } from '../../schema/index.ts';
 import { switchedTo } from '../collections/definition-request.ts';
 import type { ReembedJob } from './reembed.ts';
 import { idSql } from '../../collections/row-address.ts';
@@ -47,6 +59,7 @@ import { givesSameVectors, type NextEmbedder } from '../../collections/embedder.
 const freshMs = 3000;
 /** After this time all gateways know of the switch: they read a definition again after a second. */
 const gatewaysKnowMs = 3000;
+const drainWithinMs = 30_000;
 /** How the job polls a condition. After `withinMs` it pauses, lets other jobs run, and is resumed later. */
 const patience = { everyMs: 500, withinMs: 60_000 };
 
@@ -90,10 +103,11 @@ class Move {
 
   async #live() {
     const { collection: name, epoch } = this.#job.arguments;
-    const decided = collectionNamed(await newestTopology(this.#place.nodes), name);
+    const topology = await newestTopology(this.#place.nodes);
+    const decided = collectionNamed(topology, name);
     if (decided.live === null || decided.epoch !== epoch)
       throw new PgquorumError('collection_not_found', `collection ${name} was dropped while the job ran`);
-    return { ...decided.live, decided };
+    return { ...decided.live, decided, topology };
   }
 
   async #switch(definition: CollectionDefinition): Promise<void> {
@@ -116,22 +130,44 @@ class Move {
   async #begin(definition: CollectionDefinition): Promise<void> {
     const { next, from } = this.#job.arguments;
     if (this.#checkpoint.total !== undefined) throw givenUp();
-    const type = `${definition.vectorType}(${next.dimension})`;
-    const isThere = await this.#onAll(async (nodes, table) => {
-      await checkEmbedder(nodes[0]!.client, table, { ...definition, nextEmbedder: next });
-      const found = await awaitAll(nodes.map(({ client }) => checkColumn(client, table, next.into, type)));
-      return found.every(Boolean);
+    // An earlier move may have ended before it could drop its column.
+    if (definition.spareColumn !== undefined) await this.#dropSpare(definition.spareColumn.name);
+    const spareColumn = await this.#onAll((nodes) => this.#prepareColumn(nodes));
+    await this.#redefine((before) => {
+      if (embeddingColumn(before) !== from || (before.nextEmbedder ?? before.spareColumn) !== undefined)
+        throw overtaken();
+      return { ...before, nextEmbedder: next, ...(spareColumn && { spareColumn }) };
     });
-    if (!isThere) {
-      this.#checkpoint = { isAdded: true };
-      await this.#job.report({ done: 0, unit: 'rows' }, this.#checkpoint);
-      await this.#alter('add', `add column if not exists ${quoteName(next.into)} public.${type}`);
-    }
-    const begun = (before: CollectionDefinition): CollectionDefinition => {
-      if (embeddingColumn(before) !== from || before.nextEmbedder !== undefined) throw overtaken();
-      return { ...before, nextEmbedder: next };
-    };
-    await changeCollection({ ...this.#request(), change: begun });
+  }
+
+  /** Returns the new column if the nodes are to add it, and null if an attached table has it now. */
+  async #prepareColumn(nodes: readonly OpenNode[]): Promise<VectorColumn | null> {
+    const { next } = this.#job.arguments;
+    // Changes from a cancelled move may still carry a column of this name, with the vectors of another model.
+    await this.#requireDrained(nodes);
+    const { table, definition, topology } = await this.#live();
+    if (definition.nextEmbedder !== undefined) throw overtaken();
+    await checkEmbedder(nodes[0]!.client, table, { ...definition, nextEmbedder: next });
+    const type = `${definition.vectorType}(${next.dimension})`;
+    const hasColumn = await awaitAll(nodes.map(({ client }) => checkColumn(client, table, next.into, type)));
+    if (table.attached !== undefined && hasColumn.every(Boolean)) return null;
+    const column = { name: next.into, dimension: next.dimension };
+    if (!isAlteredByMigrations(topology, table)) return column;
+    this.#checkpoint = { isAdded: true };
+    await this.#job.report({ done: 0, unit: 'rows' }, this.#checkpoint);
+    await runAsMigration(nodes, topology, addVectorColumnSql({ table, definition }, column)).catch(
+      explainRefusal,
+    );
+    await this.#requireDrained(nodes);
+    return null;
+  }
+
+  /** Pauses the job unless the nodes apply all that they have committed so far. */
+  async #requireDrained(nodes: readonly OpenNode[]): Promise<void> {
+    const collections = [this.#job.arguments.collection];
+    const logs = logsOf(nodes);
+    const [lag] = await drain(logs, logs, { collections, withinMs: drainWithinMs, signal: this.#job.signal });
+    if (lag !== undefined) throw jobWaits(lagText(lag));
   }
 
   async #whyNotFilled(nodes: readonly OpenNode[], { collection }: CollectionTable): Promise<string | null> {
@@ -179,16 +215,12 @@ class Move {
    * column when no program uses it any more.
    */
   async #finish(): Promise<void> {
-    const { collection, from } = this.#job.arguments;
+    const { from } = this.#job.arguments;
     const { definition } = await this.#live();
     if (definition.attached !== undefined) return;
     await this.#job.reportLast(this.#progress(0), this.#checkpoint);
-    if (definition.index.type === 'hnsw' || definition.index.type === 'ivfflat') {
-      const inner = this.#inner({ collection, parts: ['embedding'] } as const, 'index');
-      await indexWork({ ...inner, checkpoint: (this.#checkpoint.index ?? null) as never }, this.#place);
-    }
-    await sleep(gatewaysKnowMs, this.#job.signal);
-    await this.#alter('drop', `drop column if exists ${quoteName(from)}`);
+    if (definition.index.type === 'hnsw' || definition.index.type === 'ivfflat') await this.#rebuildIndex();
+    await this.#dropSpare(from);
   }
 
   async #undo(definition: CollectionDefinition): Promise<void> {
@@ -197,13 +229,36 @@ class Move {
     if (embeddingColumn(definition) === into || (begun !== undefined && !this.#isOwn(begun))) return;
     if (begun !== undefined) await this.#change(({ nextEmbedder: _, ...before }) => before);
     // Drop the new column. Otherwise a later move that uses its name would find this model's vectors in it.
-    if (this.#checkpoint.isAdded || definition.attached === undefined)
-      await this.#alter('undo', `drop column if exists ${quoteName(into)}`);
+    if (definition.spareColumn?.name === into) return this.#dropSpare(into);
+    const { table, topology } = await this.#live();
+    if (!this.#checkpoint.isAdded || !isAlteredByMigrations(topology, table)) return;
+    await this.#onAll((nodes) =>
+      runAsMigration(nodes, topology, dropColumnSql(table, into)).catch(explainRefusal),
+    );
   }
 
-  #request() {
+  /** Drops the spare column, unless another move uses it by now. A node that is down drops it when it is back. */
+  async #dropSpare(name: string): Promise<void> {
+    const { signal } = this.#job;
+    const { collection } = this.#job.arguments;
+    await sleep(gatewaysKnowMs, signal);
+    const finishWrites = async (nodes: readonly OpenNode[]): Promise<void> => {
+      // A prepared transaction keeps its lock on the table, and one that must be redone needs the column.
+      await settleIfInDoubt(nodes, { collection, signal });
+      // This only saves work: changes that arrive after the drop have to be fetched again.
+      await drain(logsOf(nodes), logsOf(nodes), { withinMs: drainWithinMs, signal });
+    };
+    await withNodes(this.#place.nodes, signal, finishWrites, 'live');
+    await this.#redefine((before) => {
+      const { spareColumn, ...after } = before;
+      return spareColumn?.name === name && before.nextEmbedder === undefined ? after : before;
+    });
+  }
+
+  #redefine(change: (before: CollectionDefinition) => CollectionDefinition): Promise<void> {
     const { collection: name, by } = this.#job.arguments;
-    return { nodes: this.#place.nodes.map(({ address }) => address), name, by };
+    const nodes = this.#place.nodes.map(({ address }) => address);
+    return changeCollection({ nodes, name, by, change }).catch(explainRefusal);
   }
 
   /** Changes the definition, unless another job has finished or cancelled the move meanwhile. */
@@ -213,40 +268,34 @@ class Move {
       if (before.nextEmbedder === undefined || !this.#isOwn(before.nextEmbedder)) throw givenUp();
       return change(before);
     };
-    return changeCollection({ ...this.#request(), change: checked });
+    return this.#redefine(checked);
   }
 
-  /** Builds the handle for another job (`index` or `ddl`) that runs as a step of this job. */
-  #inner<Arguments>(given: Arguments, step: string) {
+  /** Runs the job `index` as a step of this job. */
+  async #rebuildIndex(): Promise<void> {
     const job = this.#job;
     const report = (_: unknown, index?: unknown): Promise<void> => {
-      if (step !== 'index' || index === undefined) return job.report(this.#progress(0));
-      return job.report(this.#progress(0), (this.#checkpoint = { ...this.#checkpoint, index }));
+      if (index === undefined) return job.report(this.#progress(0));
+      this.#checkpoint = { ...this.#checkpoint, index };
+      return job.report(this.#progress(0), this.#checkpoint);
     };
-    const { signal } = job;
-    const id = `${job.id}-${step}`;
-    return {
-      id,
-      arguments: given,
+    const step = {
+      id: `${job.id}-index`,
+      arguments: { collection: job.arguments.collection, parts: ['embedding'] as const },
       secret: undefined,
-      checkpoint: null,
-      signal,
+      checkpoint: (this.#checkpoint.index ?? null) as never,
+      signal: job.signal,
       isRollback: false,
       report,
       reportLast: report,
     };
-  }
-
-  async #alter(step: string, action: string): Promise<void> {
-    const { collection, by } = this.#job.arguments;
-    const statement = `alter table ${quoteTable(tableNameOf((await this.#live()).table))} ${action}`;
-    await ddlWork(this.#inner({ collection, statement, by }, step), this.#place);
+    await indexWork(step, this.#place);
   }
 
   async #onAll<T>(work: (nodes: readonly OpenNode[], table: CollectionTable) => Promise<T>): Promise<T> {
     const { nodes } = this.#place;
     const { decided, table } = await this.#live();
-    return withCurrentNodes({ nodes, decided, signal: this.#job.signal }, ({ open }) => {
+    return withCurrentNodes({ nodes, decided, signal: this.#job.signal }, (open) => {
       waitForOthers(nodes, open);
       return work(open, table);
     });
@@ -269,6 +318,12 @@ class Move {
 
 const givenUp = (): PgquorumError => invalid('the move to this model was cancelled meanwhile');
 const overtaken = (): PgquorumError => invalid('another job has begun to move the collection meanwhile');
+
+/** Postgres may refuse to alter the table, for example because a view uses the old column. */
+function explainRefusal(cause: unknown): never {
+  if (!isStatementError(cause) || isTemporary(cause)) throw cause;
+  throw new PgquorumError('ddl_failed', (cause as Error).message, { cause });
+}
 
 /** Returns whether the table has the column. Throws if the column has the wrong type, or has vectors already. */
 async function checkColumn(

@@ -26,7 +26,7 @@ export interface ReembedJob {
   };
   readonly unit: 'rows';
   readonly checkpoint: {
-    /** Whether this job has added the new vector column. */
+    /** Whether this job has added the new vector column by a migration. */
     readonly isAdded: boolean;
     readonly total?: number;
     /** The checkpoint of the job `index`, which runs as a step of this job. */

@@ -577,23 +577,13 @@ export const errorCodes = {
     'Nothing was changed. Decide otherwise, or write the values that you need yourself. `pgquorum conflicts ' +
       'show <id>` shows the losing row.',
   ),
-  // statements on all nodes
-  ddl_refused: entry(
-    400,
-    'INVALID_ARGUMENT',
-    false,
-    'The statement cannot be run on all nodes',
-    'See docs/operating/tables.md for the statements that can run on all nodes. Run other schema changes on each ' +
-      'node yourself. Run a statement that writes rows on one node only, because its rows are replicated ' +
-      '(docs/guides/migrations.md).',
-  ),
+  // indexes and columns
   ddl_failed: entry(
     409,
     'FAILED_PRECONDITION',
     false,
-    'The statement failed on a node',
-    'The detail names the node that failed, and the nodes on which the statement has succeeded. A failed alter ' +
-      'table is undone on all nodes. Remove the cause and send the statement again.',
+    'A job could not change an index or a column',
+    'The detail says what Postgres has refused. Remove the cause and repeat the request.',
   ),
   // jobs
   job_not_found: entry(

@@ -63,7 +63,6 @@ export const failpoints = [
   'purge-horizons-raised', // … on all nodes, nothing is deleted yet
   'purge-tombstones-deleted', // tombstones are deleted on one node
   'collections-committed', // a change of the collections is committed on one node
-  'ddl-committed', // a statement for all nodes is committed on one node
   'backup-snapshot-taken', // a backup has a snapshot, and no file yet
   'backup-file-written', // a backup has some of its files
   'backup-files-written', // a backup has all its files, and no manifest

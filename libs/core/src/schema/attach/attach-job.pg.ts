@@ -236,7 +236,7 @@ class Attaching {
         await onProgress(deferred[nodes.indexOf(open.node)]!.length);
       });
     };
-    await withNodes(lacking, job.signal, ({ open }) => awaitAll(open.map(build)));
+    await withNodes(lacking, job.signal, (open) => awaitAll(open.map(build)));
     await this.#progress.note({});
   }
 }

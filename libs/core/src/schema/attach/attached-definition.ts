@@ -58,6 +58,7 @@ export function attachedDefinition(
     ...(serving?.quantization === undefined ? {} : { quantization: serving.quantization }),
     ...(isKnown && known.embedder && { embedder: known.embedder }),
     ...(isKnown && known.nextEmbedder && { nextEmbedder: known.nextEmbedder }),
+    ...(isKnown && known.spareColumn && { spareColumn: known.spareColumn }),
     ...(request.tenant === undefined
       ? {}
       : { tenant: { column: tenantColumn(table, request.tenant.column) } }),

@@ -1,8 +1,8 @@
 /**
  * Brings a collection on one node to the state that the cluster has decided: drops an earlier collection of the name,
- * creates the table, changes the definition, and runs the statements that the node has missed. The caller has a
- * transaction open and holds the collections lock. pgquorum.reconciled records in the same transaction which revision
- * of the collection the node has.
+ * creates the table, and changes the definition and the vector columns that it names. The caller has a transaction open
+ * and holds the collections lock. pgquorum.reconciled records in the same transaction which revision of the collection
+ * the node has.
  *
  * The node may be far away. So its state is read in one round trip, and the usual changes are sent in another one.
  *
@@ -49,12 +49,11 @@ import { createdWhileAbsent } from '../../changelog/index.pg.ts';
 import { invalid } from '../../platform/requests/fields.ts';
 import { wordsOfTable } from '../../collections/indexes.ts';
 import { followEmbedder } from '../tables/embedder.pg.ts';
+import { addVectorColumnSql, vectorColumnStatements } from '../tables/vector-columns.ts';
 
 export interface Reconciled {
   readonly epoch: number;
   readonly revision: number;
-  /** How many `alter table` statements of the collection have run on this node. */
-  readonly statements: number;
 }
 
 export interface ReconcileContext {
@@ -102,18 +101,22 @@ export async function readState(client: pg.Client, name: string): Promise<Collec
 
 export async function readReconciled(client: pg.Client, name: string): Promise<Reconciled> {
   const { rows } = await client.query<Reconciled>(
-    'select c.epoch::float8, c.revision, c.statements from pgquorum.reconciled c where c.collection = $1',
+    'select c.epoch::float8, c.revision from pgquorum.reconciled c where c.collection = $1',
     [name],
   );
-  return rows[0] ?? { epoch: 0, revision: 0, statements: 0 };
+  return rows[0] ?? { epoch: 0, revision: 0 };
 }
 
 /** SQL: records that the node has the collection as it is decided. */
-export const markReconciledSql = ({ name, epoch, revision, live }: DecidedCollection): string =>
-  `insert into pgquorum.reconciled (collection, epoch, revision, statements)
-   values (${quoteText(name)}, ${epoch}, ${revision}, ${live?.statements.length ?? 0})
+export const markReconciledSql = ({
+  name,
+  epoch,
+  revision,
+}: Reconciled & { readonly name: string }): string =>
+  `insert into pgquorum.reconciled (collection, epoch, revision)
+   values (${quoteText(name)}, ${epoch}, ${revision})
    on conflict (collection) do update set epoch = excluded.epoch, revision = excluded.revision,
-     statements = excluded.statements, problem = null, problem_since = null`;
+     problem = null, problem_since = null`;
 
 /** Does nothing if the node already has the revision of `decided`, or a later one. */
 export async function reconcileCollection(
@@ -131,22 +134,11 @@ export async function reconcileCollection(
   if (live === null) return runAll(client, [...dropping, markReconciledSql(decided)]);
   await runAll(client, dropping);
   const here = dropping.length === 0 ? state.here : null;
-  let ran = state.done.statements;
-  if (here === null) {
-    ran = await create(client, { ...decided, live }, { ...context, state });
-    if (ran === live.statements.length) return;
-  } else if (!sameDefinition(here.definition, live.definition))
+  if (here === null) return create(client, { ...decided, live }, { ...context, state });
+  if (!sameDefinition(here.definition, live.definition))
     await redefine(client, here, live, { node: context.node, state });
-  const missed = live.statements.slice(ran);
-  if (missed.length > 0 && here !== null && !state.hasItsTable) throw tableChanged(name, context.node);
-  await runAll(client, [...missed.map(({ sql }) => sql), markReconciledSql(decided)]);
+  await client.query(markReconciledSql(decided));
 }
-
-export const tableChanged = (collection: string, node: string): PgquorumError =>
-  new PgquorumError(
-    'table_changed',
-    `the table of ${collection} was dropped, renamed or replaced on node ${node}`,
-  );
 
 /**
  * If the node has an earlier collection of this name, saves its losing rows and returns the statements that drop or
@@ -185,7 +177,7 @@ export async function beginDetach(
   if (here !== null && losers !== null) await keepLosers(client, here.table, losers);
   await runAll(client, [
     ...(here === null ? [] : [...releaseStatements(here.table), ...forgetStatements(name)]),
-    markReconciledSql({ name, epoch, revision: done.revision, live: null }),
+    markReconciledSql({ name, epoch, revision: done.revision }),
   ]);
 }
 
@@ -199,12 +191,15 @@ export const finishDetachSql = (decided: DecidedCollection): string =>
   ${[...dropTriggerStatements(decided.name), markReconciledSql(decided)].join(';\n')};
 end`)}`;
 
-/** SQL: false if the name of the collection's table leads to another table, or to none. */
-export const hasItsTableSql = (name: string): string => `exists (select from pgquorum.collection c
-  where c.name = ${quoteText(name)} and c.relation = to_regclass(format('%I.%I', c.table_schema, c.table_name)))`;
-
-const hasItsTable = async (client: pg.Client, name: string): Promise<boolean> =>
-  (await client.query(`select where ${hasItsTableSql(name)}`)).rowCount === 1;
+/** False if the name of the collection's table leads to another table, or to none. */
+async function hasItsTable(client: pg.Client, name: string): Promise<boolean> {
+  const { rowCount } = await client.query(
+    `select from pgquorum.collection c
+     where c.name = $1 and c.relation = to_regclass(format('%I.%I', c.table_schema, c.table_name))`,
+    [name],
+  );
+  return rowCount === 1;
+}
 
 async function redefine(
   client: pg.Client,
@@ -213,6 +208,14 @@ async function redefine(
   { node, state: { hasItsTable: isOurs, role } }: { readonly node: string; readonly state: CollectionState },
 ): Promise<void> {
   const table = { ...here.table, embedded: undefined, ...definedInTable(definition) };
+  const altering = vectorColumnStatements(here.definition, { table, definition });
+  if (altering.length > 0 && !isOurs)
+    throw new PgquorumError(
+      'table_changed',
+      `the table of ${here.name} was dropped, renamed or replaced on node ${node}`,
+    );
+  // These statements take the strongest lock. Taking it after a weaker one could deadlock with users.
+  await runAll(client, altering);
   const refusesMore =
     (definition.readOnly === true && here.definition.readOnly !== true) ||
     table.nonHostWrites !== here.table.nonHostWrites;
@@ -246,22 +249,18 @@ type Live = DecidedCollection & { readonly live: LiveCollection };
 
 type Creating = ReconcileContext & { readonly state: CollectionState };
 
-/**
- * Creates the collection on the node. Returns how many of its `alter table` statements the new table already reflects.
- * If the table reflects all of them, this function also marks the collection as reconciled.
- */
-async function create(client: pg.Client, decided: Live, context: Creating): Promise<number> {
+/** Creates the collection on the node, and marks it as reconciled. */
+async function create(client: pg.Client, decided: Live, context: Creating): Promise<void> {
   const { name, live } = decided;
   const { node, when } = context;
   try {
-    const { ran, statements } = await prepareCreate(client, decided, context);
+    const statements = await prepareCreate(client, decided, context);
     await awaitAll([
       runAll(client, statements),
       putMap(client, node, live.map),
       when === 'late' ? client.query(pauseSql, [name]) : undefined,
-      ran === live.statements.length ? client.query(markReconciledSql(decided)) : undefined,
+      client.query(markReconciledSql(decided)),
     ]);
-    return ran;
   } catch (cause) {
     throw explainFailure(cause, node, live);
   }
@@ -273,30 +272,28 @@ const pauseSql = `insert into pgquorum.pause as p (collection, origin, missed, c
   on conflict (collection, origin, missed) do update set times = p.times + 1`;
 
 /** Runs the steps of the creation that need query results, and returns the remaining statements. */
-async function prepareCreate(
-  client: pg.Client,
-  decided: Live,
-  context: Creating,
-): Promise<{ ran: number; statements: string[] }> {
+async function prepareCreate(client: pg.Client, decided: Live, context: Creating): Promise<string[]> {
   const { epoch, live } = decided;
   const { table, definition } = live;
   const { node, when, state } = context;
+  const spare =
+    definition.spareColumn === undefined ? [] : [addVectorColumnSql(live, definition.spareColumn)];
   if (await takeLoaded(client, decided, context))
-    return { ran: 0, statements: adoptStatements(table, definition, state.role) };
+    return [...spare, ...adoptStatements(table, definition, state.role)];
   const install = installStatements(table, definition, state.role, epoch);
   if (definition.attached !== undefined) {
     if (when !== 'joining') await refuseRows(client, decided, node);
-    return { ran: live.statements.length, statements: install };
+    return [...spare, ...install];
   }
   const indexes = when === 'joining' ? [] : wantedIndexes(live, 0).map(({ statement }) => statement);
-  const copied = await copyTable(client, decided, context);
+  const model = await copyTable(client, decided, context);
   // No table was copied, so create it from the definition. If it lacks a column that users have added elsewhere,
   // incoming rows will wait, with an error that names the column.
-  if (copied === null)
-    return { ran: 0, statements: [...createTableStatements(table, definition), ...indexes, ...install] };
-  await runAll(client, indexes);
-  if (when === 'late') await copyAdditions(client, copied.model, context);
-  return { ran: copied.ran, statements: install };
+  if (model === null) return [...createTableStatements(table, definition), ...spare, ...indexes, ...install];
+  // The other node may still have an earlier definition.
+  await runAll(client, [...vectorColumnStatements(model.definition, live), ...indexes]);
+  if (when === 'late') await copyAdditions(client, model, context);
+  return install;
 }
 
 /**
@@ -323,13 +320,13 @@ async function takeLoaded(
 
 /**
  * Creates the table with the columns that it has on another node, because users may have added columns there. Returns
- * null if that is not possible.
+ * the collection as that node has it, or null if the table cannot be copied.
  */
 async function copyTable(
   client: pg.Client,
   decided: Live,
   { like }: ReconcileContext,
-): Promise<{ model: CollectionRow; ran: number } | null> {
+): Promise<CollectionRow | null> {
   if (like === undefined) return null;
   const there = await readReconciled(like, decided.name);
   const isSame = there.epoch === decided.epoch && there.revision <= decided.revision;
@@ -338,7 +335,7 @@ async function copyTable(
   const failure = await attempt(client, async () =>
     runAll(client, await tableLike(like, decided.live.table)),
   );
-  return failure === null ? { model, ran: there.statements } : null;
+  return failure === null ? model : null;
 }
 
 /**

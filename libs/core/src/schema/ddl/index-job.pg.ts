@@ -41,7 +41,7 @@ interface Done {
 export const indexWork: JobWork<IndexJob> = async (job, { nodes }) => {
   const { collection: name, parts } = job.arguments;
   const decided = collectionNamed(await newestTopology(nodes), name);
-  return withCurrentNodes({ nodes, decided, signal: job.signal }, async ({ open }) => {
+  return withCurrentNodes({ nodes, decided, signal: job.signal }, async (open) => {
     let { done }: Done = job.checkpoint ?? { done: [] };
     const progress = (share: number) => ({
       done: done.length + share,

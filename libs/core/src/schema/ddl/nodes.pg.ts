@@ -1,6 +1,6 @@
 /**
- * Connections to all nodes for one statement. If our process dies, the servers notice the closed connections, cancel
- * the statement, and roll back.
+ * Connections to all nodes for a job that changes tables or indexes. If our process dies, the servers notice the closed
+ * connections, cancel the statement, and roll back.
  */
 import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import { jobWaits, type JobNode } from '../../jobs/job.ts';
@@ -12,39 +12,27 @@ import { readReconciled } from '../create/reconcile-collection.pg.ts';
 
 export type OpenNode = Session<JobNode>;
 
-export interface Place {
-  open: readonly OpenNode[];
-  /**
-   * True while some nodes may have committed and others not. The commits must be finished, even if the job is
-   * cancelled.
-   */
-  committing: boolean;
-}
-
 /**
  * Runs `work` with a connection to each node, or to each that can be reached. The connections are closed when it ends,
- * or when the signal aborts. While nodes commit, the signal is ignored.
+ * or when the signal aborts.
  */
 export async function withNodes<T>(
   nodes: readonly JobNode[],
   signal: AbortSignal,
-  work: (place: Place) => Promise<T>,
+  work: (open: readonly OpenNode[]) => Promise<T>,
   which: 'all' | 'live' = 'all',
 ): Promise<T> {
   await using sessions = new Sessions(nodes, { application: 'pgquorum ddl' });
-  const open = which === 'live' ? sessions.onLive() : sessions.onAll('the statement needs all nodes');
-  const place: Place = { open: await open, committing: false };
-  const onAbort = (): void => {
-    if (!place.committing) void sessions.close();
-  };
+  const open = await (which === 'live' ? sessions.onLive() : sessions.onAll('the statement needs all nodes'));
+  const onAbort = (): void => void sessions.close();
   try {
-    for (const { client } of place.open)
+    for (const { client } of open)
       await client.query('set client_connection_check_interval = 500').catch((cause: unknown) => {
         if (sqlStateOf(cause) === null) throw cause; // an SQL error: the server's platform lacks this setting
       });
     signal.addEventListener('abort', onAbort, { once: true });
     signal.throwIfAborted();
-    return await work(place);
+    return await work(open);
   } catch (cause) {
     signal.throwIfAborted();
     throw cause;
@@ -56,15 +44,15 @@ export async function withNodes<T>(
 /** Like `withNodes`, with the nodes that can be reached and have the collection as it is decided. */
 export function withCurrentNodes<T>(
   { nodes, decided, signal }: { nodes: readonly JobNode[]; decided: DecidedCollection; signal: AbortSignal },
-  work: (place: Place) => Promise<T>,
+  work: (open: readonly OpenNode[]) => Promise<T>,
 ): Promise<T> {
   const { name, live, revision } = decided;
   if (live === null) throw new PgquorumError('collection_not_found', `collection ${name}`);
-  const onCurrent = async (place: Place): Promise<T> => {
-    const done = await awaitAll(place.open.map(({ client }) => readReconciled(client, name)));
-    place.open = place.open.filter((_, at) => done[at]!.revision >= revision);
-    if (place.open.length === 0) waitForOthers(nodes, []);
-    return work(place);
+  const onCurrent = async (open: readonly OpenNode[]): Promise<T> => {
+    const done = await awaitAll(open.map(({ client }) => readReconciled(client, name)));
+    const current = open.filter((_, at) => done[at]!.revision >= revision);
+    if (current.length === 0) waitForOthers(nodes, []);
+    return work(current);
   };
   return withNodes(nodes, signal, onCurrent, 'live');
 }
@@ -82,7 +70,7 @@ export function waitForOthers(nodes: readonly JobNode[], open: readonly OpenNode
  * Whether the message of an error with this SQLSTATE may contain values from rows, or from whatever an expression has
  * read.
  */
-export const isAboutValues = (sqlstate: string): boolean =>
+const isAboutValues = (sqlstate: string): boolean =>
   isCondition(sqlstate, 'any_data_exception', 'any_integrity_constraint_violation', 'any_plpgsql_error');
 
 /**

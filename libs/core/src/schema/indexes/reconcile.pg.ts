@@ -2,8 +2,8 @@
  * Gives a table on one node the wanted indexes. It reads the indexes that the table has, plans the steps (wanted.ts),
  * and runs them. It keeps no state, so it may be repeated after any failure.
  *
- * Everything that builds or drops an index of a collection comes here: creating a collection, joining, attach, the jobs
- * `index` and `ddl`, the indexer, and the repair of HNSW indexes.
+ * Everything that builds or drops an index of a collection comes here: creating a collection, joining, attach, the job
+ * `index`, the indexer, and the repair of HNSW indexes.
  */
 import type pg from 'pg';
 import { tableNameOf, embeddingColumn } from '../../collections/definition.ts';

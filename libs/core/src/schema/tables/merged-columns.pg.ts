@@ -4,25 +4,17 @@ import { mergesColumns, type ConflictRules } from '../../collections/conflict-ru
 import { invalid } from '../../platform/requests/fields.ts';
 import { quoteTable, type TableName } from '../../postgres/identifier.ts';
 
-/** Returns null if the rules fit the table, or if the node has no such table. */
-export async function whyNotMerged(
-  client: pg.ClientBase,
-  table: TableName,
-  rules: ConflictRules,
-): Promise<string | null> {
-  if (!mergesColumns(rules)) return null;
-  const { rows } = await client.query<{ reason: string | null }>(
-    'select pgquorum.why_not_merged(r.oid, $2) as reason from pg_class r where r.oid = to_regclass($1)',
-    [quoteTable(table), JSON.stringify(rules)],
-  );
-  return rows[0]?.reason ?? null;
-}
-
+/** Throws if the rules do not fit the table. Does nothing if the node has no such table. */
 export async function checkMerged(
   client: pg.ClientBase,
   table: TableName,
   rules: ConflictRules,
 ): Promise<void> {
-  const reason = await whyNotMerged(client, table, rules);
+  if (!mergesColumns(rules)) return;
+  const { rows } = await client.query<{ reason: string | null }>(
+    'select pgquorum.why_not_merged(r.oid, $2) as reason from pg_class r where r.oid = to_regclass($1)',
+    [quoteTable(table), JSON.stringify(rules)],
+  );
+  const reason = rows[0]?.reason ?? null;
   if (reason !== null) throw invalid(`conflicts: ${reason}`);
 }

@@ -1,0 +1,101 @@
+/** The columns that a move to another model adds and drops, while users write, and nodes fail or join. */
+import { setTimeout as sleep } from 'node:timers/promises';
+import { afterAll, beforeAll, expect, test } from '@jest/globals';
+import { EmbeddingEndpoint } from '#testing/embedding-endpoint.ts';
+import { eventually, longWait } from '#testing/wait.ts';
+import type { PgquorumClient } from '../../libs/client/index.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
+import { embedded } from './rows.ts';
+
+let endpoint: EmbeddingEndpoint;
+let cluster: Cluster;
+let client: PgquorumClient;
+
+beforeAll(async () => {
+  endpoint = await EmbeddingEndpoint.start();
+  cluster = await startCluster({ servers: true, spare: 1, env: endpoint.env() });
+  client = cluster.client(0, { deadlineMs: 120_000, retries: 20 });
+  await cluster.ready();
+});
+afterAll(async () => {
+  await cluster?.[Symbol.asyncDispose]();
+  await endpoint[Symbol.asyncDispose]();
+});
+
+/** Starts a move that cannot switch, because the row `textless` would lose its vector. */
+async function beginMove(name: string, definition: object = {}): Promise<string> {
+  await client.collections.put(name, { embedder: { field: 'text' }, ...definition });
+  const rows = [
+    { id: 'textless', embedding: [1, 2, 3, 4] },
+    { id: 'first', metadata: { text: 'first' } },
+  ];
+  await client.vectors.upsert(name, rows, { consistency: 'all' });
+  const { job } = await client.collections.reembed(name, { model: 'second-6' });
+  await eventually('the job waits', async () =>
+    (await cluster.job(job.id)).error?.detail.includes('textless'),
+  );
+  return job.id;
+}
+
+const expectColumns = (name: string, columns: string): Promise<unknown> =>
+  eventually(`all nodes have the columns ${columns}, and no change waits`, async () => {
+    const states = await cluster.everywhere(
+      `select string_agg(attname, ' ' order by attname) as columns, exists (select from pgquorum.parked
+        union all select from pgquorum.pause union all select from pgquorum.dead_letter) as waits
+       from pg_attribute where attrelid = $1::regclass and attnum > 0 and not attisdropped`,
+      [name],
+    );
+    expect(states).toEqual(cluster.places.map(() => [{ columns, waits: false }]));
+    return true;
+  });
+
+test('a move is cancelled while a node is down, whose unsent writes still have the column', async () => {
+  const id = await beginMove('docs');
+  const { home } = await cluster.job(id);
+  const down = cluster.members.findIndex(({ name }) => name !== home);
+  await cluster.replicator.stop();
+  await cluster.query(
+    down,
+    `insert into docs (id, metadata, embedding_2) values ('unsent', '{"text": "unsent"}', '[1,2,3,4,5,6]');
+     update docs set metadata = '{"text": "changed"}' where id = 'first'`,
+  );
+  await cluster.servers[down]!.kill9();
+  await cluster.replicator.start();
+  await client.jobs.cancel(id);
+  expect(await cluster.finished(id, longWait)).toMatchObject({ state: 'cancelled' });
+  await client.vectors.upsert('docs', [{ id: 'meanwhile', metadata: { text: 'meanwhile' } }]);
+  await cluster.servers[down]!.start();
+  await cluster.caughtUp();
+  await expectColumns('docs', 'embedding id metadata');
+  await embedded(cluster, 'docs');
+  const texts = await cluster.everywhere(
+    `select array_agg(metadata ->> 'text' order by id) as texts from docs`,
+  );
+  expect(texts).toEqual(cluster.places.map(() => [{ texts: ['changed', 'meanwhile', null, 'unsent'] }]));
+});
+
+test('a node that joins during the move of a sharded collection gets its columns, also one added by hand', async () => {
+  const id = await beginMove('parts', { replicationFactor: 2, shards: 4 });
+  await cluster.everywhere('alter table parts add note text');
+  const { job } = await client.replication.resize({ add: [cluster.address(3)] });
+  expect(await cluster.finished(job.id, longWait)).toMatchObject({ state: 'done' });
+  cluster.places = [0, 1, 2, 3];
+  await expectColumns('parts', 'embedding embedding_2 id metadata note');
+  const written: string[] = [];
+  let isOver = false;
+  const moved = cluster.finished(id, longWait).finally(() => (isOver = true));
+  for (let key = 'textless'; !isOver; key = `k${written.length}`) {
+    const { results } = await client.vectors.upsert('parts', [{ id: key, metadata: { text: key } }], {
+      consistency: 'one',
+    });
+    expect(results).toMatchObject([{ version: {} }]);
+    written.push(key);
+    await sleep(100);
+  }
+  expect(await moved).toMatchObject({ state: 'done' });
+  await embedded(cluster, 'parts', { column: 'embedding_2', model: 'second-6' });
+  await expectColumns('parts', 'embedding_2 id metadata note');
+  expect(await client.vectors.getAll('parts', written)).toMatchObject(
+    written.map((text) => ({ metadata: { text } })),
+  );
+});
