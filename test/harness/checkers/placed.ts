@@ -28,7 +28,7 @@ async function readHeld(client: pg.Client, collection: string): Promise<Held> {
   );
   const { rows } = await client.query<{ id: string; state: string }>(
     `select id, (v.epoch, v.hlc, v.origin, v.counter, v.clock, coalesce(v.seen, v.clock), v.deleted,
-      v.shard, t.embedding, t.metadata)::text as state
+      v.shard, to_jsonb(t))::text as state
      from pgquorum.version_${collection} v full join public.${collection} t using (id)`,
   );
   return {
