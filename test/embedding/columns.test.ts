@@ -74,6 +74,18 @@ test('a move is cancelled while a node is down, whose unsent writes still have t
   expect(texts).toEqual(cluster.places.map(() => [{ texts: ['changed', 'meanwhile', null, 'unsent'] }]));
 });
 
+test('a view on the old column fails the last step, and the next move drops that column', async () => {
+  await client.collections.put('viewed', { embedder: { field: 'text' } });
+  await cluster.query(1, 'create view old_vectors as select embedding from viewed');
+  const moveTo = async (model: string) =>
+    cluster.finished((await client.collections.reembed('viewed', { model })).job.id, longWait);
+  expect(await moveTo('second-6')).toMatchObject({ state: 'failed', error: { code: 'ddl_failed' } });
+  await expectColumns('viewed', 'embedding embedding_2 id metadata');
+  await cluster.query(1, 'drop view old_vectors');
+  expect(await moveTo('third-2')).toMatchObject({ state: 'done' });
+  await expectColumns('viewed', 'embedding_3 id metadata');
+});
+
 test('a node that joins during the move of a sharded collection gets its columns, also one added by hand', async () => {
   const id = await beginMove('parts', { replicationFactor: 2, shards: 4 });
   await cluster.everywhere('alter table parts add note text');

@@ -294,7 +294,7 @@ test('administrative calls are in the audit log, without bodies, whatever the le
   await http('owner', 'PUT', '/v1/collections/own_two', { dimension: 1 });
   await http('owner', 'DELETE', '/v1/collections/own_two');
   await http('reader', 'DELETE', '/v1/collections/docs');
-  await http('owner', 'POST', '/v1/collections/docs/attach', { table: 'public.planted' });
+  await http('owner', 'POST', '/v1/collections/foreign/attach', { table: 'public.planted' });
   await grpc('root', 'Replication/SyncReplica', { node: 'nobody' });
   await http('root', 'POST', '/v1/replication/replicas', { name: 'n9', url: 'mysql://u:planted@h/d' });
   await gateway.send('DELETE', '/v1/collections/docs');
