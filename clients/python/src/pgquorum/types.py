@@ -108,6 +108,12 @@ class NextEmbedder(TypedDict):
 
 
 @final
+class CollectionDefinitionSpareColumn(TypedDict):
+    name: str
+    dimension: int
+
+
+@final
 class CollectionDefinitionTenant(TypedDict):
     field: str
 
@@ -146,6 +152,8 @@ class CollectionDefinition(TypedDict):
     textSearch: NotRequired[CollectionDefinitionTextSearch | CollectionDefinitionTextSearch2]
     embedder: NotRequired[Embedder]
     nextEmbedder: NotRequired[NextEmbedder]
+    spareColumn: NotRequired[CollectionDefinitionSpareColumn]
+    """During a move to another model: the vector column that searches do not use."""
     embeddingColumn: NotRequired[str]
     """The column of the vectors, after a move to another model."""
     tenant: NotRequired[CollectionDefinitionTenant | CollectionDefinitionTenant2]
@@ -712,7 +720,7 @@ class ItemProblem(TypedDict):
         "consistency_not_met", "invalid_token", "not_yet_visible", "constraint_violated", "version_mismatch",
         "idempotency_key_reused", "crdt_unknown_field", "crdt_wrong_operation", "crdt_bad_value", "crdt_overflow",
         "shard_elsewhere", "version_missing", "dead_letter_not_found", "replay_failed", "clash_not_found",
-        "conflict_not_found", "position_expired", "not_resolvable", "ddl_refused", "ddl_failed", "job_not_found",
+        "conflict_not_found", "position_expired", "not_resolvable", "ddl_failed", "job_not_found",
         "backup_not_found", "pg_dump_missing", "pg_dump_failed", "job_not_cancellable", "job_cancelled",
         "job_abandoned", "lease_held", "lease_lost", "fenced", "lease_holder_unknown", "lease_ttl_too_short",
         "lease_unsupported", "writer_elsewhere", "replicas_unavailable", "stale_shard_map", "timeout",
