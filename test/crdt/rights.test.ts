@@ -101,7 +101,6 @@ describe.each([18, 16] as const)('on Postgres %i', (major) => {
       'crdt_change',
       'crdt_get',
       'fence',
-      'own_lease_requests',
       'replicas_have',
       'search_near',
       'set_merge',

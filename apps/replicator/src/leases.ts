@@ -1,5 +1,5 @@
 /** The loops that work with leases, configured by the settings. */
-import { ownLeases, runLeaseReaper, runSqlHolders } from '#core/cluster/leases/index.pg.ts';
+import { ownLeases, runLeaseReaper } from '#core/cluster/leases/index.pg.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import { runWriter } from '#core/shards/index.pg.ts';
 import { ShardPlacement } from '#core/cluster/topology/index.ts';
@@ -20,25 +20,6 @@ export const endGoneLeases =
  * again and again.
  */
 const ttlMsOf = ({ failureTimeoutMs }: Settings): number => Math.max(3000, failureTimeoutMs);
-
-/**
- * Holds leases on behalf of SQL sessions. This loop keeps running when nodes join or leave, because a restart would
- * lose the leases.
- */
-export const serveSqlHolders =
-  (r: Replication) =>
-  (schedule: Schedule, node: ClusterNode): Promise<void> =>
-    runSqlHolders(
-      {
-        cluster: r.settings.cluster,
-        node,
-        get nodes() {
-          return r.nodes;
-        },
-        ttlMs: ttlMsOf(r.settings),
-      },
-      schedule,
-    );
 
 /**
  * Holds the writer leases of a node's shards. This loop keeps running when nodes join or leave, because a restart would

@@ -20,7 +20,7 @@ import { archiveChanges } from './archive.ts';
 import { feedTopic, publishTopic } from './feeds.ts';
 import { runHousekeeping } from './housekeeping.ts';
 import { checkIndexes, maintainIndexes } from './indexes.ts';
-import { embedRows, endGoneLeases, serveSqlHolders, writeShards } from './leases.ts';
+import { embedRows, endGoneLeases, writeShards } from './leases.ts';
 import {
   admitNodes,
   checkIdentity,
@@ -122,13 +122,6 @@ const ofNode: readonly Kind<[ClusterNode]>[] = [
     everyMs: 500,
     does: 'while the node leads: ends the leases of processes that are gone',
     run: endGoneLeases,
-  },
-  {
-    name: 'sql-leases',
-    alone: true,
-    everyMs: 500,
-    does: 'holds leases for its SQL sessions',
-    run: serveSqlHolders,
   },
   {
     name: 'sql-waits',

@@ -53,8 +53,6 @@ export type NodeLockName =
   | 'resolvers'
   /** Removes shards that the node does not hold, and replaces lost replicas. */
   | 'shards'
-  /** Holds leases for the SQL sessions of the node. */
-  | 'sql leases'
   /** Answers the SQL sessions of the node that wait for replicas. */
   | 'sql waits'
   /** Holds the leases of the shards that the node writes. */

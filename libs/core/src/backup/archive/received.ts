@@ -1,7 +1,7 @@
 /**
  * Calculates how complete an archive is, for health checks and restores. An archive has the commits of one node, and
  * that node may lack writes of its peers. So each heartbeat of the node says what the node has received
- * (pgquorum.received in migrations/000014_archive.sql). The heartbeat commits after the writes that it reports, so an
+ * (pgquorum.received in migrations/000013_archive.sql). The heartbeat commits after the writes that it reports, so an
  * archive that has the heartbeat has the writes too. Pure.
  */
 

@@ -1,5 +1,5 @@
 /**
- * The decisions about transactions in the tables of one node (migrations/000015_transactions.sql). Only the node's Raft
+ * The decisions about transactions in the tables of one node (migrations/000014_transactions.sql). Only the node's Raft
  * member writes them, each command in one statement.
  */
 import type pg from 'pg';

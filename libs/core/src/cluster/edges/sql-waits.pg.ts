@@ -1,6 +1,6 @@
 /**
  * The loop `sql-waits` of a replicator. It answers the calls of pgquorum.await_replicas on its node
- * (migrations/000019_sql_waits.sql).
+ * (migrations/000018_sql_waits.sql).
  *
  * Each calling session draws a ticket from a sequence. The loop works in rounds. A round reads the last ticket that was
  * drawn, and then the WAL position. Invariant: this position covers the commits of all sessions up to that ticket. A

@@ -1,4 +1,3 @@
 /** Other folders import cluster/leases/ through this file. These parts talk to servers. */
 export { PostgresLeaseNetwork, processHolder } from './network.pg.ts';
 export { ownLeases, runLeaseReaper } from './own.pg.ts';
-export { runSqlHolders } from './sql-holders.pg.ts';

@@ -1,6 +1,6 @@
 /**
  * The transactions of one node in memory, for memory.testing.ts: locks, prepared parts, markers, and the node's copy of
- * the Raft log. It follows the functions of migrations/000015_transactions.sql. It does not detect deadlocks, so only
+ * the Raft log. It follows the functions of migrations/000014_transactions.sql. It does not detect deadlocks, so only
  * the lock timeout ends them.
  */
 import type { Lease } from '../../cluster/topology/lease-state.ts';

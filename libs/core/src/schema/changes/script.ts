@@ -9,7 +9,7 @@
  *   Postgres runs the query of such a view as its owner, refuses temporary tables, deferred triggers, cursors and `set
  *   role` there, and undoes all settings afterwards. We refuse other temporary objects. So the code of that role can
  *   leave nothing in the session that the caller would run later.
- * - They decide only who may change what, and where. migrations/000016_schema_changes.sql does the rest.
+ * - They decide only who may change what, and where. migrations/000015_schema_changes.sql does the rest.
  */
 import { quoteName, quoteText, quoteTextInBody } from '../../postgres/identifier.ts';
 import { reachesSuperuserSql } from '../../postgres/expressions.ts';
