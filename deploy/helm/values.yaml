@@ -29,7 +29,7 @@ settings: {}
 # A Secret whose keys are further variables of all processes, such as PGQUORUM_KAFKA_SASL_PASSWORD.
 settingsSecret: ''
 
-# Further volumes of all pods: a folder for backups, resolvers, certificates for Kafka.
+# Further volumes of all pods: a folder for backups, certificates for Kafka.
 volumes: []
 volumeMounts: []
 

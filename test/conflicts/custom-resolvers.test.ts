@@ -1,11 +1,8 @@
-/**
- * Custom resolvers on three nodes, as modules and in SQL. The primary of a shard resolves conflicts, and all nodes must
- * have the same data.
- */
-import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
-import { tmpdir } from 'node:os';
+/** Custom resolvers on three nodes. The primary of a shard resolves conflicts, and all nodes must agree. */
+import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
+import { projectRoot } from '#core/platform/config/project-root.ts';
 import { kafkaAvailable } from '#testing/kafka-jars.ts';
 import { eventually } from '#testing/wait.ts';
 import type { Cluster } from '../harness/cluster.ts';
@@ -23,16 +20,6 @@ import {
 } from './resolving.ts';
 import { primaryOfName } from '../support/primaries.ts';
 
-const mergeModule = `
-interface Side { row: { metadata: { tags: string[] }; embedding: number[] } | null }
-export function resolve(ours: Side, theirs: Side, context: { key: string }): unknown {
-  if (ours.row === null || theirs.row === null) return { deleted: true };
-  const tags = [...new Set([...ours.row.metadata.tags, ...theirs.row.metadata.tags])].sort();
-  const embedding = ours.row.embedding.map((one, at) => Math.max(one, theirs.row!.embedding[at]!));
-  return { row: { metadata: { tags }, embedding } };
-}
-`;
-
 const mergeFunction = (
   greeting: string,
 ) => `create or replace function public.merge_tags(ours jsonb, theirs jsonb, context jsonb) returns jsonb
@@ -41,30 +28,25 @@ const mergeFunction = (
     else jsonb_build_object('row', jsonb_build_object('metadata', jsonb_build_object('tags', (
       select jsonb_agg(distinct tag order by tag)
       from jsonb_array_elements_text((ours #> '{row,metadata,tags}') || (theirs #> '{row,metadata,tags}')) tag
-      where tag <> '${greeting}'))))
+      where tag <> '${greeting}')), 'embedding', (
+      select jsonb_agg(greatest(ours #> '{row,embedding}' -> i, theirs #> '{row,embedding}' -> i) order by i)
+      from generate_series(0, 2) i)))
   end $$`;
 
-let folder: string;
 let cluster: Cluster;
-const write = (file: string, text: string) => writeFileSync(join(folder, file), text);
 
 beforeAll(async () => {
-  folder = mkdtempSync(join(tmpdir(), 'pgquorum-resolvers-'));
-  write('merge.ts', mergeModule);
-  cluster = await startResolving(folder);
+  cluster = await startResolving();
   await cluster.everywhere(mergeFunction('none'));
 });
 
 afterAll(async () => {
   await cluster[Symbol.asyncDispose]();
-  rmSync(folder, { recursive: true });
 });
 
-describe.each([
-  ['module', 'module:merge.ts'],
-  ['function', 'sql:public.merge_tags'],
-])('a resolver that is a %s', (form, resolver) => {
-  const name = `by_${form}`;
+describe('a resolver', () => {
+  const name = 'merged';
+  const resolver = 'sql:public.merge_tags';
 
   beforeAll(() => createResolved(cluster, name, resolver));
 
@@ -126,7 +108,7 @@ describe('a resolver that does not exist', () => {
     await cluster.everywhere(
       `create function public.no_json(a jsonb, b jsonb, c jsonb) returns text language sql return 'x'`,
     );
-    for (const resolver of ['module:none.ts', 'sql:public.none', 'sql:public.only_one', 'sql:public.no_json'])
+    for (const resolver of ['sql:public.none', 'sql:public.only_one', 'sql:public.no_json'])
       expect(await put('nothing', resolver)).toMatchObject(refused);
     expect(await cluster.gateway.send('GET', '/v1/collections/nothing')).toMatchObject({ status: 404 });
     for (const place of [0, 1, 2])
@@ -143,13 +125,21 @@ describe('a resolver that does not exist', () => {
           conflicts: { strategy: 'custom', resolver },
         },
       });
-    expect(await change('module:none.ts')).toMatchObject(refused);
+    expect(await change('sql:public.none')).toMatchObject(refused);
     expect(await change('sql:public.only_one')).toMatchObject(refused);
     expect((await cluster.gateway.send('GET', '/v1/collections/changing')).body).toMatchObject({
       definition: { conflicts: { strategy: 'lww' } },
     });
-    expect(await change('module:merge.ts')).toMatchObject({ status: 200 });
+    expect(await change('sql:public.merge_tags')).toMatchObject({ status: 200 });
   });
+});
+
+test('the resolver of the manual keeps the tags of both rows', async () => {
+  const page = readFileSync(join(projectRoot, 'docs/guides/resolvers.md'), 'utf8');
+  await cluster.everywhere(/```sql([^`]+)```/.exec(page)![1]!);
+  await createResolved(cluster, 'documented', 'sql:public.unite_tags');
+  await race(cluster, 'documented', 'k', ['a', 'b']);
+  await seenEverywhere(cluster, 'documented', 'k', ['a', 'b']);
 });
 
 test('another text of the resolver is another version, and records say which one decided', async () => {
@@ -173,87 +163,66 @@ test('another text of the resolver is another version, and records say which one
 
 describe('a resolver that fails', () => {
   beforeAll(async () => {
-    write(
-      'fails.mjs',
-      `export function resolve(ours, theirs, context) {
-        switch (context.key) {
-          case 'throws': throw new Error('no way');
-          case 'hangs': for (;;);
-          case 'column': return { row: { nope: 1 } };
-          case 'type': return { row: { metadata: { f() {} } } };
-          case 'dimension': return { row: { embedding: [1, 2] } };
-          case 'finite': return { row: { embedding: [1, NaN, 2] } };
-          case 'range': return { row: { embedding: [1e300, 1, 2] } };
-          case 'rubbish': return 'whatever';
-          case 'key': return { row: { id: 'other' } };
-          case 'skipped': return { row: { metadata: { skip: true } } };
-          case 'nul': return { row: { metadata: { text: '\\0' } } };
-        }
-      }`,
-    );
-    await createResolved(cluster, 'failing', 'module:fails.mjs');
     await cluster.everywhere(
-      `create function public.skip() returns trigger language plpgsql as 'begin return null; end';
-       create trigger skip before update on failing for each row when (new.metadata ? 'skip')
-         execute function public.skip()`,
-    );
-    await cluster.everywhere(
-      `create or replace function public.failing(ours jsonb, theirs jsonb, context jsonb) returns jsonb
-        language plpgsql as $$
+      `create function public.failing(ours jsonb, theirs jsonb, context jsonb) returns jsonb language plpgsql as $$
        begin
          case context ->> 'key'
            when 'throws' then raise exception 'no way';
            when 'hangs' then perform pg_sleep(60);
            when 'null' then return null;
-           when 'writes' then delete from failing_sql;
-           when 'dimension' then return '{"row": {"embedding": [1]}}';
+           when 'writes' then delete from failing;
+           when 'column' then return '{"row": {"nope": 1}}';
+           when 'dimension' then return '{"row": {"embedding": [1, 2]}}';
+           when 'finite' then return '{"row": {"embedding": [1, "NaN", 2]}}';
+           when 'range' then return '{"row": {"embedding": [1e300, 1, 2]}}';
+           when 'rubbish' then return '"whatever"';
+           when 'key' then return '{"row": {"id": "other"}}';
+           when 'skipped' then return '{"row": {"metadata": {"skip": true}}}';
          end case;
          return '"ours"';
        end $$`,
     );
-    await createResolved(cluster, 'failing_sql', 'sql:public.failing');
+    await createResolved(cluster, 'failing', 'sql:public.failing');
+    await cluster.everywhere(
+      `create function public.skip() returns trigger language plpgsql as 'begin return null; end';
+       create trigger skip before update on failing for each row when (new.metadata ? 'skip')
+         execute function public.skip()`,
+    );
   });
 
   test.each([
-    ['failing', 'throws', 'threw: no way'],
-    ['failing', 'hangs', 'took longer than 400 ms'],
-    ['failing', 'column', 'a column nope'],
-    ['failing', 'type', 'could not be cloned'],
-    ['failing', 'dimension', '2 dimensions for the vector embedding, which has 3'],
-    ['failing', 'finite', 'finite numbers'],
-    ['failing', 'range', 'cannot be written'],
-    ['failing', 'rubbish', 'returned a string'],
-    ['failing', 'key', 'part of the key'],
-    ['failing', 'skipped', 'a trigger of the table prevents the write'],
-    ['failing', 'nul', 'cannot be written'],
-    ['failing_sql', 'throws', 'failed: no way'],
-    ['failing_sql', 'hangs', 'took longer than 400 ms'],
-    ['failing_sql', 'null', 'returned null'],
-    ['failing_sql', 'writes', 'read-only transaction'],
-    ['failing_sql', 'dimension', '1 dimensions'],
-  ])(
-    '%s, %s: the conflict stays open with the reason, under the same winner everywhere',
-    async (name, key, reason) => {
-      await race(cluster, name, key, ['n1', 'n2', 'n3']);
-      const items = await eventually('the reason is shown', async () => {
-        const found = (await conflictsOf(cluster, name, key)).items.filter((one) => one.state === 'open');
-        return found.length === 2 && found.every((one) => one.attempt?.error.includes(reason)) ? found : null;
+    ['hangs', 'took longer than 400 ms'],
+    ['column', 'a column nope'],
+    ['dimension', '2 dimensions for the vector embedding, which has 3'],
+    ['finite', 'finite numbers'],
+    ['range', 'cannot be written'],
+    ['rubbish', 'returned a string'],
+    ['key', 'part of the key'],
+    ['skipped', 'a trigger of the table prevents the write'],
+    ['throws', 'failed: no way'],
+    ['null', 'returned null'],
+    ['writes', 'read-only transaction'],
+  ])('%s: the conflict stays open with the reason, under the same winner everywhere', async (key, reason) => {
+    const name = 'failing';
+    await race(cluster, name, key, ['n1', 'n2', 'n3']);
+    const items = await eventually('the reason is shown', async () => {
+      const found = (await conflictsOf(cluster, name, key)).items.filter((one) => one.state === 'open');
+      return found.length === 2 && found.every((one) => one.attempt?.error.includes(reason)) ? found : null;
+    });
+    for (const { attempt, decidedBy } of items) {
+      expect(attempt).toMatchObject({
+        resolver: 'sql:public.failing',
+        version: expect.stringMatching(/^[0-9a-f]{12}$/),
+        node: primaryOfName(name),
       });
-      for (const { attempt, decidedBy } of items) {
-        expect(attempt).toMatchObject({
-          resolver: name === 'failing' ? 'module:fails.mjs' : 'sql:public.failing',
-          version: expect.stringMatching(/^[0-9a-f]{12}$/),
-          node: primaryOfName(name),
-        });
-        expect(decidedBy).not.toMatch(/^custom:/);
-      }
-      await eventually('the nodes agree', async () => {
-        const rows = (await rowsOf(cluster, name, key)).map((row) => JSON.stringify(row));
-        return new Set(rows).size === 1 && rows[0] !== 'null';
-      });
-      expect(await metricOf(cluster, 'pgquorum_resolver_failures_total', name)).toBeGreaterThan(0);
-    },
-  );
+      expect(decidedBy).not.toMatch(/^custom:/);
+    }
+    await eventually('the nodes agree', async () => {
+      const rows = (await rowsOf(cluster, name, key)).map((row) => JSON.stringify(row));
+      return new Set(rows).size === 1 && rows[0] !== 'null';
+    });
+    expect(await metricOf(cluster, 'pgquorum_resolver_failures_total', name)).toBeGreaterThan(0);
+  });
 
   test('is asked again, less and less often, and at once when its text changes', async () => {
     const tries = async () => (await conflictsOf(cluster, 'failing', 'throws')).items[0]!.attempt!.tries;
@@ -264,34 +233,39 @@ describe('a resolver that fails', () => {
         from pgquorum.conflict where collection = 'failing' and key = 'throws'`,
     );
     expect(row!.retry).toBeGreaterThanOrEqual(2000);
-    // The next retry is far in the future, so only the changed module can explain a new attempt.
+    // The next retry is far in the future, so only the changed function can explain a new attempt.
     for (const place of [0, 1, 2])
       await cluster.query(
         place,
         `update pgquorum.conflict set attempt = attempt || '{"retryInMs": 300000}' where attempt is not null`,
       );
-    write('fails.mjs', mergeModule.replaceAll(/interface.*|: (Side|unknown|\{ key: string \})|!/g, ''));
+    await cluster.everywhere(mergeFunction('none').replace('merge_tags', 'failing'));
     await allResolved(cluster, 'failing');
     expect((await rowsOf(cluster, 'failing', 'throws'))[0]!.metadata).toEqual({ tags: ['n1', 'n2', 'n3'] });
   });
 
-  test('a file that is gone is told like any failure', async () => {
-    rmSync(join(folder, 'fails.mjs'));
+  test('a function that is gone is told like any failure', async () => {
+    await cluster.everywhere('drop function public.failing');
     await race(cluster, 'failing', 'lost', ['n1', 'n2']);
     await eventually('the reason is shown', async () => {
       const [item] = (await conflictsOf(cluster, 'failing', 'lost')).items;
-      return item?.attempt?.error === 'module fails.mjs: ENOENT' && item.attempt.version === null;
+      return (
+        item?.attempt?.error === 'there is no function public.failing(jsonb, jsonb, jsonb)' &&
+        item.attempt.version === null
+      );
     });
   });
 });
 
 test('two replicators of one node ask once, and the second goes on when the first is gone', async () => {
-  write(
-    'counts.mjs',
-    'export const resolve = (ours, theirs) => ({ row: { metadata: { tags: ours.row.metadata.tags, asked: ' +
-      '(ours.row.metadata.asked ?? 0) + (theirs.row.metadata.asked ?? 0) + 1 } } });',
+  await cluster.everywhere(
+    `create function public.counts(ours jsonb, theirs jsonb, context jsonb) returns jsonb language sql
+      return jsonb_build_object('row', jsonb_build_object('metadata', jsonb_build_object(
+        'tags', ours #> '{row,metadata,tags}',
+        'asked', coalesce((ours #>> '{row,metadata,asked}')::int, 0)
+          + coalesce((theirs #>> '{row,metadata,asked}')::int, 0) + 1)))`,
   );
-  await createResolved(cluster, 'counted', 'module:counts.mjs');
+  await createResolved(cluster, 'counted', 'sql:public.counts');
   const second = cluster.program('replicator');
   await second.start();
   try {
@@ -327,8 +301,9 @@ if (kafka.kind === 'unavailable')
 (kafka.kind === 'available' ? test : test.skip)(
   'with Kafka as the change log nodes agree on what the resolver makes',
   async () => {
-    await using kafkaCluster = await startResolving(folder, 'kafka');
-    await createResolved(kafkaCluster, 'docs', 'module:merge.ts');
+    await using kafkaCluster = await startResolving('kafka');
+    await kafkaCluster.everywhere(mergeFunction('none'));
+    await createResolved(kafkaCluster, 'docs', 'sql:public.merge_tags');
     for (let round = 0; round < 5; round++)
       await race(kafkaCluster, 'docs', `key ${round}`, ['n1', 'n2', 'n3']);
     await allResolved(kafkaCluster, 'docs');

@@ -15,8 +15,8 @@ export interface Row {
 const places = [0, 1, 2];
 const shards = 8;
 
-export async function startResolving(folder: string, log: LogName = 'wal'): Promise<Cluster> {
-  const env = { PGQUORUM_RESOLVERS_DIR: folder, PGQUORUM_RESOLVER_TIMEOUT_MS: '400' };
+export async function startResolving(log: LogName = 'wal'): Promise<Cluster> {
+  const env = { PGQUORUM_RESOLVER_TIMEOUT_MS: '400' };
   const cluster = await startCluster({ log, env, replicatorEnv: { PGQUORUM_METRICS_PORT: '0' } });
   // On a busy machine the first election may take longer than a request to create a collection waits for a leader.
   const ledSql = 'select from pgquorum.topology t where t.leader is not null';

@@ -2,7 +2,6 @@
  * The built gateway and replicator, which are one file each, must find the files that they read or load. Most other
  * tests run them from source.
  */
-import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import grpc from '@grpc/grpc-js';
 import { loadSync } from '@grpc/proto-loader';
@@ -23,31 +22,24 @@ const reflection = loadSync('grpc/reflection/v1/reflection.proto', {
   includeDirs: [join(projectRoot, 'node_modules/@grpc/reflection/build/proto')],
 });
 
-const resolver = `export function resolve(ours, theirs) {
-  return { row: { metadata: { tags: [ours, theirs].map(({ row }) => row.metadata.tag).sort() } } };
-}`;
-
 test('files beside the one file are found', async () => {
   const log = (await kafkaAvailable()).kind === 'available' ? 'kafka' : 'wal';
   await using cluster = await startCluster({ count: 2, log, children: 'all', started: 'nodes' });
-  writeFileSync(join(cluster.folder, 'both.mjs'), resolver);
-  await cluster.create('docs', { conflicts: { strategy: 'custom', resolver: 'module:both.mjs' } });
+  await cluster.create('docs');
   for (const place of cluster.places)
-    await cluster.query(place, `insert into docs values ('k', '[1,2,3]', '{"tag": ${place}}')`);
+    await cluster.query(place, `insert into docs values ('k${place}', '[1,2,3]')`);
   const env = {
     // Kubernetes sets variables for each Service. Both programs must start although these variables look like our
     // settings: the second Service sets PGQUORUM_METRICS_PORT.
     ...serviceLinks('pgquorum-gateway', '10.0.0.7', { port: 8080, name: 'http' }),
     ...serviceLinks('pgquorum-metrics', '10.0.0.8', { port: 9090 }),
-    PGQUORUM_RESOLVERS_DIR: cluster.folder,
     PGQUORUM_COMPRESSION: 'lz4',
   };
   await Promise.all([cluster.replicator, ...cluster.gateways].map((program) => program.start(env)));
   await askGateway(cluster.gateways[0]!.process);
-  const decided = `select from docs where metadata -> 'tags' = '[0, 1]'`;
   await eventually(
-    'the module has decided',
-    async () => (await cluster.everywhere(decided)).flat().length === 2,
+    'both nodes have both rows',
+    async () => (await cluster.everywhere('select from docs')).flat().length === 4,
   );
 });
 

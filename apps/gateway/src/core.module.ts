@@ -71,11 +71,7 @@ const shared = [
     nodes.onChange(() => placement.place(nodes.all));
     return placement;
   }),
-  provide(
-    CollectionDirectory,
-    [Nodes, settingsToken],
-    (nodes, { resolversDir }) => new CollectionDirectory(nodes, resolverCheck(resolversDir)),
-  ),
+  provide(CollectionDirectory, [Nodes], (nodes) => new CollectionDirectory(nodes, resolverCheck)),
   provide(
     ReplicaRouter,
     [Nodes, ReplicaStates, ShardPlacement, CollectionDirectory],

@@ -37,7 +37,6 @@ import { applyLimits } from './throttle.ts';
 import type { Replication } from './tokens.ts';
 import { verifyShards } from './verifying.ts';
 import { Clashes, runClashes, runResolvers } from '#core/data/index.pg.ts';
-import { ResolverModules } from '#core/data/index.ts';
 import { runSqlWaits } from '#core/cluster/edges/sql-waits.pg.ts';
 
 interface Numbered {
@@ -424,13 +423,6 @@ function resolveConflicts({ nodes, view, settings, logger, metrics }: Replicatio
   // Chooses the primary as gateways do: the first live node in the shard's order.
   const placement = new ShardPlacement(nodes, settings);
   return async (schedule: Schedule, node: ClusterNode): Promise<void> => {
-    // Each node has resolver threads of its own. If a resolver hangs, its thread is ended, which must not affect the
-    // resolvers of other nodes.
-    await using modules = new ResolverModules({
-      folder: settings.resolversDir,
-      timeoutMs: settings.resolverTimeoutMs,
-      memoryBytesMax: 128 * 1024 * 1024,
-    });
     await runResolvers(
       {
         node,
@@ -438,7 +430,6 @@ function resolveConflicts({ nodes, view, settings, logger, metrics }: Replicatio
           (collection.writers === undefined
             ? view.nodes.firstUp(placement.replicasOf(collection, shard))?.name
             : collection.writers.byShard[shard]?.node) === node.name,
-        modules,
         timeoutMs: settings.resolverTimeoutMs,
         logger: logger.child({ node: node.name }),
         onResolved: (collection, records) => metrics.resolved.inc({ node: node.name, collection }, records),

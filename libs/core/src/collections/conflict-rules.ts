@@ -57,10 +57,7 @@ const columnName = z.string().min(1).max(63);
 const fieldName = /^[A-Za-z][A-Za-z0-9_-]{0,62}$/;
 const resolver = z
   .string()
-  .regex(
-    /^(sql:[a-z_][a-z0-9_$]{0,62}\.[a-z_][a-z0-9_$]{0,62}|module:[A-Za-z0-9_][A-Za-z0-9_.-]{0,126})$/,
-    'must be sql:<schema>.<function> or module:<file name>',
-  );
+  .regex(/^sql:[a-z_][a-z0-9_$]{0,62}\.[a-z_][a-z0-9_$]{0,62}$/, 'must be sql:<schema>.<function>');
 
 export const crdtFieldsSchema = z.record(z.string(), z.enum(crdtTypes).meta({ id: 'CrdtType' }));
 
@@ -72,7 +69,7 @@ export const conflictRulesSchema = z
       .describe('CRDT fields. Concurrent writes to them are merged, instead of one write winning.'),
     resolver: resolver
       .optional()
-      .describe('`sql:<schema>.<function>`, or `module:<file>` for a file in the folder of resolvers.'),
+      .describe('The function of the strategy `custom`, as `sql:<schema>.<function>`.'),
     cosineTolerance: z
       .number()
       .min(0)

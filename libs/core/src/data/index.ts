@@ -19,7 +19,6 @@ export {
   type BulkDecisionArguments,
   type ConflictFilter,
 } from './conflicts/query.ts';
-export { ResolverModules } from './conflicts/resolver-modules.ts';
 export type { Sibling } from './conflicts/siblings.ts';
 export type { ConflictView } from './conflicts/view.ts';
 

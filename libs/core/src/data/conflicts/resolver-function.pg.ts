@@ -1,5 +1,5 @@
 /**
- * Custom resolvers that are SQL functions: `schema.name(ours jsonb, theirs jsonb, context jsonb) returns jsonb`. A
+ * Custom resolvers are SQL functions: `schema.name(ours jsonb, theirs jsonb, context jsonb) returns jsonb`. A
  * function is called in a read-only transaction with a statement timeout, which is always rolled back. So nothing that
  * the function does or sets remains.
  */
@@ -10,12 +10,12 @@ import { mayRun } from '../../postgres/rights.pg.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
 import { parseLossless } from '../../platform/requests/lossless-json.ts';
 import { dryRun } from '../../postgres/transaction.pg.ts';
-import { ResolverFailure, resolverVersion, type Resolver } from './resolver.ts';
+import { ResolverFailure, resolverVersion, type Resolver, type ResolverName } from './resolver.ts';
 
 /** Returns the function's definition on this node, or the reason why it cannot be used. */
 export async function readFunction(
   client: pg.ClientBase,
-  { schema, name }: { readonly schema: string; readonly name: string },
+  { schema, name }: ResolverName,
 ): Promise<{ readonly text: string } | { readonly missing: string }> {
   const shown = `${schema}.${name}(jsonb, jsonb, jsonb)`;
   const { rows } = await client.query<{
@@ -53,7 +53,7 @@ export async function readFunction(
 
 export async function openFunction(
   client: pg.ClientBase,
-  named: { readonly schema: string; readonly name: string },
+  named: ResolverName,
   timeoutMs: number,
 ): Promise<Resolver> {
   const found = await readFunction(client, named);

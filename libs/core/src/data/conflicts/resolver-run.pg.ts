@@ -18,7 +18,7 @@ import {
 } from '../../model/changes/conflict-record.ts';
 import { resolveLocked, type ResolvedRow } from './resolution.pg.ts';
 import { saveAttempt } from './resolver-attempts.pg.ts';
-import { rowValues, verdictOf, type Exactness } from './resolver-values.ts';
+import { rowValues, verdictOf } from './resolver-values.ts';
 import { decidedByResolver, ResolverFailure, sideVersion, type Resolver } from './resolver.ts';
 import type { TableColumn } from '../../collections/row-statements.ts';
 
@@ -31,7 +31,6 @@ export interface RunOptions {
   readonly table: CollectionTable;
   readonly key: readonly string[];
   readonly resolver: Resolver;
-  readonly exactness: Exactness;
   readonly node: string;
 }
 
@@ -107,7 +106,7 @@ async function readCompeting(
 
 /** Calls the resolver for one loser after the other. The result of each call is `ours` in the next. */
 async function fold(
-  { resolver, exactness, table, key, node }: RunOptions,
+  { resolver, table, key, node }: RunOptions,
   { columns, winner, row, losers, shard }: Competing,
 ): Promise<ResolvedRow> {
   let ours = {
@@ -121,7 +120,7 @@ async function fold(
     },
   };
   let kept = true;
-  const values = (texts: RowTexts | null) => (texts === null ? null : rowValues(texts, columns, exactness));
+  const values = (texts: RowTexts | null) => (texts === null ? null : rowValues(texts, columns));
   for (const loser of losers) {
     const theirs = { row: loser.row, version: sideVersion(loser.version) };
     const result = await resolver.resolve(
@@ -136,7 +135,7 @@ async function fold(
         node,
       },
     );
-    const verdict = verdictOf({ result, columns, table, sides: [ours.row, theirs.row], exactness });
+    const verdict = verdictOf({ result, columns, table, sides: [ours.row, theirs.row] });
     if (verdict.kind === 'ours') continue;
     kept = false;
     if (verdict.kind === 'theirs') ours = theirs;

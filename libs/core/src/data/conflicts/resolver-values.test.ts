@@ -1,5 +1,5 @@
 import { describe, expect, test } from '@jest/globals';
-import { rowValues, verdictOf, type Exactness } from './resolver-values.ts';
+import { rowValues, verdictOf } from './resolver-values.ts';
 import { parseResolverName, resolverVersion } from './resolver.ts';
 import type { TableColumn } from '../../collections/row-statements.ts';
 
@@ -32,14 +32,11 @@ const texts = {
   price: '1.10',
   at: '2026-01-02 03:04:05.678901+00',
 };
-const give = (
-  result: unknown,
-  sides: readonly (typeof texts | null)[] = [texts, null],
-  exactness: Exactness = 'plain',
-) => verdictOf({ result, columns, table, sides, exactness });
+const give = (result: unknown, sides: readonly (typeof texts | null)[] = [texts, null]) =>
+  verdictOf({ result, columns, table, sides });
 
 test('a resolver sees values, and texts where a value would lose digits', () => {
-  expect(rowValues({ ...texts, metadata: '{"a": 1}' }, columns, 'plain')).toEqual({
+  expect(rowValues({ ...texts, metadata: '{"a": 1}' }, columns)).toEqual({
     id: 'k',
     embedding: [0.1, 2, 3e-7],
     metadata: { a: 1 },
@@ -50,20 +47,14 @@ test('a resolver sees values, and texts where a value would lose digits', () => 
     price: '1.10',
     at: '2026-01-02 03:04:05.678901+00',
   });
-  expect(rowValues({ real: 'NaN', small: null }, columns, 'plain')).toEqual({ real: 'NaN', small: null });
-  expect(JSON.stringify(rowValues(texts, columns, 'exact')['metadata'])).toContain('12345678901234567890');
+  expect(rowValues({ real: 'NaN', small: null }, columns)).toEqual({ real: 'NaN', small: null });
+  expect(JSON.stringify(rowValues(texts, columns)['metadata'])).toContain('12345678901234567890');
 });
 
 describe('what is given back', () => {
-  test.each<Exactness>(['plain', 'exact'])(
-    'is digit for digit what it was, where it was not changed (%s)',
-    (exactness) => {
-      expect(give({ row: rowValues(texts, columns, exactness) }, [texts, null], exactness)).toEqual({
-        kind: 'row',
-        row: texts,
-      });
-    },
-  );
+  test('is digit for digit what it was, where it was not changed', () => {
+    expect(give({ row: rowValues(texts, columns) })).toEqual({ kind: 'row', row: texts });
+  });
 
   test('may be a side, a deletion, or some columns: the others stay as they are', () => {
     expect(give('ours')).toEqual({ kind: 'ours' });
@@ -103,10 +94,8 @@ describe('what is given back', () => {
     });
   });
 
-  const cyclic: Record<string, unknown> = {};
-  cyclic['self'] = cyclic;
+  const deep: unknown = JSON.parse('['.repeat(200) + ']'.repeat(200));
   test.each<[unknown, RegExp]>([
-    [undefined, /returned nothing/],
     [null, /returned null/],
     ['mine', /returned a string/],
     [[], /returned an array/],
@@ -114,17 +103,13 @@ describe('what is given back', () => {
     [{ row: {}, deleted: true }, /2 fields/],
     [{ deleted: false }, /returned no row/],
     [{ row: [] }, /returned no row/],
-    [{ row: new Map() }, /returned no row/],
     [{ row: { nope: 1 } }, /a column nope/],
     [{ row: { id: 'other' } }, /id, which is part of the key/],
     [{ row: { embedding: [1, 2] } }, /2 dimensions for the vector embedding, which has 3/],
     [{ row: { embedding: [1, 2, Number.NaN] } }, /finite numbers/],
     [{ row: { embedding: [1, 2, '3'] } }, /finite numbers/],
     [{ row: { embedding: '[1,2,3]' } }, /a string for the vector/],
-    [{ row: { metadata: { n: Number.POSITIVE_INFINITY } } }, /not finite/],
-    [{ row: { metadata: { n: undefined } } }, /not valid in JSON/],
-    [{ row: { metadata: new Date(0) } }, /not valid in JSON/],
-    [{ row: { metadata: cyclic } }, /nested too deeply/],
+    [{ row: { metadata: deep } }, /nested too deeply/],
     [{ row: { small: 1.5 } }, /a whole number/],
     [{ row: { small: '1' } }, /a whole number/],
     [{ row: { long: 2 ** 60 } }, /a whole number/],
@@ -137,7 +122,6 @@ describe('what is given back', () => {
 });
 
 test('names and versions', () => {
-  expect(parseResolverName('module:merge.v2.ts')).toEqual({ kind: 'module', file: 'merge.v2.ts' });
-  expect(parseResolverName('sql:app.merge')).toEqual({ kind: 'sql', schema: 'app', name: 'merge' });
+  expect(parseResolverName('sql:app.merge')).toEqual({ schema: 'app', name: 'merge' });
   expect(resolverVersion('a')).toBe('ca978112ca1b');
 });

@@ -1,16 +1,14 @@
 /**
  * Converts rows between Postgres's texts and the values that a resolver gets and returns. Vectors are arrays of
- * numbers, and JSON is JSON. Booleans and numbers become JavaScript values, if JavaScript can represent them.
+ * numbers, and JSON is JSON. Booleans and numbers become JSON values, if a double can represent them.
  * Everything else is text. The values that a resolver returns are checked against the table before anything is written.
  * Pure.
  */
 import type { CollectionTable } from '../../collections/definition.ts';
+import { isObject } from '../../platform/requests/fields.ts';
 import { isRawNumber, parseLossless, rawNumber } from '../../platform/requests/lossless-json.ts';
 import { ResolverFailure, type JsonValue } from './resolver.ts';
 import type { RowTexts, TableColumn } from '../../collections/row-statements.ts';
-
-/** `exact` also keeps numbers that JavaScript cannot represent, in a form that only JSON.stringify understands. */
-export type Exactness = 'exact' | 'plain';
 
 const integerTypes = new Set(['smallint', 'integer']);
 const floatTypes = new Set(['real', 'double precision']);
@@ -18,21 +16,15 @@ const depthMax = 100;
 
 const isJson = (type: string) => type === 'json' || type === 'jsonb';
 
-export function rowValues(
-  texts: RowTexts,
-  columns: readonly TableColumn[],
-  exactness: Exactness,
-): Record<string, JsonValue> {
+export function rowValues(texts: RowTexts, columns: readonly TableColumn[]): Record<string, JsonValue> {
   const known = columns.filter(({ name }) => Object.hasOwn(texts, name));
-  return Object.fromEntries(
-    known.map((column) => [column.name, valueOf(texts[column.name]!, column, exactness)]),
-  );
+  return Object.fromEntries(known.map((column) => [column.name, valueOf(texts[column.name]!, column)]));
 }
 
-function valueOf(text: string | null, { type, vector }: TableColumn, exactness: Exactness): JsonValue {
+function valueOf(text: string | null, { type, vector }: TableColumn): JsonValue {
   if (text === null) return null;
   if (vector !== null) return JSON.parse(text) as number[];
-  if (isJson(type)) return (exactness === 'exact' ? parseLossless(text) : JSON.parse(text)) as JsonValue;
+  if (isJson(type)) return parseLossless(text) as JsonValue;
   if (type === 'boolean') return text === 't' || text === 'true';
   if (integerTypes.has(type)) return Number(text);
   // JSON has no NaN and no infinity.
@@ -49,7 +41,6 @@ export interface Given {
    * is used, so that no digit is lost.
    */
   readonly sides: readonly (RowTexts | null)[];
-  readonly exactness: Exactness;
 }
 
 export type Verdict =
@@ -76,7 +67,7 @@ export function verdictOf(given: Given): Verdict {
 /**
  * Columns that the result does not name keep their value from the row `ours`, or from `theirs` if `ours` is deleted.
  */
-function rowTexts(row: Record<string, unknown>, { columns, table, sides, exactness }: Given): RowTexts {
+function rowTexts(row: Record<string, unknown>, { columns, table, sides }: Given): RowTexts {
   const base = sides.find((side) => side !== null) ?? {};
   const texts: Record<string, string | null> = { ...base };
   for (const [name, value] of Object.entries(row)) {
@@ -84,10 +75,7 @@ function rowTexts(row: Record<string, unknown>, { columns, table, sides, exactne
     if (column === undefined)
       throw new ResolverFailure(`returned a column ${name}, which the table does not have`);
     const kept = sides.find(
-      (side) =>
-        side !== null &&
-        Object.hasOwn(side, name) &&
-        isSame(value, valueOf(side[name]!, column, exactness), 0),
+      (side) => side !== null && Object.hasOwn(side, name) && isSame(value, valueOf(side[name]!, column), 0),
     );
     texts[name] = kept == null ? textOf(value, column) : kept[name]!;
     if (kept == null && table.key.some((key) => key.name === name))
@@ -136,18 +124,14 @@ function vectorText(value: unknown, { name, type }: TableColumn): string {
   return JSON.stringify(value);
 }
 
-/** Checks the value first, because JSON.stringify silently drops what is not JSON, or turns it into null. */
+/** Limits the depth, because JSON.stringify would overflow the stack. */
 function jsonText(value: unknown, name: string): string {
-  const check = (one: unknown, depth: number): void => {
+  const checkDepth = (part: unknown, depth: number): void => {
     if (depth > depthMax) throw new ResolverFailure(`returned a value in ${name} that is nested too deeply`);
-    if (one === null || typeof one === 'boolean' || typeof one === 'string' || isRawNumber(one)) return;
-    if (typeof one === 'number') {
-      if (!Number.isFinite(one)) throw new ResolverFailure(`returned a number in ${name} that is not finite`);
-    } else if (Array.isArray(one)) for (const item of one) check(item, depth + 1);
-    else if (isObject(one)) for (const item of Object.values(one)) check(item, depth + 1);
-    else throw new ResolverFailure(`returned ${nameOf(one)} in ${name}, which is not valid in JSON`);
+    if (typeof part !== 'object' || part === null || isRawNumber(part)) return;
+    for (const item of Object.values(part)) checkDepth(item, depth + 1);
   };
-  check(value, 0);
+  checkDepth(value, 0);
   return JSON.stringify(value);
 }
 
@@ -170,22 +154,7 @@ function isSame(a: unknown, b: unknown, depth: number): boolean {
   );
 }
 
-const isObject = (value: unknown): value is Record<string, unknown> =>
-  typeof value === 'object' && value !== null && !Array.isArray(value) && isPlain(value);
-
-/**
- * Rejects maps, dates and similar objects, which have no fields of their own and would pass as empty objects. Values
- * from another thread or realm are accepted.
- */
-function isPlain(value: object): boolean {
-  return Object.prototype.toString.call(value) === '[object Object]';
+function nameOf(value: unknown): string {
+  if (value === null) return 'null';
+  return Array.isArray(value) ? 'an array' : `a ${typeof value}`;
 }
-
-const nameOf = (value: unknown): string =>
-  value === null
-    ? 'null'
-    : Array.isArray(value)
-      ? 'an array'
-      : value === undefined
-        ? 'nothing'
-        : `a ${typeof value}`;

@@ -48,16 +48,16 @@ export interface Resolver {
 /** The resolver has failed, not the database. The conflict stays open, with this reason. */
 export class ResolverFailure extends Error {}
 
-export type ResolverName =
-  | { readonly kind: 'sql'; readonly schema: string; readonly name: string }
-  | { readonly kind: 'module'; readonly file: string };
+export interface ResolverName {
+  readonly schema: string;
+  readonly name: string;
+}
 
 /** Does not validate the name. It was checked with the conflict rules of its collection. */
 export function parseResolverName(text: string): ResolverName {
   const rest = text.slice(text.indexOf(':') + 1);
-  if (text.startsWith('module:')) return { kind: 'module', file: rest };
   const dot = rest.indexOf('.');
-  return { kind: 'sql', schema: rest.slice(0, dot), name: rest.slice(dot + 1) };
+  return { schema: rest.slice(0, dot), name: rest.slice(dot + 1) };
 }
 
 const versionDigits = 12;

@@ -16,7 +16,6 @@ import { WorkChecks } from '../../postgres/work-checks.pg.ts';
 import type { DefinitionCheck } from '../../schema/index.pg.ts';
 import { attemptIsDueSql, saveAttempt } from './resolver-attempts.pg.ts';
 import { openFunction, readFunction } from './resolver-function.pg.ts';
-import { readModule, type ResolverModules } from './resolver-modules.ts';
 import { runResolver } from './resolver-run.pg.ts';
 import { parseResolverName, ResolverFailure, type Resolver } from './resolver.ts';
 
@@ -28,7 +27,6 @@ const keysMax = 100;
 export interface ResolversOptions {
   readonly node: ClusterNode;
   readonly isPrimary: (collection: CollectionRow, shard: ShardNumber) => boolean;
-  readonly modules: ResolverModules;
   readonly timeoutMs: number;
   readonly logger: Logger;
   readonly onResolved: (collection: string, records: number) => void;
@@ -110,7 +108,6 @@ async function resolveCollection(options: InCollection): Promise<boolean> {
       table: collection.table,
       key,
       resolver: opened,
-      exactness: parseResolverName(name).kind === 'sql' ? 'exact' : 'plain',
       node: options.node.name,
     });
     if (outcome.kind === 'resolved') {
@@ -122,14 +119,11 @@ async function resolveCollection(options: InCollection): Promise<boolean> {
 }
 
 async function openResolver(
-  { client, modules, timeoutMs }: InCollection,
+  { client, timeoutMs }: InCollection,
   name: string,
 ): Promise<Resolver | ResolverFailure> {
-  const parsed = parseResolverName(name);
   try {
-    return parsed.kind === 'module'
-      ? await modules.open(parsed.file)
-      : await openFunction(client, parsed, timeoutMs);
+    return await openFunction(client, parseResolverName(name), timeoutMs);
   } catch (cause) {
     if (cause instanceof ResolverFailure) return cause;
     throw cause;
@@ -155,16 +149,9 @@ async function dueKeys(
   return rows;
 }
 
-/**
- * Refuses a collection whose custom resolver does not exist. A SQL function must exist on every node, a module in the
- * folder of this process.
- */
-export const resolverCheck =
-  (folder: string | undefined): DefinitionCheck =>
-  async (client, { conflicts }) => {
-    if (conflicts.resolver === undefined) return;
-    const name = parseResolverName(conflicts.resolver);
-    const found =
-      name.kind === 'module' ? await readModule(folder, name.file) : await readFunction(client, name);
-    if ('missing' in found) throw new PgquorumError('resolver_missing', found.missing);
-  };
+/** Refuses a collection whose custom resolver does not exist on the node. */
+export const resolverCheck: DefinitionCheck = async (client, { conflicts }) => {
+  if (conflicts.resolver === undefined) return;
+  const source = await readFunction(client, parseResolverName(conflicts.resolver));
+  if ('missing' in source) throw new PgquorumError('resolver_missing', source.missing);
+};

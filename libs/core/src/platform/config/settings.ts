@@ -705,13 +705,6 @@ export const settingsTable = {
       'and replicators need the same names (docs/guides/embedding.md).',
     { secret: true },
   ),
-  resolversDir: setting(
-    'PGQUORUM_RESOLVERS_DIR',
-    text(),
-    undefined,
-    'Folder with the modules of custom resolvers. It must have the same content for every gateway and ' +
-      'replicator. If unset, custom resolvers can only be SQL functions.',
-  ),
   resolverTimeoutMs: setting(
     'PGQUORUM_RESOLVER_TIMEOUT_MS',
     integer(10, 600_000),
@@ -788,8 +781,7 @@ type UnsetKey =
   | Exclude<keyof typeof backupSettings, 'backupS3Addressing'>
   | 'rateLimitPerS'
   | 'replicatorNodes'
-  | 'embedders'
-  | 'resolversDir';
+  | 'embedders';
 
 /** Environment variables with this prefix belong to the tests, so they are not reported as unknown settings. */
 const foreignPrefix = 'PGQUORUM_TEST_';

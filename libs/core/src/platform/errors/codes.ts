@@ -277,9 +277,8 @@ export const errorCodes = {
     400,
     'INVALID_ARGUMENT',
     false,
-    'The resolver of the collection is missing or cannot be loaded',
-    'Name a function that exists on every node (sql:schema.function), or a module in the folder of ' +
-      'resolvers (module:file).',
+    'The resolver of the collection is missing or cannot be called',
+    'Name a function that exists on every node (sql:schema.function).',
   ),
   embedder_misfit: entry(
     409,
