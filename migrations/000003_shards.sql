@@ -187,8 +187,7 @@ begin
 end
 $$;
 comment on function pgquorum.refuse_elsewhere(text, integer[]) is
-  'Called by the triggers of sharded collections, unless they have nonHostWrites = accept. Raises an error if this'
-  ' node does not hold one of these shards.';
+  'Called by the triggers of sharded collections. Raises an error if this node does not hold one of these shards.';
 
 -- pgquorum's own sessions send each statement to all nodes that it concerns. The check protects from mistakes only, so
 -- it does no harm that a session can choose its application_name.

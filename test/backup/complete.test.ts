@@ -13,6 +13,7 @@ import { cleanEnvironment } from '../harness/processes.ts';
 import { healthOf, untilProblem } from '../health/health-fixture.ts';
 import { archiveEnv, scheduleOn } from './scheduling.ts';
 import { temporaryFolder } from './target-contract.ts';
+import { replicasSql } from '../support/sharded-sql.ts';
 
 const definition = { dimension: 3, shards: 6 };
 
@@ -144,7 +145,6 @@ describe.each(['wal', 'kafka'] as const)('with the log %s', (log) => {
     await cluster.call('PUT', '/v1/collections/parts', {
       ...definition,
       replicationFactor: 2,
-      nonHostWrites: 'accept',
     });
     await eventually(
       'all nodes are archived',
@@ -158,7 +158,14 @@ describe.each(['wal', 'kafka'] as const)('with the log %s', (log) => {
       },
       { ...longWait, everyMs: 500 },
     );
-    const ids = Array.from({ length: 30 }, (_, at) => `late ${at}`);
+    // Keys that the peer may write, and that the archived node must apply.
+    const shared = await cluster.query<{ id: string }>(
+      peer,
+      `select id from generate_series(1, 1000) i, concat('late ', i) id where ${replicasSql('parts')} @> $1 limit 30`,
+      [[nameOf(peer), nameOf(archived)]],
+    );
+    const ids = shared.map(({ id }) => id);
+    expect(ids).toHaveLength(30);
     const { writtenMs, archive, time } = await whileLocked('parts', ids);
     expect(Date.parse(archive.completeAt!)).toBeGreaterThan(writtenMs);
     expect((await restore('parts', time)).result).toMatchObject({

@@ -69,8 +69,10 @@ async function writeRound(clients: readonly pg.Client[], round: number): Promise
       return [{ id, counter, seen: counted.rows[0]!.seen, version: rows[0]! }];
     } catch (cause) {
       ready[place]!.resolve();
-      // A deadlock with the applier is expected. The transaction then counts as not written.
-      if ((cause as { code?: string }).code !== '40P01') throw cause;
+      // A deadlock with the applier is expected, and so is a refusal by a node that does not hold the shard. The
+      // transaction then counts as not written.
+      const { code } = cause as { code?: string };
+      if (code !== '40P01' && code !== 'PQ021') throw cause;
       await client.query('rollback');
       return [];
     }
@@ -158,7 +160,7 @@ async function moveShard(cluster: Cluster, shard: number): Promise<void> {
 
 test.each([
   ['that every node holds', {}],
-  ['held in parts, while shards move', { replicationFactor: 2, nonHostWrites: 'accept' }],
+  ['held in parts, while shards move', { replicationFactor: 2 }],
 ])(
   `restored to random moments, collections %s have exactly the earlier transactions (seed ${seed})`,
   async (_how, held) => {

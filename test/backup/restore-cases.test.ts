@@ -19,6 +19,7 @@ import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { Archiving } from './archiving.ts';
 import { attach, crdtRules, lines, restoreInto, withFields } from './restoring.ts';
 import { Taking } from './taking.ts';
+import { insertOnPrimaries, replicasSql } from '../support/sharded-sql.ts';
 
 const { logger } = listeningLogger();
 
@@ -144,9 +145,9 @@ test('a restore neither changes other tables nor converts values without saying 
 test('parts are joined, with writes that were on their way, and spread over the new nodes', async () => {
   await using cluster = await startCluster({ count: 3, started: 'nodes' });
   using taking = new Taking(cluster, { catchUpWithinMs: 0 });
-  await cluster.create('parts', { shards: 3, replicationFactor: 2, nonHostWrites: 'accept' });
+  await cluster.create('parts', { shards: 3, replicationFactor: 2 });
   cluster.edges.startAll();
-  await cluster.query(0, `insert into parts select 'k' || i, '[1,1,1]' from generate_series(1, 60) i`);
+  await insertOnPrimaries(cluster, 'parts', 60, `'[1,1,1]'`);
   await cluster.edges.applied();
   await cluster.edges.stop();
   await cluster.query(1, `update parts set embedding = '[2,2,2]'`);
@@ -183,7 +184,8 @@ test('parts are joined, with writes that were on their way, and spread over the 
   const rows = await rowsOn();
   await cluster.query(
     1,
-    `delete from parts; insert into parts select 'new' || i, '[1,1,1]' from generate_series(1, 9) i`,
+    `delete from parts; insert into parts select id, '[1,1,1]' from generate_series(1, 9) i, concat('new', i) id
+      where ${replicasSql('parts')} @> '{n2}'`,
   );
   await restoreInto(cluster, taking, { allowIncomplete: true });
   expect(await rowsOn()).toEqual(rows);

@@ -19,6 +19,7 @@ import { shardedCluster, createSharded } from '../shards/sharded.ts';
 import { moveOnce } from '../shards/moving.ts';
 import { Archiving } from './archiving.ts';
 import { pgBin, plainDatabase, Taking } from './taking.ts';
+import { insertOnPrimaries, isAccepted } from '../support/sharded-sql.ts';
 
 const application = `
   create schema "Shop";
@@ -128,13 +129,13 @@ test('a collection held in parts is backed up whole while its shards move and ev
   await using cluster = await shardedCluster({ count: 3, env });
   const client = new PgquorumClient({ url: `http://127.0.0.1:${cluster.gateway.gateway.httpPort}` });
   await createSharded(cluster, 'parts', { shards: 3, replicationFactor: 1 });
-  await cluster.clients[0]!.query(
-    `insert into parts select 'k' || i, '[1,2,3]' from generate_series(1, 300) i`,
-  );
+  await insertOnPrimaries(cluster, 'parts', 300);
   let isBusy = true;
   const writing = cluster.clients.map(async (user, at) => {
     for (let count = 0; isBusy; count++)
-      await user.query(`insert into parts values ('w${at}-${count}', '[1,2,3]'); select pg_sleep(0.1)`);
+      await isAccepted(
+        user.query(`select pg_sleep(0.03); insert into parts values ('w${at}-${count}', '[1,2,3]')`),
+      );
   });
   let moves = 0;
   const moving = (async () => {

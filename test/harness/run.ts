@@ -79,7 +79,6 @@ const layouts = {
     shards: 3,
     dimension: 8,
     metric: 'l2',
-    nonHostWrites: 'accept',
   },
   counted: {
     conflicts: { strategy: 'crdt', crdt: { views: 'g-counter', stock: 'pn-counter', tags: 'or-set' } },

@@ -328,18 +328,23 @@ test('an export that broke off goes on behind the last id that came', async () =
 });
 
 test('shards that are on some of the nodes come once, each from one that holds it', async () => {
-  const collection = await fresh({ replicationFactor: 1, shards: 8, nonHostWrites: 'accept' });
+  const collection = await fresh({ replicationFactor: 1, shards: 8 });
   await importLines(gateway, collection, numbered(500).join(''));
   const counts = await Promise.all(
     [0, 1].map(async (node) => (await gateway.sql(node, `select from ${collection}`)).length),
   );
   expect(Math.min(...counts)).toBeGreaterThan(0);
-  // Inserts rows on nodes that do not hold their shard. The export must ignore such rows: they either wait to be moved
-  // to a replica, or are left over from a shard that was moved away.
+  // Inserts rows on nodes that do not hold their shard. The export must ignore such rows, which are left over
+  // from a shard that was moved away. The node is a replica of all shards only within the transaction.
   for (const node of [0, 1])
     await gateway.sql(
       node,
-      `insert into ${collection} select 'k' || i, '[9,9]' from generate_series(0, 499) i on conflict do nothing`,
+      `create temporary table roles on commit drop as
+         select * from pgquorum.shard_role where collection = '${collection}';
+       update pgquorum.shard_role set role = 'replica' where collection = '${collection}';
+       insert into ${collection} select 'k' || i, '[9,9]' from generate_series(0, 499) i on conflict do nothing;
+       update pgquorum.shard_role r set role = o.role from roles o
+         where (r.collection, r.shard) = (o.collection, o.shard)`,
     );
   const rows = await rowsOf(collection);
   expect(new Set(rows.map(({ id }) => id)).size).toBe(500);

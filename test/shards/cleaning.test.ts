@@ -21,7 +21,7 @@ const count = async (at: number, table: string): Promise<number> =>
 
 test("cleaning is no deletion of a user: users' triggers are not fired", async () => {
   const { clients, gateway } = cluster;
-  await createSharded(cluster, 'parents', { shards: 1 }, 'refuse');
+  await createSharded(cluster, 'parents', { shards: 1 });
   const body = { dimension: 3, shards: 1 };
   expect((await gateway.send('PUT', '/v1/collections/notes', { body })).status).toBe(201);
   for (const client of clients)
@@ -44,7 +44,7 @@ test("cleaning is no deletion of a user: users' triggers are not fired", async (
 test('a row that a foreign key names keeps neither its shard nor any other from being cleaned away', async () => {
   const { clients } = cluster;
   for (const name of ['named', 'other']) {
-    await createSharded(cluster, name, { shards: 1 }, 'refuse');
+    await createSharded(cluster, name, { shards: 1 });
     await clients[0]!.query(`insert into ${name} values ('k', '[1,2,3]')`);
   }
   await clients[0]!.query(
@@ -90,9 +90,11 @@ test('who follows the changes is told of an update whose row has moved away sinc
   await untilPlaced(cluster, 'docs');
   await moveOnce(cluster, given('docs'));
   await untilPlaced(cluster, 'docs');
-  await clients[0]!.query(`insert into docs values ('later', $1, '{}')`, [vector]);
+  await clients[1]!.query(`insert into docs values ('later', $1, '{}')`, [vector]);
   await using again = await listen(base, { from: last });
   await eventually('what came later is reported', () => again.keys.includes('later'));
+  // The update is in the log of another node, so it may arrive after that.
+  await eventually('the update is reported', () => again.keys.includes('k'));
   expect(again.changes.filter(({ key }) => key === 'k').map(({ row }) => row?.['metadata'])).toContainEqual({
     at: 2,
   });

@@ -11,18 +11,16 @@ import { placedExactly } from '../harness/checkers/placed.ts';
 import { startCluster } from '../harness/cluster.ts';
 import { ShardUsers } from './users.ts';
 import { definition } from '../guarantees/failpoints/killing.ts';
+import { insertOnPrimaries } from '../support/sharded-sql.ts';
 
 test('a move whose replicator dies at each step is finished by the next one', async () => {
   await using cluster = await startCluster({ replicators: 'each', started: 'nodes' });
-  const parts = { ...definition, shards: 2, replicationFactor: 2, nonHostWrites: 'accept' } as const;
+  const parts = { ...definition, shards: 2, replicationFactor: 2 } as const;
   await cluster.create('docs', parts);
   const names = cluster.nodes.map(({ name }) => name);
   const [first, ...others] = cluster.replicators;
   await Promise.all(others.map((other) => other.start()));
-  await cluster.query(
-    0,
-    `insert into docs (id, embedding) select 'k' || i, array_fill(i, array[8])::vector from generate_series(1, 200) i`,
-  );
+  await insertOnPrimaries(cluster, 'docs', 200, 'array_fill(i, array[8])::vector');
   const users = new ShardUsers(cluster.nodes, 'docs');
   try {
     const client = await cluster.session(0);

@@ -97,12 +97,7 @@ test.each([
 });
 
 test('each row is on the replicas of its shard and nowhere else, and is read and found there', async () => {
-  const map = await createSharded(
-    cluster,
-    'parts',
-    { index: { type: 'hnsw', m: 8, efConstruction: 32 } },
-    'refuse',
-  );
+  const map = await createSharded(cluster, 'parts', { index: { type: 'hnsw', m: 8, efConstruction: 32 } });
   const items = vectors(60);
   const results = await write('parts', items);
   for (const { id, coordinator } of results)
@@ -143,7 +138,7 @@ test('each row is on the replicas of its shard and nowhere else, and is read and
 });
 
 test('an exact search finds what one database with all rows finds, also of those that are equally near', async () => {
-  await createSharded(cluster, 'exact', { index: { type: 'hnsw', m: 8, efConstruction: 32 } }, 'refuse');
+  await createSharded(cluster, 'exact', { index: { type: 'hnsw', m: 8, efConstruction: 32 } });
   // Only 27 different vectors for 300 rows.
   const items = vectors(300).map((item, at) => ({
     ...item,
@@ -171,7 +166,7 @@ test('an exact search finds what one database with all rows finds, also of those
 });
 
 test('what a late node should have found is found by the other replicas of its shards', async () => {
-  await createSharded(cluster, 'late', {}, 'refuse');
+  await createSharded(cluster, 'late');
   await write('late', vectors(40));
   await untilPlaced(cluster, 'late');
   const [user] = cluster.clients;
@@ -192,7 +187,7 @@ test('what a late node should have found is found by the other replicas of its s
 });
 
 test('without both replicas of a shard a search is refused, or answered in part when it allows that', async () => {
-  const map = await createSharded(cluster, 'partial', {}, 'refuse');
+  const map = await createSharded(cluster, 'partial');
   await write('partial', vectors(40));
   await untilPlaced(cluster, 'partial');
   const [first, second, ...others] = cluster.addresses();
@@ -267,7 +262,7 @@ test('what a node has of a shard that is not its own is neither read nor found',
 });
 
 test('a gateway whose map is old is refused by the node, takes the new map and goes on', async () => {
-  const map = await createSharded(cluster, 'stale', {}, 'refuse');
+  const map = await createSharded(cluster, 'stale');
   await write('stale', [{ id: 'a', embedding: [1, 2, 3] }]);
   const entry = map[shardOf('a', testDefinition)]!;
   const at = cluster.nodes.findIndex(({ name }) => name === entry.replicas[0]);
@@ -285,7 +280,7 @@ test('a gateway whose map is old is refused by the node, takes the new map and g
 });
 
 test('a collection refuses writes by SQL where the shard is not held', async () => {
-  const map = await createSharded(cluster, 'strict', {}, 'refuse');
+  const map = await createSharded(cluster, 'strict');
   const { replicas } = map[shardOf('a', testDefinition)]!;
   for (const [place, node] of cluster.nodes.entries()) {
     const written = cluster.clients[place]!.query(
@@ -304,7 +299,7 @@ test('a collection refuses writes by SQL where the shard is not held', async () 
 });
 
 test('an entry is changed while there is always somebody who writes the shard', async () => {
-  const map = await createSharded(cluster, 'busy', {}, 'refuse');
+  const map = await createSharded(cluster, 'busy');
   const from = map[0]!;
   const keys = vectors(1000).flatMap(({ id }) => (shardOf(id, testDefinition) === from.shard ? [id] : []));
   const { url } = cluster.nodes.find(({ name }) => name === from.replicas[0])!;
@@ -339,7 +334,7 @@ test('an entry is changed while there is always somebody who writes the shard', 
 });
 
 test('of a shard that moves while it is compared nothing is told as a difference', async () => {
-  const map = await createSharded(cluster, 'compared', {}, 'refuse');
+  const map = await createSharded(cluster, 'compared');
   await write('compared', vectors(60));
   await untilPlaced(cluster, 'compared');
   const report = emptyReport();

@@ -12,12 +12,12 @@ import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { placedExactly } from '../harness/checkers/placed.ts';
 import { jobWait } from '../harness/faults/topology.ts';
 import { ShardUsers } from './users.ts';
+import { insertOnPrimaries } from '../support/sharded-sql.ts';
 
 const definition = {
   dimension: 8,
   shards: 6,
   replicationFactor: 2,
-  nonHostWrites: 'accept',
 };
 
 interface Shards {
@@ -55,10 +55,7 @@ test('a joining node takes its share by placement and weight, and a leaving node
     await cluster.insist('PUT', '/v1/collections/whole', { ...definition, shards: 2, replicationFactor: 3 });
   };
   await makeThem();
-  await cluster.query(
-    0,
-    `insert into docs (id, embedding) select 'k' || i, array_fill(i, array[8])::vector from generate_series(1, 100) i`,
-  );
+  await insertOnPrimaries(cluster, 'docs', 100, 'array_fill(i, array[8])::vector');
   const before = await replicasOf(cluster);
   expect(before.map(setOf)).toEqual(await placedByRendezvous(cluster));
   const users = new ShardUsers(cluster.nodes.slice(0, 3), 'docs');
@@ -118,15 +115,11 @@ test('a joining node takes its share by placement and weight, and a leaving node
 test('what a lost node held is filled anew from those that are left', async () => {
   await using cluster = await startCluster({ servers: true, replicators: 'each' });
   await cluster.call('PUT', '/v1/collections/docs', definition);
-  await cluster.query(
-    2,
-    `insert into docs (id, embedding) select 'k' || i, array_fill(i, array[8])::vector
-      from generate_series(1, 100) i`,
-  );
+  await insertOnPrimaries(cluster, 'docs', 100, 'array_fill(i, array[8])::vector');
   await placedExactly(cluster.nodes, 'docs', definition);
   const users = new ShardUsers(cluster.nodes.slice(0, 2), 'docs');
   try {
-    await eventually('users write', () => Promise.resolve(users.written.size > 15));
+    await eventually('users write', () => Promise.resolve(users.writes > 15));
     await cluster.servers[2]!.kill9();
     await cluster.replicators[2]!.stop();
     expect(await cluster.finished(await removing(cluster, 'n3?lost=true'), jobWait)).toMatchObject({

@@ -31,6 +31,7 @@ import {
 import { moveShard, movingOptions } from './moving.ts';
 import { TopologyStore } from '#core/cluster/control/store.pg.ts';
 import { entryOf } from '#core/cluster/topology/collection-commands.ts';
+import { insertOnPrimaries, isAccepted } from '../support/sharded-sql.ts';
 
 let cluster: ShardedCluster;
 beforeAll(async () => {
@@ -99,11 +100,11 @@ test('nothing that was acknowledged is lost while shards move, and each row ends
   const bySql = async (place: number): Promise<void> => {
     for (let at = 0; !stop.signal.aborted; at += 1) {
       const id = `s${place}-${at % 40}`;
-      await clients[place]!.query(
+      const write = clients[place]!.query(
         `insert into busy values ($1, '[1,2,3]', $2) on conflict (id) do update set metadata = excluded.metadata`,
         [id, JSON.stringify({ at })],
       );
-      acknowledged.set(id, at);
+      if (await isAccepted(write)) acknowledged.set(id, at);
       await sleep(80);
     }
   };
@@ -261,23 +262,11 @@ test('of two changes of one entry one is done, and a node that was left out take
   });
 });
 
-test('a write by SQL where the shard is not held reaches the replicas, and then is theirs alone', async () => {
-  await createSharded(cluster, 'guests');
-  for (const [place, client] of cluster.clients.entries())
-    for (let at = 0; at < 10; at += 1)
-      await client.query(`insert into guests values ($1, '[1,2,3]')`, [`n${place}-${at}`]);
-  await cluster.clients[0]!.query(`delete from guests where id = 'n0-0'`);
-  await untilPlaced(cluster, 'guests');
-  const places = await holdersOf(cluster, 'guests');
-  expect([...places.values()].filter(({ rows }) => rows.length === 2).length).toBeGreaterThanOrEqual(39);
-});
-
 test('a gateway makes such collections and moves their shards, and refuses what makes no sense', async () => {
-  const { gateway, clients } = cluster;
+  const { gateway } = cluster;
   const body = {
     dimension: 3,
     shards: 2,
-    nonHostWrites: 'accept',
     replicationFactor: 2,
   };
   expect(await gateway.send('PUT', '/v1/collections/asked', { body })).toMatchObject({
@@ -285,7 +274,7 @@ test('a gateway makes such collections and moves their shards, and refuses what 
     body: { definition: { replicationFactor: 2 } },
   });
   expect((await gateway.send('PUT', '/v1/collections/asked', { body })).status).toBe(200);
-  await clients[0]!.query(`insert into asked values ('a', '[1,2,3]'), ('b', '[1,2,3]')`);
+  await insertOnPrimaries(cluster, 'asked', 2);
   const [entry] = await cluster.map('asked');
   expect(entry!.replicas).toHaveLength(2);
   const args = { from: entry!.replicas[0]!, to: elsewhere(entry!) };

@@ -6,11 +6,11 @@ import { eventually, longWait } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { placedExactly } from '../harness/checkers/placed.ts';
 import { jobWait } from '../harness/faults/topology.ts';
+import { insertOnPrimaries } from '../support/sharded-sql.ts';
 
 const definition = {
   dimension: 3,
   shards: 3,
-  nonHostWrites: 'accept',
 };
 
 interface Reported {
@@ -48,10 +48,7 @@ async function setMode(cluster: Cluster, node: number, mode: string): Promise<vo
 
 async function fill(cluster: Cluster, replicationFactor = 2): Promise<void> {
   await cluster.call('PUT', '/v1/collections/docs', { ...definition, replicationFactor });
-  await cluster.query(
-    0,
-    `insert into docs (id, embedding) select 'k' || i, '[1,2,3]' from generate_series(1, 30) i`,
-  );
+  await insertOnPrimaries(cluster, 'docs', 30);
 }
 
 test('after a join, `suggest` reports a plan and moves nothing, and `on` executes it', async () => {

@@ -4,6 +4,7 @@ import type { CollectionDefinition } from '#core/collections/definition.ts';
 import type { ShardMap } from '#core/model/shards/entry.ts';
 import { eventually } from '#testing/wait.ts';
 import { startCluster, type Cluster, type ClusterOptions } from '../harness/cluster.ts';
+import { untilCreated } from '../support/sharded-sql.ts';
 
 export type ShardedCluster = Cluster & { readonly clients: readonly pg.Client[] };
 
@@ -14,24 +15,14 @@ export async function shardedCluster(options: ClusterOptions = {}): Promise<Shar
   return Object.assign(cluster, { clients });
 }
 
-/** By default, each shard is on two nodes, and SQL may write it on every node. */
+/** By default, each shard is on two nodes. */
 export async function createSharded(
   cluster: Cluster,
   name: string,
   definition?: Partial<CollectionDefinition>,
-  nonHostWrites: 'accept' | 'refuse' = 'accept',
 ): Promise<ShardMap> {
-  await cluster.create(name, {
-    replicationFactor: 2,
-    ...(nonHostWrites === 'accept' && { nonHostWrites }),
-    ...definition,
-  });
-  // The creation skips a node that is slow to answer. That node catches up later, so wait for it.
-  await eventually(`every node has ${name}`, async () =>
-    (await cluster.everywhere(`select from pgquorum.collection where name = '${name}'`)).every(
-      (rows) => rows.length > 0,
-    ),
-  );
+  await cluster.create(name, { replicationFactor: 2, ...definition });
+  await untilCreated(cluster, name);
   return cluster.map(name);
 }
 

@@ -1,9 +1,10 @@
 /**
- * SQL clients that write all the time. Each uses one node, whether or not the node holds the shard. Each key has only
- * one writer, so its last write must remain.
+ * SQL clients that write all the time. Each uses one node, and skips the keys of shards that the node does not hold.
+ * Each key has only one writer, so its last write must remain.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import pg from 'pg';
+import { isAccepted } from '../support/sharded-sql.ts';
 
 /** Few enough that a short test also updates rows. */
 const keysEach = 12;
@@ -11,7 +12,9 @@ const keysEach = 12;
 export class ShardUsers {
   /** Maps each key to the last number that was acknowledged. */
   readonly written = new Map<string, number>();
-  /** SQLSTATEs of statements that a node refused. */
+  /** How many writes were acknowledged. */
+  writes = 0;
+  /** SQLSTATEs of statements that a node refused for another reason than their shard. */
   readonly refused: string[] = [];
   readonly #stopped = new AbortController();
   readonly #writing: Promise<unknown>;
@@ -29,12 +32,15 @@ export class ShardUsers {
       for (let at = 0; !this.#stopped.signal.aborted; at += 1) {
         const key = `${server.name}-${at % keysEach}`;
         try {
-          await client.query(
+          const write = client.query(
             `insert into ${collection} (id, embedding, metadata) values ($1, $2, $3) on conflict (id) do update
               set embedding = excluded.embedding, metadata = excluded.metadata`,
             [key, `[${at},1,1,1,1,1,1,1]`, JSON.stringify({ at })],
           );
-          this.written.set(key, at);
+          if (await isAccepted(write)) {
+            this.written.set(key, at);
+            this.writes += 1;
+          }
         } catch (cause) {
           const { code } = cause as { code?: string };
           this.refused.push(code ?? String(cause));

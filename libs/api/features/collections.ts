@@ -54,7 +54,6 @@ export const definition = shows<CollectionDefinition>()(
       shards: z.int(),
       partitioning: z.object({ type: z.literal('range'), splitPoints: z.array(z.string()) }).optional(),
       replicationFactor: z.int().optional(),
-      nonHostWrites: z.literal('accept').optional(),
       consistency: consistencySchema.optional(),
       coordinator: z.literal('primary').optional(),
       readOnly: z.literal(true).optional(),

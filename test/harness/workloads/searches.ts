@@ -10,6 +10,7 @@ import { withUserSession } from '../checkers/states.ts';
 import type { Choice } from '../choice.ts';
 import { patient, surely, type Client, type Workload } from '../run.ts';
 import { upsert } from './keys.ts';
+import { isAccepted } from '../../support/sharded-sql.ts';
 
 const dimension = 8;
 /** The number of rows. With three nodes, each holds two thirds of them. */
@@ -56,11 +57,12 @@ export const searches: Workload = async (run) => {
     withUserSession(cluster.nodes[choice.of(initialNodes)]!, async (session) => {
       const id = `new ${written++}`;
       await session.query('set pgquorum.scope = node; begin');
-      await session.query(`insert into ${name} values ($1, $2, $3)`, [
+      const insert = session.query(`insert into ${name} values ($1, $2, $3)`, [
         id,
         JSON.stringify(vectorOf(choice)),
         { at: Date.now() },
       ]);
+      if (!(await isAccepted(insert))) return false;
       expect((await session.query(newestNotFoundSql)).rows).toEqual([]);
       if (choice.chance(20)) await sleep(1500);
       await session.query('commit');

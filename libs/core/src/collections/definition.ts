@@ -55,11 +55,6 @@ export interface CollectionDefinition {
   readonly partitioning?: RangePartitioning;
   /** How many nodes hold each shard. The shard map says which ones. Undefined: every node holds every shard. */
   readonly replicationFactor?: number;
-  /**
-   * What happens when an SQL client writes to a shard that its node does not hold. Undefined: the write fails.
-   * `accept`: the node keeps the write until the replicas have it. Every node must then replicate to all other nodes.
-   */
-  readonly nonHostWrites?: 'accept';
   /** The consistency level of writes that do not name one. */
   readonly consistency?: Consistency;
   /** Gateways write and read on the primary of a shard, even if another replica is in their zone. */
@@ -144,7 +139,7 @@ export interface CollectionTable {
   readonly shards: number;
   readonly partitioning?: RangePartitioning | undefined;
   /** Set if the collection has a replication factor. */
-  readonly nonHostWrites?: 'accept' | 'refuse' | undefined;
+  readonly isSharded?: true | undefined;
   readonly isLeased?: true | undefined;
   readonly isReadOnly?: true | undefined;
   /** The same as in the `CollectionDefinition`. */
@@ -168,12 +163,12 @@ export const tableNameOf = ({ schema, table }: Pick<CollectionTable, 'schema' | 
 export function definedInTable(
   definition: CollectionDefinition,
 ): Omit<CollectionTable, 'collection' | 'schema' | 'table' | 'key'> {
-  const { shards, partitioning, replicationFactor, nonHostWrites, writes, readOnly, attached } = definition;
+  const { shards, partitioning, replicationFactor, writes, readOnly, attached } = definition;
   const embedded = embeddedOf(definition);
   return {
     shards,
     ...(partitioning === undefined ? {} : { partitioning }),
-    ...(replicationFactor === undefined ? {} : { nonHostWrites: nonHostWrites ?? 'refuse' }),
+    ...(replicationFactor === undefined ? {} : { isSharded: true }),
     ...(writes === 'leased' ? { isLeased: true } : {}),
     ...(readOnly === true ? { isReadOnly: true } : {}),
     ...(attached === undefined ? {} : { attached }),

@@ -69,7 +69,7 @@ export const isUsersTriggerSql = `not g.tgisinternal and not ${isOwnTriggerSql}`
 export function guardFunction(table: CollectionTable, ownRole: string): string {
   const target = quoteTable({ schema: table.schema, name: table.table });
   const noteInsert =
-    table.nonHostWrites === undefined
+    table.isSharded === undefined
       ? ''
       : `  if tg_op = 'INSERT' then perform set_config(${quoteText(insertingSetting(table))}, 'on', true); end if;\n`;
   return `create or replace function ${guardFunctionName(table)}() returns trigger language plpgsql as $body$

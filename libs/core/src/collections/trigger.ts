@@ -211,7 +211,7 @@ const refuseReadOnly = ({ table }: Trigger): string =>
  * other shards. A session can declare that it means only the local shards (pgquorum.refuse_part).
  */
 function refusePartialWrite({ table, event }: Trigger): string {
-  if (table.nonHostWrites === undefined) return '';
+  if (table.isSharded === undefined) return '';
   const refusal = `perform pgquorum.refuse_part(${collectionName(table)}, '${event.toUpperCase()}');`;
   switch (event) {
     case 'insert':
@@ -682,7 +682,7 @@ const hasDeepMetadata = (row: string): string =>
   `jsonb_path_exists(${row}.metadata, '$.**{${metadataLevelsMax}}')`;
 
 function refuseOtherShards(trigger: Trigger): string {
-  if (trigger.table.nonHostWrites !== 'refuse') return '';
+  if (trigger.table.isSharded === undefined) return '';
   return block`
     -- Fails if this node does not hold one of these shards.
     perform pgquorum.refuse_elsewhere(${collectionName(trigger.table)},

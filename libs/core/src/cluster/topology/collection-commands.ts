@@ -114,11 +114,9 @@ function mapAfter(
   collection: DecidedCollection,
   { definition, replicas = [] }: Extract<CollectionChange, { kind: 'change-collection' }>,
 ): ShardMap {
-  const { map, definition: before } = collection.live!;
+  const { map } = collection.live!;
   const nodes = presentNodes(topology).filter(({ role }) => role !== 'witness');
   const names = nodes.map(({ name }) => name);
-  if (before.nonHostWrites === 'accept' && definition.nonHostWrites === undefined)
-    return map.map((entry) => withFormer(entry, names));
   if (map.length > 0 || definition.replicationFactor === undefined) return map;
   refuseBusy(nodes);
   const isAll = (some: readonly string[]): boolean => some.toSorted().join() === names.toSorted().join();

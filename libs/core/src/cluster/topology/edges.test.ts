@@ -64,11 +64,6 @@ test('a collection on all nodes, or replicated schema changes, join the other pa
   expect(peers(withCollection(nine, 'small', {}), 'n1', 'thin')).toBe('');
 });
 
-test('a collection that accepts writes on every node joins all nodes by full edges', () => {
-  const topology = withCollection(nine, 'docs', { replicationFactor: 3, nonHostWrites: 'accept' });
-  expect(peers(topology, 'n1')).toBe('n2 n3 n4 n5 n6 n7 n8 n9');
-});
-
 test('a former replica is a peer of every later one, until it is released', () => {
   const away = closed(moved(sharded, 'n4 n2 n3', 'n4 n5 n3', 'n4 n5 n6'));
   expect(peers(away, 'n1')).toBe('n2 n3 n4 n5 n6');

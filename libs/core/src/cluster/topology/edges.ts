@@ -75,9 +75,7 @@ function neededEdges(topology: Topology): Map<string, PairEdge> {
     schemaChangesOf(topology) !== null ||
     (collections.length === 0 && names.length <= smallCluster);
   if (joinsAll) join(names, sharded.length > 0 ? 'thin' : 'full');
-  const groups = sharded.flatMap(({ definition, map }) =>
-    definition.nonHostWrites === 'accept' ? [names] : map.map(everyHolder),
-  );
+  const groups = sharded.flatMap(({ map }) => map.map(everyHolder));
   for (const group of new Map(groups.map((one) => [one.join(), one])).values()) join(group, 'full');
   return needed;
 }
@@ -88,9 +86,9 @@ function neededEdges(topology: Topology): Map<string, PairEdge> {
  */
 export function replicaSetsOf(topology: Topology, name: string): string[][] {
   const collections = [...topology.collections.values()].flatMap(({ live }) => live ?? []);
-  const sets = collections.flatMap(({ definition, map }) =>
+  const sets = collections.flatMap(({ map }) =>
     map
-      .filter((entry) => definition.nonHostWrites === 'accept' || everyHolder(entry).includes(name))
+      .filter((entry) => everyHolder(entry).includes(name))
       .flatMap(({ replicas, next }) => (next === null ? [replicas] : [replicas, next])),
   );
   if (collections.some(({ map }) => map.length === 0) || schemaChangesOf(topology) !== null)

@@ -127,9 +127,6 @@ export const definitionRequest = z.strictObject({
   partitioning: z
     .strictObject({ type: choice(['hash', 'range']), splitPoints: z.array(z.string()).optional() })
     .optional(),
-  nonHostWrites: choice(['accept', 'refuse'])
-    .optional()
-    .describe('What a node does with an SQL write to a shard that it does not hold. Default: `refuse`.'),
   consistency: consistencySchema.optional(),
   coordinator: coordinatorRequest.optional(),
   writes: writesRequest.default('any'),
@@ -223,13 +220,12 @@ function rangeOf({ partitioning, shards }: z.infer<typeof definitionRequest>): R
 function heldBy(
   value: z.infer<typeof definitionRequest>,
   defaults: DefinitionDefaults,
-): Pick<CollectionDefinition, 'replicationFactor' | 'nonHostWrites'> {
+): Pick<CollectionDefinition, 'replicationFactor'> {
   const hasCrdts = (value.conflicts?.strategy ?? defaults.strategy) === 'crdt';
   const replicationFactor = value.replicationFactor ?? (hasCrdts ? undefined : defaults.replicationFactor);
   if (replicationFactor === undefined) return {};
   if (hasCrdts) throw notSupported('replicationFactor', crdtsNeedAll);
-  if (value.nonHostWrites !== 'accept') return { replicationFactor };
-  return { replicationFactor, nonHostWrites: 'accept' };
+  return { replicationFactor };
 }
 
 function checkMergeable({ attached, conflicts }: CollectionDefinition): void {
@@ -243,17 +239,16 @@ function checkMergeable({ attached, conflicts }: CollectionDefinition): void {
 const crdtsNeedAll =
   'in this version, a collection with CRDT fields is on every node, and has no replication factor';
 
-/** The replication factor and `nonHostWrites` after a change. */
+/** The replication factor after a change. */
 function heldAfter(
   change: ChangeRequest,
   before: CollectionDefinition,
-): Pick<CollectionDefinition, 'replicationFactor' | 'nonHostWrites'> {
+): Pick<CollectionDefinition, 'replicationFactor'> {
   const replicationFactor = change.replicationFactor ?? before.replicationFactor;
   if (replicationFactor === undefined) return {};
   if (before.attached !== undefined)
     throw notSupported('replicationFactor', 'an attached table is on every node');
-  const accepts = before.nonHostWrites === 'accept';
-  return { replicationFactor, ...(accepts && { nonHostWrites: 'accept' }) };
+  return { replicationFactor };
 }
 
 export const changeRequest = z.strictObject({
@@ -297,9 +292,8 @@ export function parseChange(
     textSearch: searched,
     coordinator,
     readOnly,
-    nonHostWrites: _,
-    embedder: __,
-    nextEmbedder: ___,
+    embedder: _,
+    nextEmbedder: __,
     ...kept
   } = before;
   const textSearch =

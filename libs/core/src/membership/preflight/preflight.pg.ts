@@ -271,7 +271,7 @@ async function tryRights(client: pg.Client, { settings }: Catalog): Promise<Serv
 
 const initializedSql = `select n.cluster, n.name, n.log,
     (select count(*)::int from pgquorum.source s where s.log <> 'capture') as peers,
-    (select case when bool_or(c.definition ? 'nonHostWrites' or not c.definition ? 'replicationFactor')
+    (select case when bool_or(not c.definition ? 'replicationFactor')
       then '"all"' else to_jsonb(max((c.definition ->> 'replicationFactor')::int)) end
       from pgquorum.collection c) as factor
   from pgquorum.node n`;

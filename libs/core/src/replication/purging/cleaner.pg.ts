@@ -1,6 +1,6 @@
 /**
- * Deletes what a node has of a shard that it does not hold: after the shard was moved away, or after SQL clients wrote
- * rows of that shard on this node.
+ * Deletes what a node has of a shard that it does not hold: after the shard was moved away, or after a copy of it
+ * was cancelled.
  *
  * A state is deleted only after every replica in the shard's entry of the shard map, both the old and the next
  * replicas, has seen every write of the key that this node has seen. Each of them must also have the role `replica` or

@@ -226,7 +226,7 @@ async function nodesToAsk(
   client: pg.Client,
   { name: collection, table, map }: CollectionRow,
 ): Promise<readonly ClusterNode[]> {
-  if (map === undefined || table.nonHostWrites === 'accept') return nodes;
+  if (map === undefined) return nodes;
   const peers = new Set(map.flatMap(({ replicas }) => (replicas.includes(me.name) ? replicas : [])));
   // A comparison needs two nodes, even if there is one replica.
   if (peers.size < 2) peers.add(nodes.find(({ name }) => name !== me.name)!.name);

@@ -45,7 +45,7 @@ export interface RepairOptions {
   readonly holders: readonly VerifyNode[];
   /**
    * Nodes that do not hold the shard, but have data of these keys. That data is copied to the holders. Later it is
-   * cleaned up on these nodes, like everything that is written to a node that does not hold the shard.
+   * cleaned up on these nodes, like all rows on a node that does not hold their shard.
    */
   readonly guests: readonly VerifyNode[];
   readonly horizon: Clock;

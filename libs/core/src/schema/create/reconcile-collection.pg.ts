@@ -218,7 +218,7 @@ async function redefine(
   await runAll(client, altering);
   const refusesMore =
     (definition.readOnly === true && here.definition.readOnly !== true) ||
-    table.nonHostWrites !== here.table.nonHostWrites;
+    table.isSharded !== here.table.isSharded;
   // Waits for the transactions that have written or locked rows. Those that begin later find the new triggers.
   if (isOurs && refusesMore) await client.query(`lock table ${targetOf(here)} in exclusive mode`);
   if (here.map === undefined && map.length > 0) {

@@ -17,7 +17,7 @@ import type { KeyTexts } from '../../model/changes/change.ts';
 import { everyHolder, type ShardEntry } from '../../model/shards/entry.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { failpoint } from '../../platform/faults/failpoint.ts';
-import { collectionNamed, downNodes } from '../../cluster/topology/index.ts';
+import { downNodes } from '../../cluster/topology/index.ts';
 import { awaitBarriers, barriersOf, lagText, type Lag } from '../../replication/index.ts';
 import type { ShardCluster, ShardCopier, ShardReplica } from './port.ts';
 
@@ -71,8 +71,8 @@ export async function copyShard(
 }
 
 /**
- * For a shard that has no other replica. Copies what the other nodes still have of the shard: as former replicas, or
- * because users have written it there. All nodes must be reachable.
+ * For a shard that has no other replica. Copies what the other nodes still have of the shard as former replicas.
+ * All nodes must be reachable.
  */
 export async function copyLeftovers(options: ShardCopyOptions): Promise<void> {
   const { shards, target, entry } = options;
@@ -100,10 +100,7 @@ async function usableSource(options: ShardCopyOptions, begun: CopyPlace | null):
   const { shards, entry, target, signal } = options;
   const { collection, shard } = entry;
   const topology = await shards.topology();
-  const takesAll = collectionNamed(topology, collection).live?.definition.nonHostWrites === 'accept';
-  const origins = shards.nodes.filter(
-    ({ name }) => name !== target && (takesAll || everyHolder(entry).includes(name)),
-  );
+  const origins = shards.nodes.filter(({ name }) => name !== target && everyHolder(entry).includes(name));
   await using reached = await shards.reach([target, ...origins.map(({ name }) => name)]);
   const liveOne = (name: string): ShardReplica | undefined => reached.live.find((one) => one.name === name);
   for (const { name, number } of origins.filter((origin) => liveOne(origin.name) === undefined)) {

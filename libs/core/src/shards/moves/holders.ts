@@ -8,7 +8,7 @@
  * (replication/purging/cleaner.pg.ts). A node that has rows again, because it was restored from a backup, becomes a
  * holder again.
  */
-import { collectionNamed, shardMaps, type Topology } from '../../cluster/topology/index.ts';
+import { shardMaps, type Topology } from '../../cluster/topology/index.ts';
 import { everyHolder, holdersOf, shardText, type ShardEntry } from '../../model/shards/entry.ts';
 import { drain } from '../../replication/index.ts';
 import type { ShardCluster, ShardReplica } from './port.ts';
@@ -35,10 +35,7 @@ export async function reconcileHolder(
   const leftovers = new Map((await own.leftovers()).map((left) => [shardText(left), left]));
   const entries = [...shardMaps(topology).values()].flat();
   const strays = entries.filter(
-    (entry) =>
-      leftovers.get(shardText(entry))?.epoch === entry.epoch &&
-      !everyHolder(entry).includes(name) &&
-      collectionNamed(topology, entry.collection).live!.definition.nonHostWrites === undefined,
+    (entry) => leftovers.get(shardText(entry))?.epoch === entry.epoch && !everyHolder(entry).includes(name),
   );
   if (strays.length > 0) await cluster.decide({ kind: 'hold-shards', name, shards: strays.map(placeOf) });
 

@@ -56,7 +56,6 @@ const releaseEveryMs = 2000;
  * that index is, and null if no collection has a shard map.
  */
 const dueSql = `(select case when exists (select from pgquorum.shard_role r where r.role in ('joining', 'leaving'))
-    or exists (select from pgquorum.collection c where c.definition ? 'nonHostWrites')
     or exists (select from pgquorum.transaction_gate g where g.sealed_epoch is not null) then -1
   else t.reconciled end::float8 from pgquorum.topology t where exists (select from pgquorum.shard_map))`;
 
