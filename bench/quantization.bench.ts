@@ -3,7 +3,7 @@
  * through the gateway. The questions are texts that are not among the rows. The first run on a machine also embeds the
  * texts, which takes about two minutes.
  *
- *     npx node dist/bench/quantization.bench.js [hnsw-384] [ivfflat-384] [hnsw-768] [hnsw-3072]
+ *     npx node dist/bench/quantization.bench.js [hnsw-384] [hnsw-768] [hnsw-3072]
  *
  * Only `hnsw-384` runs by default, and all with BENCH_FULL=1.
  *
@@ -62,7 +62,7 @@ const base64Of = (vector: readonly number[]): object => ({
 /** Builds the index after the rows. Returns its bytes. */
 async function load(name: string, definition: object, rows: readonly number[][]): Promise<number> {
   await ask('PUT', name, definition);
-  const index = wantedIndexes((await readCollection(database, name))!, rows.length, ['embedding'])[0]!;
+  const index = wantedIndexes((await readCollection(database, name))!, ['embedding'])[0]!;
   await database.query(`drop index if exists public.${index.name}`);
   for (let from = 0; from < rows.length; from += batch) {
     const vectors = rows.slice(from, from + batch).map((vector, at) => ({
@@ -126,14 +126,16 @@ const sizeLimits: Partial<Record<Quantization, Limit>> = {
   binary: { atMost: 0.2 },
 };
 
-async function compare(type: string, dimension: number): Promise<void> {
+async function compare(dimension: number): Promise<void> {
   const { rows, questions } = vectorsOf(dimension);
-  title(`${type}: ${whole(rows.length)} rows of ${dimension} dimensions, from ${embeddingModel}`);
+  title(`hnsw: ${whole(rows.length)} rows of ${dimension} dimensions, from ${embeddingModel}`);
   const hasWhole = dimension <= indexDimensionMax.vector;
   const quantizations: Quantization[] = [...(hasWhole ? (['none'] as const) : []), 'halfvec', 'binary'];
   const bytes: number[] = [];
   for (const quantization of quantizations)
-    bytes.push(await load(`docs_${quantization}`, { dimension, index: { type }, quantization }, rows));
+    bytes.push(
+      await load(`docs_${quantization}`, { dimension, index: { type: 'hnsw' }, quantization }, rows),
+    );
   await settle(servers.nodes);
   for (const [at, quantization] of quantizations.entries()) {
     const ratio = bytes[at]! / bytes[0]!;
@@ -153,10 +155,7 @@ async function compare(type: string, dimension: number): Promise<void> {
   ] as const) {
     say(`  ${name}: ${measured.map(line).join('; ')}`);
     // The guide on search shows this case.
-    const limit =
-      type === 'hnsw' && dimension === embeddingDimension && name === 'k = 10'
-        ? { atLeast: 0.98 }
-        : undefined;
+    const limit = dimension === embeddingDimension && name === 'k = 10' ? { atLeast: 0.98 } : undefined;
     for (const { quantization, recall } of measured.slice(0, ways.length))
       showRecall(`recall, ${quantization}, ${name}`, recall, limit);
   }
@@ -164,11 +163,9 @@ async function compare(type: string, dimension: number): Promise<void> {
     await gateway.send('DELETE', `/v1/collections/docs_${quantization}`);
 }
 
-const onlyFull = ['ivfflat-384', 'hnsw-768', 'hnsw-3072'];
-for (const variant of chosen(['hnsw-384', ...onlyFull], onlyFull)) {
-  const [type, dimension] = variant.split('-');
-  await compare(type!, Number(dimension));
-}
+const onlyFull = ['hnsw-768', 'hnsw-3072'];
+for (const variant of chosen(['hnsw-384', ...onlyFull], onlyFull))
+  await compare(Number(variant.split('-')[1]));
 await database.end();
 sender.close();
 finish();

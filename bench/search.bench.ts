@@ -83,7 +83,7 @@ const collectionOf = async () => (await readCollection(database, 'docs'))!;
  * Builds the index as the definition of the collection requires. This is faster than the job, which waits for others.
  */
 async function buildIndex(): Promise<void> {
-  const index = wantedIndexes(await collectionOf(), rows, ['embedding'])[0]!;
+  const index = wantedIndexes(await collectionOf(), ['embedding'])[0]!;
   await database.query(`drop index if exists public."${index.name}"`);
   await database.query(index.statement);
 }
@@ -254,7 +254,7 @@ async function compareFew(name: string, questions: readonly Question[]): Promise
 
 /** Replaces the indexes for filters. */
 async function indexFilters(change: object): Promise<void> {
-  const wanted = async () => wantedIndexes(await collectionOf(), rows, ['metadata', 'ranges']);
+  const wanted = async () => wantedIndexes(await collectionOf(), ['metadata', 'ranges']);
   for (const { name } of await wanted()) await database.query(`drop index public."${name}"`);
   const status = await gateway.send('PATCH', '/v1/collections/docs', JSON.stringify(change));
   if (status !== 200 && status !== 202) throw new Error(`the gateway answered ${status}`);

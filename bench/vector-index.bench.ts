@@ -162,7 +162,7 @@ const collections = new Map<string, Collection>();
 async function create(kind: Kind, name: string, count: number): Promise<Collection> {
   const collection = { kind, name, vectors: [] as number[] };
   await ask('PUT', name, JSON.stringify({ dimension: pairedDimension, ...indexRequests[kind] }));
-  const [index] = wantedIndexes((await readCollection(database, name))!, count, ['embedding']);
+  const [index] = wantedIndexes((await readCollection(database, name))!, ['embedding']);
   if (index !== undefined) await database.query(`drop index public.${index.name}`);
   while (collection.vectors.length < count)
     await insert(collection, Math.min(2000, count - collection.vectors.length));

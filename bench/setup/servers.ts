@@ -125,7 +125,7 @@ export async function makePlainTable(
 ): Promise<void> {
   const onTable = index.type === 'async' ? hnsw : index;
   const collection = { table: ownTable(name, { shards: 1 }), definition: definition(onTable, ofDimension) };
-  const indexes = wantedIndexes(collection, 0).map(({ statement }) => statement);
+  const indexes = wantedIndexes(collection).map(({ statement }) => statement);
   for (const statement of [...createTableStatements(collection.table, collection.definition), ...indexes])
     await client.query(statement);
 }

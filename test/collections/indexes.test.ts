@@ -27,10 +27,10 @@ const vector = (): number[] => centres[prng.below(centres.length)]!.map((at) => 
 let cluster: ShardedCluster;
 beforeAll(async () => {
   cluster = await shardedCluster({ count: 2 });
-  const body = { dimension, index: { type: 'ivfflat' }, metadataIndex: true };
+  const body = { dimension, index: { type: 'none' }, metadataIndex: true };
   expect(await cluster.gateway.send('PUT', '/v1/collections/docs', { body })).toMatchObject({
     status: 201,
-    body: { definition: { index: { type: 'ivfflat' }, metadataIndex: true } },
+    body: { definition: { index: { type: 'none' }, metadataIndex: true } },
   });
   const rows = Array.from({ length: rowsTotal }, (_, at) => ({
     id: `k${at}`,
@@ -118,26 +118,27 @@ async function recalls(options: object): Promise<number[]> {
   );
 }
 
-test('an ivfflat index is built once there are rows, and finds what its probes reach', async () => {
+test("a user's own ivfflat index serves searches, and changes of the definition leave it alone", async () => {
   expect(await indexes()).toEqual([[metadataIndex], [metadataIndex]]);
   expect(await recalls({})).toEqual([1, 1]);
-  await change({ index: { type: 'ivfflat' } });
-  const byRows = `ivfflat (embedding vector_cosine_ops) WITH (lists='5')`;
+  const own = `ivfflat (embedding vector_cosine_ops) WITH (lists='50')`;
+  await everywhere(`create index docs_ivfflat on docs using ${own}`);
+  const files = () => everywhere(`select pg_relation_filenode('docs_ivfflat')`);
+  const filesBefore = await files();
+  await change({ index: { type: 'hnsw', m: 2, efConstruction: 4 } });
+  await change({ index: { type: 'none' } });
   expect(await indexes()).toEqual([
-    [metadataIndex, byRows],
-    [metadataIndex, byRows],
+    [metadataIndex, own],
+    [metadataIndex, own],
   ]);
-  await change({ index: { type: 'ivfflat', lists: 50 } });
-  const asked = `ivfflat (embedding vector_cosine_ops) WITH (lists='50')`;
-  expect(await indexes()).toEqual([
-    [metadataIndex, asked],
-    [metadataIndex, asked],
-  ]);
+  expect(await files()).toEqual(filesBefore);
+  expect(await planOf({}, { kind: 'nearest' })).toContain('docs_ivfflat');
   const [one] = await recalls({ probes: 1 });
   const [usual] = await recalls({});
   expect(one).toBeLessThan(usual!);
   expect(usual).toBeGreaterThan(0.9);
   expect(await recalls({ probes: 50 })).toEqual([1, 1]);
+  await everywhere('drop index docs_ivfflat');
 });
 
 test('with an hnsw index every node finds nearly all, and as much as the others', async () => {

@@ -16,7 +16,6 @@ if (real.kind === 'unavailable') process.stderr.write(`skipped: quantized indexe
 const dimension = 384;
 /** Cheap to build. */
 const hnsw = { type: 'hnsw', m: 8, efConstruction: 32 };
-const ivfflat = { type: 'ivfflat', lists: 2 };
 
 let cluster: Cluster;
 let gateway: TestGateway;
@@ -203,22 +202,22 @@ const indexOf = async (place: number, name: string): Promise<string> =>
   });
 
   test.each([
-    ['cosine', 'vector', { halfvec: ivfflat, binary: ivfflat }],
-    ['l2', 'vector', { halfvec: ivfflat, binary: hnsw }],
-    ['inner-product', 'vector', { halfvec: hnsw, binary: ivfflat }],
-    ['l1', 'vector', { halfvec: hnsw, binary: ivfflat }],
-    ['cosine', 'halfvec', { binary: hnsw }],
+    ['cosine', 'vector', ['halfvec', 'binary']],
+    ['l2', 'vector', ['halfvec', 'binary']],
+    ['inner-product', 'vector', ['halfvec', 'binary']],
+    ['l1', 'vector', ['halfvec', 'binary']],
+    ['cosine', 'halfvec', ['binary']],
   ])(
     '%s on %s: the shards of each node are searched through its index',
-    async (metric, vectorType, indexes) => {
+    async (metric, vectorType, quantizations) => {
       const name = `${metric.replace('-', '_')}_${vectorType}`;
       await create(
         name,
         { metric, vectorType, shards: 16, replicationFactor: 1, index: { type: 'none' } },
         rows,
       );
-      for (const [quantization, index] of Object.entries(indexes)) {
-        await change(name, { index, quantization });
+      for (const quantization of quantizations) {
+        await change(name, { index: hnsw, quantization });
         const { recall, ways } = await measure(name, { candidates: 100 });
         expect(ways).toEqual([`nearest ${quantization}`]);
         expect(recall).toBeGreaterThan(0.95);

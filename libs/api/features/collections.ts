@@ -71,7 +71,6 @@ export const definition = shows<CollectionDefinition>()(
       }),
       index: z.union([
         z.object({ type: z.enum(['async', 'hnsw']), m: z.int(), efConstruction: z.int() }),
-        z.object({ type: z.literal('ivfflat'), lists: z.int().optional() }),
         z.object({ type: z.literal('none') }),
       ]),
       quantization: z.enum(['halfvec', 'binary']).optional(),

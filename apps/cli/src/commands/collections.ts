@@ -52,7 +52,7 @@ const mergingOf = ({ counters, mergeColumns, together }: Given<typeof merging>):
 });
 
 const changeable = {
-  index: choice('Default: async. Plain SQL uses only hnsw and ivfflat', ['async', 'hnsw', 'ivfflat', 'none']),
+  index: choice('Default: async. Plain SQL uses only hnsw', ['async', 'hnsw', 'none']),
   quantization: choice('Makes the vector index smaller', ['none', 'halfvec', 'binary']),
   textSearch: text('field', 'The field of the metadata that search --text uses'),
   metadataIndex: flag('Index the metadata, for filters (default with async and hnsw)'),

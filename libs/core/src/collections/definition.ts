@@ -23,8 +23,6 @@ export type Quantization = z.infer<typeof quantizationSchema>;
 export type IndexDefinition =
   /** `async`: an HNSW index beside the table (vector-index.ts). `hnsw`: pgvector's index on the table. */
   | { readonly type: 'async' | 'hnsw'; readonly m: number; readonly efConstruction: number }
-  /** Without `lists`, the number of lists follows from the number of rows. */
-  | { readonly type: 'ivfflat'; readonly lists?: number }
   | { readonly type: 'none' };
 
 /** The columns of an attached table that the gateway uses. Null: the table has no such column. */
@@ -241,14 +239,6 @@ export const metricsOf: Readonly<Record<VectorType, readonly [Metric, ...Metric[
   halfvec: numberMetrics,
   sparsevec: numberMetrics,
   bit: ['hamming', 'jaccard'],
-};
-
-/** The metrics for which pgvector has IVFFlat operator classes. */
-export const ivfflatMetrics: Readonly<Record<VectorType, readonly Metric[]>> = {
-  vector: ['cosine', 'l2', 'inner-product'],
-  halfvec: ['cosine', 'l2', 'inner-product'],
-  sparsevec: [],
-  bit: ['hamming'],
 };
 
 /** The types in SQL, without a dimension. `bit` is quoted, because without quotes it means bit(1). */

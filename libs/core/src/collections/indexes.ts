@@ -40,10 +40,7 @@ export const nextIndexName = ({ table }: Pick<CollectionTable, 'table'>): string
 export const isOfDefinition = (table: Pick<CollectionTable, 'table'>, name: string): boolean =>
   singleParts.some((part) => name === indexName(table, part)) || isRangeIndexName(table, name);
 
-/**
- * Whether each node builds this index from its own rows, instead of copying it with the table's definition. An IVFFlat
- * index that was built without rows is worse than no index.
- */
+/** Whether each node builds this index from its own rows, instead of copying it with the table's definition. */
 export const isBuiltSeparately = (table: Pick<CollectionTable, 'table'>, name: string): boolean =>
   name === nextIndexName(table) || isOfDefinition(table, name);
 

@@ -41,7 +41,7 @@ export { failedOn, waitForOthers, withCurrentNodes, withNodes, type OpenNode } f
 export { deferredIndexes } from './indexes/deferred.pg.ts';
 export { hasNextGraph, readIndexProgress } from './indexes/generations.pg.ts';
 export { runIndexer } from './indexes/indexer.pg.ts';
-export { countVectors, reconcileIndexes, type ReconcileOptions } from './indexes/reconcile.pg.ts';
+export { reconcileIndexes, type ReconcileOptions } from './indexes/reconcile.pg.ts';
 
 export { correctSequences } from './tables/correct-sequences.pg.ts';
 export { checkEmbedder } from './tables/embedder.pg.ts';

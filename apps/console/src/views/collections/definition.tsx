@@ -28,7 +28,6 @@ function settingsOf(definition?: CollectionDefinition) {
     index: index.type,
     m: 'm' in index ? String(index.m) : '',
     efConstruction: 'm' in index ? String(index.efConstruction) : '',
-    lists: 'lists' in index ? String(index.lists) : '',
     quantization: (definition === undefined ? '' : (definition.quantization ?? 'none')) as Quantization | '',
     metadataIndex: definition === undefined || definition.metadataIndex === true,
     rangeFields: definition?.rangeFields?.join(', ') ?? '',
@@ -72,7 +71,7 @@ function requestOf(given: Settings): Omit<CollectionChange, 'embedder'> {
   const crdt =
     strategy === 'crdt' ? (readObject('CRDT fields', given.crdt) as ConflictRules['crdt']) : undefined;
   return {
-    index: { type, ...{ async: hnsw, hnsw, ivfflat: { lists: numberIn(given.lists) }, none: {} }[type] },
+    index: { type, ...(type !== 'none' && hnsw) },
     quantization: (type !== 'none' && given.quantization) || undefined,
     metadataIndex: given.metadataIndex,
     rangeFields: namesIn(given.rangeFields),
@@ -93,12 +92,11 @@ function requestOf(given: Settings): Omit<CollectionChange, 'embedder'> {
   };
 }
 
-const indexLabels = { async: 'Async HNSW', hnsw: 'HNSW', ivfflat: 'IVFFlat', none: 'None' } as const;
+const indexLabels = { async: 'Async HNSW', hnsw: 'HNSW', none: 'None' } as const;
 
 const indexHints = {
   async: 'Writes do not wait for it. Plain SQL does not use it.',
   hnsw: 'On the table, so plain SQL uses it. Writes are slower.',
-  ivfflat: 'On the table. Build it when the rows are there.',
   none: 'Searches compare all rows.',
 } as const;
 
@@ -129,7 +127,7 @@ function IndexFields({
   const types = optionsOf(indexLabels).filter(
     ({ value }) => !before?.attached || value === 'async' || value === other,
   );
-  const hasGraph = isOurs && (index === 'async' || index === 'hnsw');
+  const hasGraph = isOurs && index !== 'none';
   const quantizations =
     index === 'async'
       ? optionsOf({ ...quantizationLabels, none: 'Each node chooses' })
@@ -141,10 +139,7 @@ function IndexFields({
       {hasGraph && (
         <Field label="ef_construction" type="number" placeholder="64" {...field('efConstruction')} />
       )}
-      {index === 'ivfflat' && (
-        <Field label="Lists" type="number" placeholder="by the rows" {...field('lists')} />
-      )}
-      {isOurs && index !== 'none' && (
+      {hasGraph && (
         <Select
           label="Quantization"
           options={quantizations}

@@ -33,11 +33,6 @@ export function indexesOf({
     });
   if (index.type === 'hnsw')
     indexes.push({ name: 'HNSW', about: `m ${index.m}, ef_construction ${index.efConstruction}` });
-  if (index.type === 'ivfflat')
-    indexes.push({
-      name: 'IVFFlat',
-      about: index.lists ? `${index.lists} lists` : 'lists by the number of rows',
-    });
   if (quantization && index.type !== 'none')
     indexes.push({ name: 'Quantization', about: `${quantization}, ranked again by the whole vectors` });
   if (metadataIndex) indexes.push({ name: 'Metadata', about: 'GIN, for filters' });

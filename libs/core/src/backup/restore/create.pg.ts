@@ -24,7 +24,6 @@ import { awaitAll } from '../../postgres/await-all.ts';
 import { attempt } from '../../postgres/transaction.pg.ts';
 import {
   changing,
-  countVectors,
   dropLoaded,
   failedOn,
   inspectTable,
@@ -238,8 +237,7 @@ async function completeTable(client: pg.Client, creation: Creation): Promise<voi
   const { source, table } = creation;
   const name = tableNameOf(table);
   await client.query(versionIndexStatements(table)[1]);
-  const vectors = await countVectors(client, creation);
-  await reconcileIndexes(client, name, wantedIndexes(creation, vectors), { inTransaction: true });
+  await reconcileIndexes(client, name, wantedIndexes(creation), { inTransaction: true });
   await openRanges(client, name);
   // Include the keys of tombstones, so that a sequence does not give out the key of a deleted row again.
   const used = await usedNumbers(client, name, [

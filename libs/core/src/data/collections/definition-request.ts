@@ -15,13 +15,12 @@ import {
   mergesColumns,
 } from '../../collections/conflict-rules.ts';
 import { consistencySchema } from '../../platform/config/choices.ts';
-import { indexedAs, listsMax, type IndexPart } from '../../collections/indexes.ts';
+import { indexedAs, type IndexPart } from '../../collections/indexes.ts';
 import { rangeFieldsMax } from '../../collections/range-index.ts';
 import {
   embeddingColumn,
   dimensionMax,
   indexDimensionMax,
-  ivfflatMetrics,
   metricSchema,
   metricsOf,
   quantizationSchema,
@@ -50,15 +49,14 @@ const integer = (min: number, max: number) => z.number().int().min(min).max(max)
 
 const indexRequest = z
   .strictObject({
-    type: choice(['async', 'hnsw', 'ivfflat', 'none'])
+    type: choice(['async', 'hnsw', 'none'])
       .default('async')
       .describe(
-        '`async`: an HNSW index beside the table, for which writes do not wait. `hnsw` and `ivfflat`: the indexes of ' +
+        '`async`: an HNSW index beside the table, for which writes do not wait. `hnsw`: the index of ' +
           'pgvector on the table, which plain SQL uses too.',
       ),
     m: integer(2, 100).optional(),
     efConstruction: integer(4, 1000).optional(),
-    lists: integer(1, listsMax).optional(),
   })
   .meta({ id: 'IndexRequest' });
 
@@ -162,7 +160,7 @@ export function parseDefinition(
     throw invalid('embedder.column: a new table has its text in the metadata; name a field');
   const partitioning = rangeOf(value);
   const index = parseIndex(value.index ?? { type: 'async' });
-  const metadataIndex = value.metadataIndex ?? (index.type === 'async' || index.type === 'hnsw');
+  const metadataIndex = value.metadataIndex ?? index.type !== 'none';
   const definition = {
     dimension: value.dimension,
     metric: value.metric ?? metricsOf[value.vectorType][0],
@@ -413,16 +411,14 @@ function parseTextSearch({ field, column, language }: z.infer<typeof textSearchR
   throw invalid('textSearch: must have either field or column');
 }
 
-/** Options of an index, with the index types that they belong to. */
-const indexOptions = { m: ['async', 'hnsw'], efConstruction: ['async', 'hnsw'], lists: ['ivfflat'] };
-
 function parseIndex(index: z.infer<typeof indexRequest>): IndexDefinition {
-  const { type, m = 16, efConstruction = 64, lists } = index;
-  for (const [option, owners] of Object.entries(indexOptions))
-    if (!owners.includes(type) && index[option as keyof typeof indexOptions] !== undefined)
-      throw invalid(`index.${option}: only the type ${owners.join(' or ')} has this option`);
-  if (type === 'none') return { type };
-  if (type === 'ivfflat') return lists === undefined ? { type } : { type, lists };
+  const { type, m = 16, efConstruction = 64 } = index;
+  if (type === 'none') {
+    for (const option of ['m', 'efConstruction'] as const)
+      if (index[option] !== undefined)
+        throw invalid(`index.${option}: only the type async or hnsw has this option`);
+    return { type };
+  }
   if (efConstruction < 2 * m) throw invalid(`index.efConstruction: must be at least twice m (${2 * m})`);
   return { type, m, efConstruction };
 }
@@ -470,9 +466,7 @@ function withQuantization(
 function checkIndexable(definition: CollectionDefinition): void {
   const { index, dimension, quantization } = definition;
   if (index.type === 'none' || (index.type === 'async' && quantization === undefined)) return;
-  const { vectorType, metric } = indexedAs(definition, quantization);
-  if (index.type === 'ivfflat' && !ivfflatMetrics[vectorType].includes(metric))
-    throw invalid(`index.type: ivfflat does not support ${vectorType} with ${metric}; use hnsw`);
+  const { vectorType } = indexedAs(definition, quantization);
   const max = indexDimensionMax[vectorType];
   if (dimension > max) {
     throw new PgquorumError(

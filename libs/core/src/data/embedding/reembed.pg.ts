@@ -219,7 +219,7 @@ class Move {
     const { definition } = await this.#live();
     if (definition.attached !== undefined) return;
     await this.#job.reportLast(this.#progress(0), this.#checkpoint);
-    if (definition.index.type === 'hnsw' || definition.index.type === 'ivfflat') await this.#rebuildIndex();
+    if (definition.index.type === 'hnsw') await this.#rebuildIndex();
     await this.#dropSpare(from);
   }
 

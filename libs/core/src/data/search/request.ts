@@ -1,5 +1,5 @@
 /** Parses and checks a search. Pure. */
-import type { CollectionDefinition, IndexDefinition, Metric } from '../../collections/definition.ts';
+import type { CollectionDefinition, Metric } from '../../collections/definition.ts';
 import { listsMax } from '../../collections/indexes.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import {
@@ -120,12 +120,8 @@ export function parseSearch(body: unknown, definition: CollectionDefinition): Se
     ...parsePage(body),
     filter: body['filter'] ?? null,
     exact: exact ?? false,
-    efSearch: parseIndexOption(body['efSearch'], definition, {
-      field: 'efSearch',
-      of: 'hnsw',
-      max: efSearchMax,
-    }),
-    probes: parseIndexOption(body['probes'], definition, { field: 'probes', of: 'ivfflat', max: listsMax }),
+    efSearch: parseEfSearch(body['efSearch'], definition),
+    probes: parseProbes(body['probes'], definition),
     // `candidates` is accepted even without quantization, so that the index can be changed while applications search.
     candidates:
       body['candidates'] === undefined
@@ -243,15 +239,17 @@ export function checkDirection(
     );
 }
 
-function parseIndexOption(
-  value: unknown,
-  { index }: CollectionDefinition,
-  { field, of, max }: { readonly field: string; readonly of: IndexDefinition['type']; readonly max: number },
-): number | null {
+function parseEfSearch(value: unknown, { index }: CollectionDefinition): number | null {
   if (value === undefined) return null;
-  if ((index.type === 'async' ? 'hnsw' : index.type) !== of)
-    throw notSupported(field, `the collection has no ${of} index`);
-  return integerIn(field, value, { min: 1, max });
+  if (index.type === 'none') throw notSupported('efSearch', 'the collection has no hnsw index');
+  return integerIn('efSearch', value, { min: 1, max: efSearchMax });
+}
+
+/** The definition does not name a user's IVFFlat index. So any collection without an HNSW index may have one. */
+function parseProbes(value: unknown, { index }: CollectionDefinition): number | null {
+  if (value === undefined) return null;
+  if (index.type !== 'none') throw notSupported('probes', 'the collection has an hnsw index; use efSearch');
+  return integerIn('probes', value, { min: 1, max: listsMax });
 }
 
 function parseInclude(value: unknown, { conflicts }: CollectionDefinition): readonly Include[] {

@@ -9,7 +9,7 @@ import {
   type CollectionTable,
   type Quantization,
 } from '../../collections/definition.ts';
-import { indexedAs, indexName, quantizedSql } from '../../collections/indexes.ts';
+import { indexedAs, quantizedSql } from '../../collections/indexes.ts';
 import { inVersions, isVersionOfSql, keyEqualsSql } from '../../collections/key-sql.ts';
 import { rangeIndexName } from '../../collections/range-index.ts';
 import { idSql } from '../../collections/row-address.ts';
@@ -108,7 +108,7 @@ export function searchStatement(
   const hasEntries = typeof index !== 'string';
   return {
     settings: [
-      ...indexSettings(collection, { ...withinIndex(search.request, way), k }, shards !== null || hasEntries),
+      ...indexSettings({ ...withinIndex(search.request, way), k }, shards !== null || hasEntries),
       ...(hasEntries ? entrySettings(isCommon) : []),
       // Postgres underestimates the cost of computing distances. In a table of some thousand rows it would compute and
       // sort all of them instead of using the index.
@@ -155,9 +155,8 @@ const entrySettings = (isCommon: boolean): SearchSetting[] => [
 const withinIndex = (request: SearchRequest, way: SearchPlan): SearchRequest =>
   'isTenantIndexed' in way ? { ...request, filter: splitTenant(request.filter).rest } : request;
 
-/** While an index is replaced by one of another type, a node may have either. So options of both types are set. */
+/** The table may have a user's own index, of either type. So options of both types are set. */
 function indexSettings(
-  { table, definition }: Collection,
   { efSearch: asked, probes, k, filter }: SearchRequest,
   skipsRows: boolean,
 ): SearchSetting[] {
@@ -173,12 +172,7 @@ function indexSettings(
     // pass the filter. The outer query sorts the rows. `strict_order` would drop rows that are found out of order.
     { name: 'hnsw.iterative_scan', value: 'relaxed_order' },
     { name: 'ivfflat.iterative_scan', value: 'relaxed_order' },
-    {
-      name: 'ivfflat.probes',
-      ...(definition.index.type === 'ivfflat' && probes === null
-        ? { sql: probesByLists(table) }
-        : { value: probes ?? probesDefault }),
-    },
+    { name: 'ivfflat.probes', value: probes ?? probesDefault },
   ];
   if (filter !== null || skipsRows || k > efSearch)
     settings.push(
@@ -187,15 +181,6 @@ function indexSettings(
     );
   return settings;
 }
-
-/**
- * SQL: the number of probes that pgvector recommends, which is the square root of the number of lists. The number of
- * lists may differ between nodes.
- */
-const probesByLists = (table: CollectionTable): string =>
-  `coalesce((select ceil(sqrt(o.option_value::int)) from pg_class i, pg_options_to_table(i.reloptions) o
-    where i.oid = to_regclass(${quoteText(quoteTable({ schema: table.schema, name: indexName(table) }))})
-    and o.option_name = 'lists'), ${probesDefault})::text`;
 
 /** The conditions that rows must meet, on the table's alias `t`. */
 function conditionsOf(

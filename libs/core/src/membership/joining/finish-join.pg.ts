@@ -18,7 +18,6 @@ import { tableNameOf } from '../../collections/definition.ts';
 import { Sessions } from '../../postgres/sessions.pg.ts';
 import {
   additionsOf,
-  countVectors,
   createAddition,
   deferredIndexes,
   readIndexProgress,
@@ -109,7 +108,7 @@ async function finishAlone(
   try {
     failpoint('join-copied');
     for (const collection of await listCollections(client))
-      for (const index of wantedIndexes(collection, await countVectors(client, collection))) {
+      for (const index of wantedIndexes(collection)) {
         if (!(await reconcileIndexes(client, tableNameOf(collection.table), [index]))) continue;
         logger.info({ index: index.name }, 'created an index');
         failpoint('join-index-built');

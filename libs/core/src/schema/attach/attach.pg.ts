@@ -468,7 +468,7 @@ async function createTable(
     return createLike(client, node, like, keySequences(found.map(({ inspected }) => inspected)));
   const { table } = existing;
   await runAll(client, createTableStatements(table, definition));
-  await reconcileIndexes(client, tableNameOf(table), wantedIndexes({ table, definition }, 0), {
+  await reconcileIndexes(client, tableNameOf(table), wantedIndexes({ table, definition }), {
     inTransaction: true,
   });
   return [];

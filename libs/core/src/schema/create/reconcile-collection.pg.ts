@@ -285,7 +285,7 @@ async function prepareCreate(client: pg.Client, decided: Live, context: Creating
     if (when !== 'joining') await refuseRows(client, decided, node);
     return [...spare, ...install];
   }
-  const indexes = when === 'joining' ? [] : wantedIndexes(live, 0).map(({ statement }) => statement);
+  const indexes = when === 'joining' ? [] : wantedIndexes(live).map(({ statement }) => statement);
   const model = await copyTable(client, decided, context);
   // No table was copied, so create it from the definition. If it lacks a column that users have added elsewhere,
   // incoming rows will wait, with an error that names the column.

@@ -16,7 +16,7 @@ import { locks } from '../../postgres/locks.ts';
 import { collectionNamed } from '../../cluster/topology/index.ts';
 import { newestTopology } from '../../cluster/control/index.pg.ts';
 import { readIndexProgress } from '../indexes/generations.pg.ts';
-import { countVectors, reconcileIndexes } from '../indexes/reconcile.pg.ts';
+import { reconcileIndexes } from '../indexes/reconcile.pg.ts';
 import { changedIndex } from '../indexes/wanted.ts';
 import { failedOn, withCurrentNodes, waitForOthers, type OpenNode } from './nodes.pg.ts';
 
@@ -65,11 +65,7 @@ export const indexWork: JobWork<IndexJob> = async (job, { nodes }) => {
           async () => {
             const collection = await readCollection(client, name);
             if (collection === null) throw new PgquorumError('collection_not_found', `collection ${name}`);
-            const wanted = changedIndex(collection, {
-              part,
-              vectors: await countVectors(client, collection),
-              job: job.id,
-            });
+            const wanted = changedIndex(collection, { part, job: job.id });
             const table = tableNameOf(collection.table);
             const hasBuilt = await reconcileIndexes(client, table, wanted, {
               monitor: { node: node.address, onProgress: report },

@@ -6,21 +6,13 @@
  * `index`, the indexer, and the repair of HNSW indexes.
  */
 import type pg from 'pg';
-import { tableNameOf, embeddingColumn } from '../../collections/definition.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { every } from '../../platform/loops.ts';
 import { pause } from '../../platform/runtime.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import { quoteName, quoteTable, quoteText, type TableName } from '../../postgres/identifier.ts';
 import { transactionWith } from '../../postgres/transaction.pg.ts';
-import {
-  planCleanup,
-  planIndex,
-  type Defined,
-  type ExistingIndex,
-  type IndexStep,
-  type WantedIndex,
-} from './wanted.ts';
+import { planCleanup, planIndex, type ExistingIndex, type IndexStep, type WantedIndex } from './wanted.ts';
 
 /** Watches long builds from a second connection. */
 export interface BuildMonitor {
@@ -80,15 +72,6 @@ export async function reconcileIndexes(
       }
     }
   return hasBuilt;
-}
-
-/** The number of vectors for `wantedIndexes`. Only IVFFlat depends on it, so this returns 0 for other index types. */
-export async function countVectors(client: pg.ClientBase, { table, definition }: Defined): Promise<number> {
-  if (definition.attached !== undefined || definition.index.type !== 'ivfflat') return 0;
-  const { rows } = await client.query<{ count: string }>(
-    `select count(${embeddingColumn(definition)}) from ${quoteTable(tableNameOf(table))}`,
-  );
-  return Number(rows[0]!.count);
 }
 
 async function readIndexes(client: pg.ClientBase, table: TableName): Promise<ExistingIndex[]> {

@@ -13,7 +13,6 @@ import {
 import {
   indexName,
   indexParts,
-  listsMax,
   nextIndexName,
   opclassOf,
   quantizedSql,
@@ -58,19 +57,15 @@ export interface Defined {
   readonly definition: CollectionDefinition;
 }
 
-/**
- * The indexes that the definition asks for on a node with this number of vectors. There are none for an attached table,
- * whose indexes belong to its owner.
- */
+/** The indexes that the definition asks for. An attached table gets none: its indexes belong to its owner. */
 export const wantedIndexes = (
   collection: Defined,
-  vectors: number,
   parts: readonly IndexPart[] = indexParts,
 ): PresentIndex[] =>
   parts.flatMap((part): PresentIndex[] => {
     if (part === 'ranges') return rangeIndexes(collection);
     const name = indexName(collection.table, part);
-    const statement = statementOf(collection, { part, vectors, name });
+    const statement = statementOf(collection, { part, name });
     return statement === null ? [] : [{ kind: 'present', name, statement }];
   });
 
@@ -85,7 +80,7 @@ const rangeIndexes = ({ table, definition }: Defined): PresentIndex[] =>
 /** For a part of the definition that has changed: its index is replaced, or dropped if the definition has none now. */
 export function changedIndex(
   collection: Defined,
-  { part, vectors, job }: { readonly part: IndexPart; readonly vectors: number; readonly job: string },
+  { part, job }: { readonly part: IndexPart; readonly job: string },
 ): WantedIndex[] {
   if (collection.definition.attached !== undefined) return [];
   if (part === 'ranges') {
@@ -97,7 +92,7 @@ export function changedIndex(
   }
   const name = indexName(collection.table, part);
   const nextName = nextIndexName(collection.table);
-  const statement = statementOf(collection, { part, vectors, name: nextName });
+  const statement = statementOf(collection, { part, name: nextName });
   if (statement === null) return [nextName, name].map((one) => ({ kind: 'absent', name: one }));
   return [
     { kind: 'replaced', name, statement, nextName, label: `Job ${job} replaces ${name} with this index.` },
@@ -106,13 +101,13 @@ export function changedIndex(
 
 function statementOf(
   { table, definition }: Defined,
-  { part, vectors, name }: { readonly part: SinglePart; readonly vectors: number; readonly name: string },
+  { part, name }: { readonly part: SinglePart; readonly name: string },
 ): string | null {
-  const method = definition.attached === undefined ? methodOf(definition, part, vectors) : null;
+  const method = definition.attached === undefined ? methodOf(definition, part) : null;
   return method && `create index ${quoteName(name)} on ${quoteTable(tableNameOf(table))} using ${method}`;
 }
 
-function methodOf(definition: CollectionDefinition, part: SinglePart, vectors: number): string | null {
+function methodOf(definition: CollectionDefinition, part: SinglePart): string | null {
   const { index, dimension, quantization, metadataIndex, textSearch } = definition;
   // Turn `fastupdate` off. With it, each lookup reads GIN's pending list, and now and then a write must flush that
   // list.
@@ -120,24 +115,11 @@ function methodOf(definition: CollectionDefinition, part: SinglePart, vectors: n
     return metadataIndex === true ? 'gin (metadata jsonb_path_ops) with (fastupdate = off)' : null;
   if (part === 'text')
     return textSearch === undefined ? null : `gin ((${wordsSql(textSearch, { metadata: 'metadata' })}))`;
+  if (index.type !== 'hnsw') return null;
   const indexed = quantizedSql(embeddingColumn(definition)!, dimension, quantization);
   const column = `${indexed} public.${opclassOf(definition, quantization)}`;
-  switch (index.type) {
-    case 'none':
-    case 'async':
-      return null;
-    case 'hnsw':
-      return `hnsw (${column}) with (m = ${index.m}, ef_construction = ${index.efConstruction})`;
-    case 'ivfflat':
-      // IVFFlat builds its lists from the existing rows. An index that was built on an empty table would miss most of
-      // the rows that are added later.
-      return vectors === 0 ? null : `ivfflat (${column}) with (lists = ${index.lists ?? listsFor(vectors)})`;
-  }
+  return `hnsw (${column}) with (m = ${index.m}, ef_construction = ${index.efConstruction})`;
 }
-
-/** The number of lists that pgvector recommends. */
-const listsFor = (vectors: number): number =>
-  Math.min(listsMax, Math.max(1, Math.round(vectors <= 1_000_000 ? vectors / 1000 : Math.sqrt(vectors))));
 
 export interface ExistingIndex {
   readonly name: string;
