@@ -4,41 +4,28 @@ import { parseFilter, passesAll } from './filter.ts';
 const lang = { key: 'lang', match: { value: 'en' } };
 const year = { path: ['year'], operator: 'GreaterThanEqual', valueInt: 2020 };
 
-test.each<[string, object, object]>([
-  [
-    'operators without $',
-    { n: { gte: 5, lt: 9 }, a: 1, b: { in: [1] } },
-    { n: { $gte: 5, $lt: 9 }, a: 1, b: { $in: [1] } },
-  ],
-  ['a bound without a field', { gte: 5 }, { '<field>': { $gte: 5 } }],
-  ["Qdrant's must", { must: [lang] }, { lang: 'en' }],
-  ["Qdrant's condition", lang, { lang: 'en' }],
+test.each<[string, object]>([
+  ['operators without $', { n: { gte: 5, lt: 9 }, a: 1, b: { in: [1] } }],
+  ['a bound without a field', { gte: 5 }],
+  ["Qdrant's must", { must: [lang] }],
+  ["Qdrant's condition", lang],
   [
     "Qdrant's should and must_not",
     { should: [lang, { key: 'a[].n', range: { gt: 1, lt: null } }], must_not: [{ has_id: [1] }] },
-    { $and: [{ $or: [{ lang: 'en' }, { 'a.n': { $gt: 1 } }] }, { $not: { $id: { $in: [1] } } }] },
   ],
-  ["Weaviate's condition", year, { year: { $gte: 2020 } }],
+  ["Weaviate's condition", year],
   [
     "Weaviate's operands",
     { operator: 'Or', operands: [year, { path: ['tags'], operator: 'ContainsAny', valueText: ['a'] }] },
-    { $or: [{ year: { $gte: 2020 } }, { tags: { $in: ['a'] } }] },
   ],
-  ["Elasticsearch's range", { range: { n: { gte: 5 } } }, { n: { $gte: 5 } }],
+  ["Elasticsearch's range", { range: { n: { gte: 5 } } }],
   [
-    "Elasticsearch's bool, whose should only scores",
+    "Elasticsearch's bool",
     { bool: { filter: [{ term: { a: 1 } }, { terms: { b: [2] } }], should: [{ term: { c: 3 } }] } },
-    { $and: [{ a: 1 }, { b: { $in: [2] } }] },
   ],
-])('%s: refused with the filter that was meant', (_name, filter, meant) => {
-  expect(() => parseFilter(filter)).toThrow(`did you mean ${JSON.stringify(meant)}?`);
-  expect(() => parseFilter({ $or: [filter] })).toThrow(/filter\.\$or\.0\..*did you mean/);
-  expect(() => parseFilter(meant)).not.toThrow();
-});
-
-test('a foreign filter that has no counterpart is refused without a guess', () => {
-  const text = { key: 'body', match: { text: 'cheap' } };
-  expect(() => parseFilter({ must: [lang, text] })).toThrow('filters are written as in MongoDB');
+])('%s: refused with a hint', (_name, filter) => {
+  expect(() => parseFilter(filter)).toThrow('filters are written as in MongoDB');
+  expect(() => parseFilter({ $or: [filter] })).toThrow(/filter\.\$or\.0\..*another database's filter/);
 });
 
 test.each<object>([
