@@ -12,7 +12,7 @@
 # have only letters and digits.
 
 x-node: &node
-  image: ${PGQUORUM_PG_IMAGE:-pgvector/pgvector:pg18}
+  image: ${POSTGRES_IMAGE:-pgvector/pgvector:pg18}
   command:
     - postgres
     - -c
@@ -67,7 +67,7 @@ x-application: &application
     context: .
     args:
       NODE_IMAGE: ${NODE_IMAGE:-node:24-bookworm-slim}
-      POSTGRES_IMAGE: ${PGQUORUM_PG_IMAGE:-pgvector/pgvector:pg18}
+      POSTGRES_IMAGE: ${POSTGRES_IMAGE:-pgvector/pgvector:pg18}
   # Any replicator may make a backup, and the gateway lists them.
   volumes:
     - backups:/var/backups/pgquorum

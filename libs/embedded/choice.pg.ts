@@ -8,12 +8,11 @@ import { join } from 'node:path';
 import { hasCode, isPgquorumError, PgquorumError } from '#core/platform/errors/error.ts';
 import { makeTraversableFolder, serverAccount } from './account.ts';
 import type { DataFolder } from './data-folder.ts';
-import { removeContainer } from './docker.ts';
 import { findPostgres, machineCacheDir, type PostgresSettings } from './find-postgres.ts';
 import type { Installation, Origin } from './installation.ts';
 import { EmbeddedNode } from './node.pg.ts';
 import { testServerSettings } from './server-settings.ts';
-import { containerName, endServerIn } from './server.ts';
+import { endServerIn } from './server.ts';
 
 export interface ChoiceOptions extends PostgresSettings {
   readonly folder: DataFolder;
@@ -39,10 +38,7 @@ export async function endLeftoverNodes(folder: DataFolder): Promise<number> {
   const locked = (existsSync(nodesFolder) ? readdirSync(nodesFolder) : [])
     .map((name) => join(nodesFolder, name, 'data'))
     .filter((dataDir) => existsSync(join(dataDir, 'postmaster.pid')));
-  const isInDocker = originOf(folder).pgSource === 'docker';
-  const ended = await Promise.all(
-    locked.map((dataDir) => (isInDocker ? removeContainer(containerName(dataDir)) : endServerIn(dataDir))),
-  );
+  const ended = await Promise.all(locked.map(endServerIn));
   return ended.filter(Boolean).length;
 }
 
@@ -86,7 +82,6 @@ async function forNodes(options: ChoiceOptions, major: number): Promise<Installa
     if (found.major !== major)
       throw new PgquorumError('postgres_missing', `${found.source} is Postgres ${found.major}.`);
     if (found.origin.pgSource !== made.pgSource) {
-      await endLeftoverNodes(folder);
       print(
         `the nodes change from the source ${made.pgSource} to ${found.origin.pgSource}, and keep that one`,
       );
@@ -94,21 +89,20 @@ async function forNodes(options: ChoiceOptions, major: number): Promise<Installa
     return found;
   } catch (cause) {
     if (!hasCode(cause, 'postgres_missing')) throw cause;
-    const where = made.pgBin ?? made.pgImage;
     throw new PgquorumError(
       'postgres_missing',
       `the nodes in ${folder.root} need Postgres ${major}, and last ran with the source ${made.pgSource}` +
-        `${where === undefined ? '' : ` (${where})`}. ${cause.detail}\nThe data is untouched. To run it with ` +
-        `another Postgres ${major}, start once with PGQUORUM_PG_SOURCE set to machine, conda, docker or wheel, or ` +
-        'with PGQUORUM_PG_BIN set to its folder.',
+        `${made.pgBin === undefined ? '' : ` (${made.pgBin})`}. ${cause.detail}\n` +
+        `The data is untouched. To run it with another Postgres ${major}, start once with PGQUORUM_PG_SOURCE set ` +
+        'to machine, conda or wheel, or with PGQUORUM_PG_BIN set to its folder.',
       { cause },
     );
   }
 }
 
 /**
- * Starts a server and loads pgvector into it. Programs may print their version and still fail here, for example with a
- * Docker daemon that cannot mount the folder. Returns the reason of a failure.
+ * Starts a server and loads pgvector into it. Programs may print their version and still fail here, for example if
+ * pgvector was built for another server. Returns the reason of a failure.
  */
 async function tryOut(installation: Installation, folder: DataFolder): Promise<string | undefined> {
   const nodesFolder = join(folder.serverFolder, 'probe');

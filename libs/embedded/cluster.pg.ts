@@ -7,8 +7,7 @@ import { until } from '#core/platform/loops.ts';
 import { serverAccount } from './account.ts';
 import type { EmbeddedNodeView, NodeRequest } from './channel.ts';
 import { choosePostgres, type ChoiceOptions } from './choice.pg.ts';
-import { writeDumpProgram } from './docker.ts';
-import type { Installation, Origin } from './installation.ts';
+import type { Origin } from './installation.ts';
 import { EmbeddedNode, majorOfData } from './node.pg.ts';
 
 const zones = 3;
@@ -72,7 +71,7 @@ export class EmbeddedCluster {
       majors.find((major) => major !== undefined),
     );
     signal.throwIfAborted();
-    this.programs = this.#programsOf(installation);
+    this.programs = { pgSource: 'machine', pgBin: installation.folder };
     this.#nodes = places.map(({ name, zone }) => {
       const account = serverAccount(join(nodesFolder, name, 'data'));
       return new EmbeddedNode({
@@ -147,13 +146,6 @@ export class EmbeddedCluster {
     await node.startAgain();
     this.#changed();
     this.#options.print(`node ${node.name} is up again`);
-  }
-
-  #programsOf({ folder, origin }: Installation): Origin {
-    if (folder !== undefined) return { pgSource: 'machine', pgBin: folder };
-    const pgBin = join(this.#options.folder.root, 'bin');
-    writeDumpProgram(pgBin, origin.pgImage!);
-    return { ...origin, pgBin };
   }
 
   async #startOne(node: EmbeddedNode): Promise<void> {

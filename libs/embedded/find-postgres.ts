@@ -2,8 +2,7 @@
  * Finds a Postgres for embedded and throw-away nodes. Builds that users have reason to trust come first:
  * 1. a Postgres on this machine that has pgvector;
  * 2. the packages of conda-forge, if micromamba, mamba, conda or pixi is there;
- * 3. pgvector's Docker image;
- * 4. a third party's build in a Python wheel.
+ * 3. a third party's build in a Python wheel.
  *
  * If none of them works, one message says what was tried and what to install.
  */
@@ -14,7 +13,6 @@ import { pgSources, type PgSource } from '#core/platform/config/settings.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import { firstClosedFolder, type ServerAccount } from './account.ts';
 import { condaBinDir, installFromConda } from './conda.ts';
-import { dockerInstallation } from './docker.ts';
 import { localInstallation, type Installation } from './installation.ts';
 import { fetchWheel, wheelBinDir, wheelMajors, wheelName } from './wheel.ts';
 
@@ -31,7 +29,6 @@ export interface PostgresSettings {
   readonly pgBin?: string | undefined;
   /** The major version of Postgres. If set, other versions are refused. */
   readonly pgMajor?: number | undefined;
-  readonly pgImage: string;
 }
 
 export interface FindOptions extends PostgresSettings {
@@ -63,7 +60,6 @@ export function machineCacheDir(env: NodeJS.ProcessEnv = process.env): string {
 const sources: Readonly<Record<PgSource, (options: FindOptions) => Promise<Installation | string>>> = {
   machine: fromMachine,
   conda: fromConda,
-  docker: fromDocker,
   wheel: fromWheel,
 };
 
@@ -84,7 +80,7 @@ export async function findPostgres(options: FindOptions): Promise<Installation> 
     [
       'Postgres with pgvector was not found on this machine and could not be downloaded. Tried:',
       ...refusals,
-      'Install one of these and start again: Postgres with pgvector, micromamba, conda, pixi, Docker, or pip ' +
+      'Install one of these and start again: Postgres with pgvector, micromamba, conda, pixi, or pip ' +
         '(Debian, Ubuntu: apt-get install python3-pip).',
       'Or set PGQUORUM_PG_BIN to the bin folder of a Postgres that has pgvector, or use databases of your own: ' +
         'pgquorum init.',
@@ -147,14 +143,6 @@ function fromConda(options: FindOptions): Promise<Installation | string> {
     binDir: (cacheDir) => condaBinDir(cacheDir, major),
     download: (cacheDir) => installFromConda({ cacheDir, major, print, signal }),
   });
-}
-
-async function fromDocker({ pgImage, pgMajor, print, signal }: FindOptions): Promise<Installation | string> {
-  const image =
-    pgMajor === undefined ? pgImage : pgImage.replace(/(?<=^pgvector\/pgvector:pg)\d+$/, `${pgMajor}`);
-  const found = await dockerInstallation(image, { print, signal });
-  if (typeof found === 'string' || found.major === (pgMajor ?? found.major)) return found;
-  return `the image ${image} has Postgres ${found.major}, not ${pgMajor}`;
 }
 
 async function fromWheel(options: FindOptions): Promise<Installation | string> {

@@ -1,37 +1,14 @@
-/**
- * A Postgres that can be run: a folder of programs on this machine, or a Docker image. Callers use both in the same
- * way. They name a program (`initdb`, `postgres`, `pg_dump`) and what it needs, and get the command line.
- */
+/** A Postgres that can be run: a folder of programs on this machine, with pgvector. */
 import { existsSync, readFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import { isPgvectorTooOld } from '#core/membership/index.ts';
 import type { PgSource } from '#core/platform/config/settings.ts';
-import { run, type ProcessAccount, type RunOptions } from './process.ts';
-
-export interface Command {
-  readonly file: string;
-  readonly args: readonly string[];
-}
-
-/**
- * What a program needs from the machine. A Docker container must be given access to it. Local programs have access
- * anyway.
- */
-export interface Needs {
-  /** Folders and files that the program reads or writes. A container mounts them at the same paths. */
-  readonly paths?: readonly string[];
-  /** The port on which the program listens. */
-  readonly port?: number;
-  readonly account?: ProcessAccount | undefined;
-  /** A name for the started container, so that the container can be found if a killed run leaves it behind. */
-  readonly name?: string;
-}
+import { run, type RunOptions } from './process.ts';
 
 /** The settings with which the same installation is found again later. */
 export interface Origin {
   readonly pgSource: PgSource;
   readonly pgBin?: string;
-  readonly pgImage?: string;
 }
 
 export interface Installation {
@@ -43,13 +20,8 @@ export interface Installation {
   readonly version: string;
   /** The version of pgvector. */
   readonly pgvector: string;
-  /** The address on which a server must listen to be reachable at 127.0.0.1 of this machine. */
-  readonly listenAddress: string;
-  /** The folder of programs, which the account of the servers must be able to reach. Undefined for a Docker image. */
-  readonly folder: string | undefined;
-  command(program: string, args: readonly string[], needs?: Needs): Command;
-  /** Removes the container with this name that a killed run has left. Local installations do not need this. */
-  removeLeftover?(name: string): Promise<void>;
+  /** The folder of programs, which the account of the servers must be able to reach. */
+  readonly folder: string;
 }
 
 /**
@@ -90,9 +62,7 @@ export async function localInstallation(
     pgvector,
     major,
     version: `${version[1]}${version[2]}`,
-    listenAddress: '127.0.0.1',
     folder: binDir,
-    command: (program, args) => ({ file: join(binDir, program), args }),
   };
 }
 
@@ -115,7 +85,7 @@ async function readVectorControl(binDir: string, major: number): Promise<string>
 }
 
 /** The version in the text of vector.control. Undefined if there is none, or if it is too old. */
-export function usablePgvector(control: string): string | undefined {
+function usablePgvector(control: string): string | undefined {
   const version = /^default_version\s*=\s*'([^']+)'/m.exec(control)?.[1];
   return version === undefined || isPgvectorTooOld(version, null) ? undefined : version;
 }

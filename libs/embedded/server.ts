@@ -6,7 +6,6 @@
  * whole foreground group, but the nodes must stop after the gateway and the replicators.
  */
 import { spawn, type ChildProcess } from 'node:child_process';
-import { createHash } from 'node:crypto';
 import {
   chownSync,
   closeSync,
@@ -113,9 +112,8 @@ export class PostgresServer {
         ...(this.#options.settings['fsync'] === 'off' ? ['--no-sync'] : []),
         `--pgdata=${dataDir}`,
       ];
-      const command = installation.command('initdb', flags, { paths: [dataDir, passwordFile], account });
-      const answer = await run(command.file, command.args, {
-        account: this.#spawnAccount,
+      const answer = await run(join(installation.folder, 'initdb'), flags, {
+        account,
         env: serverEnvironment(),
         cwd: parent,
       });
@@ -124,10 +122,9 @@ export class PostgresServer {
     } finally {
       rmSync(passwordFile, { force: true });
     }
-    const from = installation.listenAddress === '*' ? 'all' : '127.0.0.1/32';
     this.#write(
       'pg_hba.conf',
-      `host all all ${from} scram-sha-256\nhost replication all ${from} scram-sha-256\n`,
+      'host all all 127.0.0.1/32 scram-sha-256\nhost replication all 127.0.0.1/32 scram-sha-256\n',
     );
     const conf = readFileSync(join(dataDir, 'postgresql.conf'), 'utf8');
     this.#write('postgresql.conf', `${conf}\ninclude_if_exists = 'pgquorum.conf'\n`);
@@ -141,7 +138,7 @@ export class PostgresServer {
   async start(port: number, timeoutMs = 300_000): Promise<void> {
     const { installation, account, dataDir, logFile, settings } = this.#options;
     await this.endLeftover();
-    const listen = { listen_addresses: installation.listenAddress, port: String(port) };
+    const listen = { listen_addresses: '127.0.0.1', port: String(port) };
     this.#write(
       'pgquorum.conf',
       renderSettings({ ...settingsForMajor(settings, installation.major), ...listen }),
@@ -149,26 +146,19 @@ export class PostgresServer {
     rotate(logFile);
     const log = openSync(logFile, 'a', 0o600);
     const logFrom = fstatSync(log).size;
-    const stale = readText(join(dataDir, 'postmaster.pid'));
-    const command = installation.command('postgres', ['-D', dataDir], {
-      paths: [dataDir],
-      port,
-      account,
-      name: containerName(dataDir),
-    });
-    const child = spawn(command.file, [...command.args], {
+    const child = spawn(join(installation.folder, 'postgres'), ['-D', dataDir], {
       detached: true,
       stdio: ['ignore', log, log],
       env: { ...serverEnvironment(), ...this.#options.environment },
       cwd: dirname(dataDir),
-      ...this.#spawnAccount,
+      uid: account?.uid,
+      gid: account?.gid,
     });
     closeSync(log);
     this.#watch(child);
     await this.#waitUntilReady(child, {
       port,
       timeoutMs,
-      stale,
       log: () => readFileSync(logFile, 'utf8').slice(logFrom),
     });
     this.#port = port;
@@ -200,22 +190,13 @@ export class PostgresServer {
     for (const one of everyone) if (isRunning(one)) signal(one.pid, 'SIGKILL');
     await this.#ended(30_000);
     await Promise.all(everyone.map((one) => waitForExit(one, 30_000)));
-    await this.#options.installation.removeLeftover?.(containerName(this.dataDir));
   }
 
   /** Ends a server that an earlier run has left in this data folder. */
   async endLeftover(): Promise<void> {
     if (this.#child !== undefined)
       throw new PgquorumError('embedded_failed', `the server of ${this.dataDir} is already running`);
-    await this.#options.installation.removeLeftover?.(containerName(this.dataDir));
     await endServerIn(this.dataDir);
-  }
-
-  get #spawnAccount(): { uid: number; gid: number } | undefined {
-    const { account, installation } = this.#options;
-    return account === undefined || installation.folder === undefined
-      ? undefined
-      : { uid: account.uid, gid: account.gid };
   }
 
   #write(name: string, content: string): void {
@@ -247,30 +228,27 @@ export class PostgresServer {
   }
 
   /**
-   * Waits until the server is ready by reading postmaster.pid, as pg_ctl does. Line 1 is the pid (in a container, the
-   * pid inside of it), line 4 the port, and line 8 the state.
+   * Waits until the server is ready by reading postmaster.pid, as pg_ctl does. Line 1 is the pid, line 4 the port,
+   * and line 8 the state.
    */
   async #waitUntilReady(
     child: ChildProcess,
-    from: { port: number; timeoutMs: number; stale: string; log: () => string },
+    from: { port: number; timeoutMs: number; log: () => string },
   ): Promise<void> {
-    const { port, timeoutMs, stale, log } = from;
+    const { port, timeoutMs, log } = from;
     const deadline = performance.now() + timeoutMs;
     const lock = join(this.dataDir, 'postmaster.pid');
     const isReady = async (): Promise<boolean> => {
       if (this.#child !== child) {
         const said = log();
-        const portTaken =
-          /could not bind|could not create any TCP\/IP sockets|port is already allocated/.test(said);
+        const portTaken = /could not bind|could not create any TCP\/IP sockets/.test(said);
         const lines = said.trim().split('\n').slice(-5).join(' | ');
         throw new PgquorumError('embedded_failed', `Postgres in ${this.dataDir} did not start: ${lines}`, {
           extra: { portTaken },
         });
       }
-      const text = readText(lock);
-      const lines = text.split('\n');
-      const isNew =
-        this.#options.installation.folder === undefined ? text !== stale : lines[0] === String(child.pid);
+      const lines = readText(lock).split('\n');
+      const isNew = lines[0] === String(child.pid);
       if (isNew && lines[3]?.trim() === String(port) && lines[7]?.trim() === 'ready') return true;
       if (performance.now() >= deadline) {
         await this.stop('fast');
@@ -329,6 +307,3 @@ function numberIsTaken(pid: number): boolean {
 function rotate(logFile: string): void {
   if (existsSync(logFile) && statSync(logFile).size > logBytesMax) renameSync(logFile, `${logFile}.1`);
 }
-
-export const containerName = (dataDir: string) =>
-  `pgquorum-${createHash('sha256').update(dataDir).digest('hex').slice(0, 16)}`;

@@ -14,7 +14,7 @@ import { EmbeddedNode } from './node.pg.ts';
 import { testServerSettings } from './server-settings.ts';
 
 export const throwAwayNodes =
-  ({ pgSource, pgBin, pgMajor, pgImage }: PostgresSettings) =>
+  ({ pgSource, pgBin, pgMajor }: PostgresSettings) =>
   async (
     signal: AbortSignal,
   ): Promise<ThrowAwayNode & { readonly pgBin: string | undefined; readonly folder: string }> => {
@@ -24,7 +24,6 @@ export const throwAwayNodes =
       pgBin,
       // Ask for a recent major version: an older Postgres on this machine may be unable to restore the dump.
       pgMajor: pgMajor ?? (pgSource === undefined ? usualMajor : undefined),
-      pgImage,
       cacheDirs: [machineCacheDir()],
       account,
       print: () => undefined,

@@ -17,8 +17,8 @@ export async function pgUpgrade({ dataDir, account, from, to }: UpgradeOptions):
   const folder = dirname(dataDir);
   const [fresh, old] = [join(folder, 'new'), join(folder, 'old')];
   const execute = async (program: 'initdb' | 'pg_upgrade', flags: readonly string[]): Promise<void> => {
-    const { file, args } = to.command(program, ['--username=postgres', '--no-sync', ...flags]);
-    const { code, stdout, stderr } = await run(file, args, {
+    const args = ['--username=postgres', '--no-sync', ...flags];
+    const { code, stdout, stderr } = await run(join(to.folder, program), args, {
       account,
       env: serverEnvironment(),
       cwd: folder,
@@ -40,7 +40,7 @@ export async function pgUpgrade({ dataDir, account, from, to }: UpgradeOptions):
   // pg_upgrade connects through a socket in its working folder.
   appendFileSync(join(dataDir, 'pg_hba.conf'), 'local all postgres trust\n');
   await execute('pg_upgrade', [
-    `--old-bindir=${dirname(from.command('postgres', []).file)}`,
+    `--old-bindir=${from.folder}`,
     `--old-datadir=${dataDir}`,
     `--new-datadir=${fresh}`,
   ]);

@@ -83,7 +83,6 @@ async function install(major: TestMajor): Promise<Installation> {
       pgSource: 'wheel',
       pgMajor: major,
       cacheDirs: [cache],
-      pgImage: '',
       account,
       print: (line) => process.stderr.write(`${line}\n`),
     });

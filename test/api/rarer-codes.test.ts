@@ -69,7 +69,7 @@ test('an answer that would take the memory of everybody', async () => {
 });
 
 test('a folder that is said to have Postgres and has none', async () => {
-  const options = { pgBin: folder, cacheDirs: [], pgImage: 'none', account: undefined, print };
+  const options = { pgBin: folder, cacheDirs: [], account: undefined, print };
   await expect(findPostgres(options)).rejects.toMatchObject({ code: 'postgres_missing' });
 });
 

@@ -9,10 +9,9 @@ import { templateFor } from '#testing/template.pg.ts';
 import type { Cluster } from '../harness/cluster.ts';
 
 async function dump(superUrl: string): Promise<string> {
-  const { installation, account } = await templateFor(18, 0);
+  const { installation } = await templateFor(18, 0);
   const flags = ['--schema-only', '--exclude-schema=pgquorum', '--restrict-key=x', `--dbname=${superUrl}`];
-  const command = installation.command('pg_dump', flags, { account });
-  const answer = await run(command.file, command.args, { env: serverEnvironment() });
+  const answer = await run(join(installation.folder, 'pg_dump'), flags, { env: serverEnvironment() });
   if (answer.code !== 0) throw new Error(`pg_dump: ${answer.stderr}`);
   return answer.stdout;
 }
@@ -33,14 +32,12 @@ export async function objectsOf(superUrl: string): Promise<string> {
 
 /** Restores a dump of the database into a new one. Returns the error of pg_restore, or null if it has succeeded. */
 export async function restoreProblem(superUrl: string): Promise<string | null> {
-  const { installation, account } = await templateFor(18, 0);
+  const { installation } = await templateFor(18, 0);
   const copy = new URL(superUrl);
   copy.pathname += '_copy';
   const name = copy.pathname.slice(1);
-  const program = (file: 'pg_dump' | 'pg_restore', flags: string[]) => {
-    const command = installation.command(file, flags, { account });
-    return run(command.file, command.args, { env: serverEnvironment() });
-  };
+  const program = (file: 'pg_dump' | 'pg_restore', flags: string[]) =>
+    run(join(installation.folder, file), flags, { env: serverEnvironment() });
   const file = join(tmpdir(), `${name}.dump`);
   await query({ url: superUrl }, `create database ${name} template template0`);
   try {

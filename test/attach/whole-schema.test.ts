@@ -25,7 +25,7 @@ import { followAdvice } from '../health/health-fixture.ts';
 import { rowsOf } from './attaching.ts';
 import { objectsOf } from './schema-dump.ts';
 
-const pgBin = (await testInstallation(18)).folder!;
+const pgBin = (await testInstallation(18)).folder;
 const defaults = { shards: 2, strategy: 'lww' } as const;
 
 const plan = ({ numbered: nodes }: Cluster, request: SchemaRequest): Promise<SchemaPlan> =>

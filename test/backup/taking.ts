@@ -23,7 +23,7 @@ import { testInstallation } from '#testing/template.pg.ts';
 import { eventually, longWait } from '#testing/wait.ts';
 import type { Cluster } from '../harness/cluster.ts';
 
-export const pgBin = (await testInstallation(18)).folder!;
+export const pgBin = (await testInstallation(18)).folder;
 
 export interface TakingOptions {
   readonly settings?: TargetSettings & { readonly pgBin?: string };
@@ -70,7 +70,7 @@ export class Taking implements Disposable {
   async run(id: string): Promise<Job> {
     const { name: cluster, numbered: nodes } = this.#cluster;
     const settings = { cluster, pgBin, backupTarget: this.folder, ...this.#options.settings };
-    const startNode = throwAwayNodes({ pgBin, pgMajor: 18, pgImage: '' });
+    const startNode = throwAwayNodes({ pgBin, pgMajor: 18 });
     const works = {
       ...backupJob.runBy(backupWork({ catchUpWithinMs: 300_000, ...this.#options, settings, logger })),
       ...verifyBackupJob.runBy(verifyBackupWork({ settings, startNode, logger })),

@@ -31,7 +31,7 @@ test('it names all obstacles at once, runs the migration on the copy, and leaves
   );
   const before = await objectsOf(superUrl);
   const from = Object.assign(new URL(superUrl), { username: role, password: 'secret' }).href;
-  const psql = `${(await testInstallation(18)).folder!}/psql`;
+  const psql = `${(await testInstallation(18)).folder}/psql`;
   const migration = ['alter table customer drop email', `select 'customers: ' || count(*) from customer`];
   using folder = mkdtempDisposableSync(join(tmpdir(), 'pgquorum-rehearse-'));
   chmodSync(folder.path, 0o755);
@@ -48,7 +48,7 @@ test('it names all obstacles at once, runs the migration on the copy, and leaves
       'ON_ERROR_STOP=1',
       ...migration.map((one) => `-c${one}`),
     ],
-    { env: { PGQUORUM_PG_BIN: (await testInstallation(18)).folder!, TMPDIR: folder.path } },
+    { env: { PGQUORUM_PG_BIN: (await testInstallation(18)).folder, TMPDIR: folder.path } },
   );
   expect({ code, stderr }).toEqual({ code: 1, stderr: expect.not.stringMatching(/warning|pgquorum: /) });
   for (const line of [

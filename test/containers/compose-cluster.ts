@@ -216,7 +216,7 @@ async function composeFile(apiKey: string, only: readonly string[] | undefined):
   const variables = {
     ...composePasswords,
     PGQUORUM_API_KEYS: apiKey,
-    PGQUORUM_PG_IMAGE: postgres,
+    POSTGRES_IMAGE: postgres,
     KAFKA_IMAGE: kafka,
   };
   const file = readCompose(variables);

@@ -7,7 +7,7 @@ import { join } from 'node:path';
 import { describe, expect, test } from '@jest/globals';
 import { originTrials } from '#core/postgres/rights.pg.ts';
 import { projectRoot } from '#core/platform/config/project-root.ts';
-import { loadSettings, settingsTable } from '#core/platform/config/settings.ts';
+import { loadSettings } from '#core/platform/config/settings.ts';
 import { transactionsAtOnce } from '#core/postgres/connection-shares.ts';
 import { embeddedServerSettings } from '#embedded/server-settings.ts';
 import { officialImages } from '#testing/docker-images.ts';
@@ -56,8 +56,7 @@ describe('docker-compose.yml', () => {
       return { postgres: n1?.image, kafka: kafka?.image, node: gateway?.build?.args['NODE_IMAGE'] };
     };
     expect(images({})).toEqual(officialImages);
-    expect(officialImages.postgres).toBe(settingsTable.pgImage.fallback);
-    expect(images({ PGQUORUM_PG_IMAGE: 'a', KAFKA_IMAGE: 'b', NODE_IMAGE: 'c' })).toEqual({
+    expect(images({ POSTGRES_IMAGE: 'a', KAFKA_IMAGE: 'b', NODE_IMAGE: 'c' })).toEqual({
       postgres: 'a',
       kafka: 'b',
       node: 'c',

@@ -66,7 +66,7 @@ export async function readerOf(
     readFileSync(join(projectRoot, path), 'utf8'),
   );
   const steps = stepsOf(page);
-  const shell = new Shell((await testInstallation(18)).folder!, settings);
+  const shell = new Shell((await testInstallation(18)).folder, settings);
   return {
     folder: shell.folder,
     async follow(upTo) {

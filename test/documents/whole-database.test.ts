@@ -49,7 +49,7 @@ const rowsOn = (server: TestServer) =>
     await runClients(['django_site', 'make', appUrl(berlin)]);
     const hosts = servers.map(({ port }, at) => [`@db${at + 1}/`, `@127.0.0.1:${port}/`] as const);
     // The pg_dump of this machine may be older than the servers.
-    const programs = { PGQUORUM_PG_BIN: (await testInstallation(18)).folder! };
+    const programs = { PGQUORUM_PG_BIN: (await testInstallation(18)).folder };
     await using reader = await readerOf('docs/guides/whole-database.md', Object.fromEntries(hosts), programs);
     const administer = async (printed: string, on: readonly TestServer[]): Promise<void> => {
       const scripts = scriptsIn(printed);

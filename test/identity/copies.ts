@@ -35,16 +35,8 @@ export const copyFolder = async (from: string, to: string): Promise<void> => {
 export async function baseBackup(server: TestServer, to: string, flags: readonly string[]): Promise<void> {
   rmSync(to, { recursive: true, force: true });
   const installation = await testInstallation(18);
-  const { file, args } = installation.command('pg_basebackup', [
-    '-D',
-    to,
-    '-d',
-    server.superUrl,
-    '-c',
-    'fast',
-    '--no-sync',
-    ...flags,
-  ]);
+  const file = `${installation.folder}/pg_basebackup`;
+  const args = ['-D', to, '-d', server.superUrl, '-c', 'fast', '--no-sync', ...flags];
   const answer = await run(file, args);
   expect([answer.code, answer.stderr]).toEqual([0, '']);
   if (serverAccount() !== undefined) {

@@ -53,7 +53,7 @@ const withoutCasts = (dump: string): string =>
 /** Starts a cluster that replicates schema changes. Node 0 is the schema node, on which migrations run. */
 export async function startApplication(options: ClusterOptions = {}): Promise<Cluster> {
   await using stack = new AsyncDisposableStack();
-  const env = { PGQUORUM_PG_BIN: (await testInstallation(18)).folder!, ...options.env };
+  const env = { PGQUORUM_PG_BIN: (await testInstallation(18)).folder, ...options.env };
   const cluster = stack.use(await startCluster({ originPrivileges: true, ...options, env }));
   for (const node of cluster.nodes) await prepareForMigrations(node);
   // Turns on the replication of schema changes. This retries, because the new cluster may have no leader yet.

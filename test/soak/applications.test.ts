@@ -21,7 +21,7 @@ import {
 } from '../schemas/application.ts';
 import { applications, type Application, type Version } from './applications.ts';
 
-const pgBin = (await testInstallation(18)).folder!;
+const pgBin = (await testInstallation(18)).folder;
 const testMs = 3_600_000;
 
 async function startRegions(): Promise<Cluster> {

@@ -236,7 +236,7 @@ const available = !('missing' in found);
       const { balances, warnings } = await restored(request);
       expect([request, sumOf(balances), warnings]).toEqual([request, total, []]);
     }
-    const startNode = throwAwayNodes({ pgBin, pgMajor: 18, pgImage: '' });
+    const startNode = throwAwayNodes({ pgBin, pgMajor: 18 });
     const trial = await restoreOnTrial(scheduled, {
       target: await taking.target(),
       startNode,

@@ -2,7 +2,7 @@
 import { execFile } from 'node:child_process';
 import { mkdtempSync, readFileSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
-import { dirname, join } from 'node:path';
+import { join } from 'node:path';
 import { promisify } from 'node:util';
 import { projectRoot } from '#core/platform/config/project-root.ts';
 import { query } from '#testing/query.pg.ts';
@@ -24,7 +24,7 @@ export class Shell implements Disposable {
 
   /** Rejects if a command fails, or prints an error or a warning. */
   async run(script: string, variables: Readonly<Record<string, string>>): Promise<string> {
-    const programs = dirname((await testInstallation(18)).command('pg_dump', []).file);
+    const programs = (await testInstallation(18)).folder;
     const env = { ...variables, PATH: `${programs}:${process.env['PATH']}` };
     const flags = ['--norc', '-e', '-u', '-o', 'pipefail', '-c', script];
     const { stdout, stderr } = await promisify(execFile)('bash', flags, { cwd: this.folder, env });

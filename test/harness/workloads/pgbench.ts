@@ -25,11 +25,8 @@ export const pgbench: Workload = async (run) => {
   const { cluster } = run;
   const installation = await testInstallation(18);
   const bench = (place: number, options: string, ...more: string[]) => {
-    const { file, args } = installation.command('pgbench', [
-      ...options.split(' '),
-      ...more,
-      cluster.nodes[place]!.url,
-    ]);
+    const file = `${installation.folder}/pgbench`;
+    const args = [...options.split(' '), ...more, cluster.nodes[place]!.url];
     return runProgram(file, args);
   };
   for (const place of run.initialNodes) {

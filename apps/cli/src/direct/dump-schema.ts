@@ -16,7 +16,7 @@ import { readSettings } from '../settings.ts';
 const major = 18;
 
 export async function dumpMigratedSchema(): Promise<string> {
-  const { pgBin, pgImage } = readSettings();
+  const { pgBin } = readSettings();
   const account = serverAccount();
   const print = (line: string) => process.stderr.write(`${line}\n`);
   const installation = await findPostgres({
@@ -24,7 +24,6 @@ export async function dumpMigratedSchema(): Promise<string> {
     pgSource: pgBin === undefined ? 'wheel' : 'machine',
     pgBin,
     pgMajor: major,
-    pgImage,
     cacheDirs: [machineCacheDir()],
     account,
     print,
@@ -61,8 +60,7 @@ export async function dumpMigratedSchema(): Promise<string> {
       '--restrict-key=pgquorum',
       `--dbname=${server.superUrl}`,
     ];
-    const command = installation.command('pg_dump', flags, { account });
-    const answer = await run(command.file, command.args, { env: serverEnvironment() });
+    const answer = await run(join(installation.folder, 'pg_dump'), flags, { env: serverEnvironment() });
     if (answer.code !== 0) throw new PgquorumError('embedded_failed', `pg_dump: ${answer.stderr.trim()}`);
     return withoutVersions(answer.stdout);
   } finally {

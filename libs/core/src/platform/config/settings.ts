@@ -503,7 +503,7 @@ const isDiscoveryUrl = (url: string): boolean =>
   /^postgres\+(srv|dns):\/\//.test(url) && URL.canParse(url) && new URL(url).hostname !== '';
 
 /** The sources of Postgres for embedded nodes, in the order in which they are tried. */
-export const pgSources = ['machine', 'conda', 'docker', 'wheel'] as const;
+export const pgSources = ['machine', 'conda', 'wheel'] as const;
 export type PgSource = (typeof pgSources)[number];
 
 /** Each key is the name of a setting in the code. `env` is its public name, the environment variable. */
@@ -607,12 +607,6 @@ export const settingsTable = {
     integer(16, 18).pipe(z.union([z.literal(16), z.literal(18)])),
     undefined,
     'Major version of Postgres for new embedded nodes. If unset, the newest one on this machine, or else 18.',
-  ),
-  pgImage: setting(
-    'PGQUORUM_PG_IMAGE',
-    text(),
-    'pgvector/pgvector:pg18',
-    'Docker image for embedded and throw-away nodes, if their source is `docker`.',
   ),
   roundTripMs: setting(
     'PGQUORUM_ROUND_TRIP_MS',

@@ -928,7 +928,7 @@ export const errorCodes = {
     'FAILED_PRECONDITION',
     false,
     'No Postgres with pgvector was found',
-    'Install Postgres with pgvector, or Python with pip, or Docker. Or set PGQUORUM_PG_BIN to the folder of its ' +
+    'Install Postgres with pgvector, micromamba, or Python with pip. Or set PGQUORUM_PG_BIN to the folder of its ' +
       'programs.',
   ),
   embedded_failed: entry(
