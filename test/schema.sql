@@ -59,56 +59,6 @@ $$;
 COMMENT ON FUNCTION pgquorum.abandon_if_outdated(generation integer) IS 'For a trigger that would insert into a graph. With ten entries for each row, the generation is abandoned: it gets no more entries, and searches compare all rows until a replicator has replaced it. Returns whether it is abandoned.';
 
 --
--- Name: acquire_lease(text, text, integer, integer, bigint, text); Type: PROCEDURE; Schema: pgquorum; Owner: -
---
-
-CREATE PROCEDURE pgquorum.acquire_lease(IN resource text, IN holder text, IN ttl_ms integer DEFAULT 10000, IN wait_ms integer DEFAULT 0, INOUT epoch bigint DEFAULT NULL::bigint, INOUT held_by text DEFAULT NULL::text)
-    LANGUAGE plpgsql
-    AS $$
-declare
-  lock_key bigint;
-  answer record;
-  asked_at timestamptz := clock_timestamp();
-begin
-  -- In a transaction block this fails, before anything has happened.
-  commit;
-  set transaction isolation level read committed;
-  lock_key := pgquorum.request_lease(resource, holder, ttl_ms, wait_ms);
-  perform pg_advisory_lock(lock_key);
-  commit;
-  set transaction isolation level read committed;
-  -- While the call waits, only its transaction has the lock. So the request ends if the call is cancelled.
-  perform pg_advisory_xact_lock(lock_key), pg_advisory_unlock(lock_key);
-  loop
-    select r.state, r.epoch, r.detail into answer from pgquorum.own_lease_requests() r where r.id = lock_key;
-    exit when answer.state in ('granted', 'held');
-    if answer.state = 'failed' then
-      raise exception '%', answer.detail using errcode = 'PQ043';
-    end if;
-    -- The replicator may also stop after it has taken the request.
-    if answer.state is null or answer.state = 'new' and clock_timestamp() > asked_at + interval '10 seconds'
-      or clock_timestamp() > asked_at + wait_ms * interval '1 millisecond' + interval '30 seconds'
-    then
-      raise exception 'no replicator answers requests for leases on this node' using errcode = 'PQ043',
-        hint = 'Start the replicator of this node, or use another node.';
-    end if;
-    perform pg_sleep(case when clock_timestamp() < asked_at + interval '2 seconds' then 0.01 else 0.05 end);
-  end loop;
-  epoch := answer.epoch;
-  held_by := coalesce(answer.detail, holder);
-  if answer.state = 'granted' then
-    perform pg_advisory_lock(lock_key), pgquorum.set_lease_timeouts('{}');
-  end if;
-end
-$$;
-
---
--- Name: PROCEDURE acquire_lease(IN resource text, IN holder text, IN ttl_ms integer, IN wait_ms integer, INOUT epoch bigint, INOUT held_by text); Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON PROCEDURE pgquorum.acquire_lease(IN resource text, IN holder text, IN ttl_ms integer, IN wait_ms integer, INOUT epoch bigint, INOUT held_by text) IS 'Returns the epoch, or null and the present holder. With wait_ms null it waits without a limit. The lease ends with the session, and the server ends the session when it is idle for ttl_ms.';
-
---
 -- Name: advance_dot(bigint); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
@@ -3668,161 +3618,6 @@ $$;
 COMMENT ON FUNCTION pgquorum.open_range(of_sequence regclass) IS 'Removes the limits of this node''s range. False if it has none.';
 
 --
--- Name: lease_request; Type: TABLE; Schema: pgquorum; Owner: -
---
-
-CREATE UNLOGGED TABLE pgquorum.lease_request (
-    id bigint NOT NULL,
-    pid integer NOT NULL,
-    resource text NOT NULL COLLATE pg_catalog."C",
-    holder text NOT NULL COLLATE pg_catalog."C",
-    ttl_ms integer NOT NULL,
-    wait_ms integer,
-    state text DEFAULT 'new'::text NOT NULL COLLATE pg_catalog."C",
-    epoch bigint,
-    detail text COLLATE pg_catalog."C",
-    CONSTRAINT lease_request_state CHECK ((state = ANY (ARRAY['new'::text, 'taken'::text, 'granted'::text, 'held'::text, 'failed'::text])))
-);
-
---
--- Name: TABLE lease_request; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON TABLE pgquorum.lease_request IS 'The leases that SQL sessions of this node have asked for.';
-
---
--- Name: COLUMN lease_request.id; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.lease_request.id IS 'The key of the advisory lock. The row is deleted when the session releases the lock.';
-
---
--- Name: COLUMN lease_request.detail; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.lease_request.detail IS 'Who else holds the lease, or why the request has failed.';
-
---
--- Name: topology; Type: TABLE; Schema: pgquorum; Owner: -
---
-
-CREATE TABLE pgquorum.topology (
-    only_row boolean DEFAULT true NOT NULL,
-    cluster text NOT NULL COLLATE pg_catalog."C",
-    name text NOT NULL COLLATE pg_catalog."C",
-    member integer NOT NULL,
-    index bigint DEFAULT 0 NOT NULL,
-    placed bigint DEFAULT 0 NOT NULL,
-    reconciled bigint DEFAULT 0 NOT NULL,
-    lease_index bigint DEFAULT 0 NOT NULL,
-    lease_generations bigint DEFAULT 0 NOT NULL,
-    transaction_index bigint DEFAULT 0 NOT NULL,
-    current_since timestamp with time zone,
-    term bigint DEFAULT 0 NOT NULL,
-    applied bigint DEFAULT 0 NOT NULL,
-    leader integer,
-    leader_since timestamp with time zone,
-    voters integer[] DEFAULT '{}'::integer[] NOT NULL,
-    learners integer[] DEFAULT '{}'::integer[] NOT NULL,
-    CONSTRAINT topology_only_row CHECK (only_row)
-)
-WITH (fillfactor='50');
-
---
--- Name: TABLE topology; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON TABLE pgquorum.topology IS 'The part of this database in the decisions of the cluster, in one row.';
-
---
--- Name: COLUMN topology.member; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.topology.member IS 'Its number in the Raft group.';
-
---
--- Name: COLUMN topology.index; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.topology.index IS 'The index in the Raft log of the last command in pgquorum.topology_part.';
-
---
--- Name: COLUMN topology.placed; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.topology.placed IS 'The members, edges and shard maps of this node are reconciled up to this index.';
-
---
--- Name: COLUMN topology.reconciled; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.topology.reconciled IS 'A replicator has confirmed that all decisions up to this index are reconciled here.';
-
---
--- Name: COLUMN topology.lease_index; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.topology.lease_index IS 'The index in the Raft log of the last command in pgquorum.lease.';
-
---
--- Name: COLUMN topology.lease_generations; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.topology.lease_generations IS 'Counts the takeovers of shards in leased collections.';
-
---
--- Name: COLUMN topology.transaction_index; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.topology.transaction_index IS 'The index in the Raft log of the last command in pgquorum.transaction_decision.';
-
---
--- Name: COLUMN topology.current_since; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.topology.current_since IS 'A start of the server after which this node has caught up with the log. After a later one, it may lack leases.';
-
---
--- Name: COLUMN topology.applied; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.topology.applied IS 'How far the member was when it last reported the leader and voters.';
-
---
--- Name: COLUMN topology.leader; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.topology.leader IS 'Out of date while no process runs the member of this node.';
-
---
--- Name: own_lease_requests(); Type: FUNCTION; Schema: pgquorum; Owner: -
---
-
-CREATE FUNCTION pgquorum.own_lease_requests() RETURNS TABLE(id bigint, resource text, ttl_ms integer, state text, epoch bigint, detail text)
-    LANGUAGE sql SECURITY DEFINER
-    SET search_path TO 'pg_catalog', 'pg_temp'
-    BEGIN ATOMIC
- SELECT r.id,
-     r.resource,
-     r.ttl_ms,
-         CASE
-             WHEN ((r.state = 'granted'::text) AND (r.epoch > t.lease_index)) THEN 'taken'::text
-             ELSE r.state
-         END AS state,
-     r.epoch,
-     r.detail
-    FROM pgquorum.lease_request r,
-     pgquorum.topology t
-   WHERE (r.pid = pg_backend_pid());
-END;
-
---
--- Name: FUNCTION own_lease_requests(); Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON FUNCTION pgquorum.own_lease_requests() IS 'The rows of pgquorum.lease_request that this session has made.';
-
---
 -- Name: partitions_of(oid); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
@@ -4432,7 +4227,7 @@ $$;
 -- Name: FUNCTION refuse_elsewhere(of_collection text, wanted integer[]); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.refuse_elsewhere(of_collection text, wanted integer[]) IS 'Called by the triggers of sharded collections, unless they have nonHostWrites = accept. Raises an error if this node does not hold one of these shards.';
+COMMENT ON FUNCTION pgquorum.refuse_elsewhere(of_collection text, wanted integer[]) IS 'Called by the triggers of sharded collections. Raises an error if this node does not hold one of these shards.';
 
 --
 -- Name: refuse_foreign_triggers(oid); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -4677,41 +4472,6 @@ END;
 COMMENT ON FUNCTION pgquorum.register_set(collection text, key text, field text, value jsonb) IS 'Sets an lww-register of a row. Returns its value.';
 
 --
--- Name: release_lease(text); Type: PROCEDURE; Schema: pgquorum; Owner: -
---
-
-CREATE PROCEDURE pgquorum.release_lease(IN resource text)
-    LANGUAGE plpgsql
-    AS $$
-declare
-  lock_key bigint;
-  released bigint[] := '{}';
-  asked_at timestamptz := clock_timestamp();
-begin
-  commit;
-  set transaction isolation level read committed;
-  for lock_key in
-    select r.id from pgquorum.own_lease_requests() r where r.resource = release_lease.resource and r.epoch is not null
-  loop
-    perform pg_advisory_unlock(lock_key);
-    released := released || lock_key;
-  end loop;
-  if released <> '{}' then perform pgquorum.set_lease_timeouts(released); end if;
-  while exists (select from pgquorum.own_lease_requests() r where r.id = any (released))
-    and clock_timestamp() < asked_at + interval '10 seconds'
-  loop
-    perform pg_sleep(0.01);
-  end loop;
-end
-$$;
-
---
--- Name: PROCEDURE release_lease(IN resource text); Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON PROCEDURE pgquorum.release_lease(IN resource text) IS 'Ends the lease that this session has on the resource. Does nothing if it has none.';
-
---
 -- Name: renew_sequence(pg_sequence, jsonb, integer); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
@@ -4954,32 +4714,6 @@ $$;
 --
 
 COMMENT ON FUNCTION pgquorum.replicas_have(of_ticket bigint, level text, due timestamp with time zone) IS 'A part of pgquorum.await_replicas: waits for the answer. False if the caller should ask again.';
-
---
--- Name: request_lease(text, text, integer, integer); Type: FUNCTION; Schema: pgquorum; Owner: -
---
-
-CREATE FUNCTION pgquorum.request_lease(resource text, holder text, ttl_ms integer, wait_ms integer) RETURNS bigint
-    LANGUAGE plpgsql SECURITY DEFINER
-    SET search_path TO 'pg_catalog', 'pg_temp'
-    AS $$
-declare
-  lock_key bigint := hashtextextended(gen_random_uuid()::text, 0);
-begin
-  if num_nulls(resource, holder, ttl_ms) > 0 then
-    raise exception 'pgquorum.acquire_lease needs a resource, a holder and a TTL' using errcode = 'PQ043';
-  end if;
-  insert into pgquorum.lease_request (id, pid, resource, holder, ttl_ms, wait_ms)
-    values (lock_key, pg_backend_pid(), resource, holder, ttl_ms, wait_ms);
-  return lock_key;
-end
-$$;
-
---
--- Name: FUNCTION request_lease(resource text, holder text, ttl_ms integer, wait_ms integer); Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON FUNCTION pgquorum.request_lease(resource text, holder text, ttl_ms integer, wait_ms integer) IS 'A part of pgquorum.acquire_lease. Grant execute on it to the roles that may hold leases.';
 
 --
 -- Name: require_all_nodes(regclass); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -5662,31 +5396,6 @@ END;
 --
 
 COMMENT ON FUNCTION pgquorum.set_add(collection text, key text, field text, element text) IS 'Adds an element to an or-set of a row. Returns the elements.';
-
---
--- Name: set_lease_timeouts(bigint[]); Type: FUNCTION; Schema: pgquorum; Owner: -
---
-
-CREATE FUNCTION pgquorum.set_lease_timeouts(released bigint[]) RETURNS void
-    LANGUAGE plpgsql
-    SET search_path TO 'pg_catalog', 'pg_temp'
-    AS $$
-declare
-  ttl text := (select min(r.ttl_ms) from pgquorum.own_lease_requests() r
-    where r.state = 'granted' and r.id <> all (released));
-begin
-  -- Null gives a setting its default again.
-  perform set_config('idle_session_timeout', ttl, false), set_config('idle_in_transaction_session_timeout', ttl, false),
-    set_config('tcp_user_timeout', ttl, false),
-    set_config('client_connection_check_interval', case when ttl is not null then '250' end, false);
-end
-$$;
-
---
--- Name: FUNCTION set_lease_timeouts(released bigint[]); Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON FUNCTION pgquorum.set_lease_timeouts(released bigint[]) IS 'Makes the server end this session when it is silent for the shortest TTL of its leases.';
 
 --
 -- Name: set_merge(regclass, text[], text, jsonb); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -9276,6 +8985,98 @@ COMMENT ON TABLE pgquorum.token IS 'Random values that this node gave to the oth
 COMMENT ON COLUMN pgquorum.token.mirrored IS 'At that time, commits and the readers of failover slots waited for a standby.';
 
 --
+-- Name: topology; Type: TABLE; Schema: pgquorum; Owner: -
+--
+
+CREATE TABLE pgquorum.topology (
+    only_row boolean DEFAULT true NOT NULL,
+    cluster text NOT NULL COLLATE pg_catalog."C",
+    name text NOT NULL COLLATE pg_catalog."C",
+    member integer NOT NULL,
+    index bigint DEFAULT 0 NOT NULL,
+    placed bigint DEFAULT 0 NOT NULL,
+    reconciled bigint DEFAULT 0 NOT NULL,
+    lease_index bigint DEFAULT 0 NOT NULL,
+    lease_generations bigint DEFAULT 0 NOT NULL,
+    transaction_index bigint DEFAULT 0 NOT NULL,
+    current_since timestamp with time zone,
+    term bigint DEFAULT 0 NOT NULL,
+    applied bigint DEFAULT 0 NOT NULL,
+    leader integer,
+    leader_since timestamp with time zone,
+    voters integer[] DEFAULT '{}'::integer[] NOT NULL,
+    learners integer[] DEFAULT '{}'::integer[] NOT NULL,
+    CONSTRAINT topology_only_row CHECK (only_row)
+)
+WITH (fillfactor='50');
+
+--
+-- Name: TABLE topology; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON TABLE pgquorum.topology IS 'The part of this database in the decisions of the cluster, in one row.';
+
+--
+-- Name: COLUMN topology.member; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.topology.member IS 'Its number in the Raft group.';
+
+--
+-- Name: COLUMN topology.index; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.topology.index IS 'The index in the Raft log of the last command in pgquorum.topology_part.';
+
+--
+-- Name: COLUMN topology.placed; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.topology.placed IS 'The members, edges and shard maps of this node are reconciled up to this index.';
+
+--
+-- Name: COLUMN topology.reconciled; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.topology.reconciled IS 'A replicator has confirmed that all decisions up to this index are reconciled here.';
+
+--
+-- Name: COLUMN topology.lease_index; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.topology.lease_index IS 'The index in the Raft log of the last command in pgquorum.lease.';
+
+--
+-- Name: COLUMN topology.lease_generations; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.topology.lease_generations IS 'Counts the takeovers of shards in leased collections.';
+
+--
+-- Name: COLUMN topology.transaction_index; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.topology.transaction_index IS 'The index in the Raft log of the last command in pgquorum.transaction_decision.';
+
+--
+-- Name: COLUMN topology.current_since; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.topology.current_since IS 'A start of the server after which this node has caught up with the log. After a later one, it may lack leases.';
+
+--
+-- Name: COLUMN topology.applied; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.topology.applied IS 'How far the member was when it last reported the leader and voters.';
+
+--
+-- Name: COLUMN topology.leader; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.topology.leader IS 'Out of date while no process runs the member of this node.';
+
+--
 -- Name: topology_alias; Type: VIEW; Schema: pgquorum; Owner: -
 --
 
@@ -10104,13 +9905,6 @@ ALTER TABLE ONLY pgquorum.keyless_table
 
 ALTER TABLE ONLY pgquorum.lease
     ADD CONSTRAINT lease_pkey PRIMARY KEY (resource);
-
---
--- Name: lease_request lease_request_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -
---
-
-ALTER TABLE ONLY pgquorum.lease_request
-    ADD CONSTRAINT lease_request_pkey PRIMARY KEY (id);
 
 --
 -- Name: lease_session lease_session_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -

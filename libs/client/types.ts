@@ -24,7 +24,6 @@ export interface CollectionDefinition {
   readonly shards: number;
   readonly partitioning?: { readonly type: 'range'; readonly splitPoints: readonly string[] };
   readonly replicationFactor?: number;
-  readonly nonHostWrites?: 'accept';
   readonly consistency?: Consistency;
   readonly coordinator?: 'primary';
   readonly readOnly?: true;
@@ -44,7 +43,6 @@ export interface CollectionDefinition {
   };
   readonly index:
     | { readonly type: 'async' | 'hnsw'; readonly m: number; readonly efConstruction: number }
-    | { readonly type: 'ivfflat'; readonly lists?: number }
     | { readonly type: 'none' };
   readonly quantization?: 'halfvec' | 'binary';
   readonly metadataIndex?: true;
@@ -180,8 +178,6 @@ export interface CollectionRequest {
   /** How many nodes hold each shard. Default: all. */
   readonly replicationFactor?: number;
   readonly partitioning?: { readonly type: 'hash' | 'range'; readonly splitPoints?: readonly string[] };
-  /** What a node does with an SQL write to a shard that it does not hold. Default: `refuse`. */
-  readonly nonHostWrites?: 'accept' | 'refuse';
   readonly consistency?: Consistency;
   /** Where a gateway with a zone writes and reads. `primary` has fewer conflicts. Default: `nearest`. */
   readonly coordinator?: 'nearest' | 'primary';
@@ -207,7 +203,7 @@ export interface ConflictRules {
   readonly strategy?: 'lww' | 'vector-clock' | 'crdt' | 'custom';
   /** CRDT fields. Concurrent writes to them are merged, instead of one write winning. */
   readonly crdt?: Readonly<Record<string, CrdtType>>;
-  /** `sql:<schema>.<function>`, or `module:<file>` for a file in the folder of resolvers. */
+  /** The function of the strategy `custom`, as `sql:<schema>.<function>`. */
   readonly resolver?: string;
   /**
    * If the vector of a losing row is within this cosine distance of the current vector, the conflict is shown
@@ -237,13 +233,12 @@ export interface ConflictRules {
 
 export interface IndexRequest {
   /**
-   * `async`: an HNSW index beside the table, for which writes do not wait. `hnsw` and `ivfflat`: the indexes
-   * of pgvector on the table, which plain SQL uses too.
+   * `async`: an HNSW index beside the table, for which writes do not wait. `hnsw`: the index of pgvector on
+   * the table, which plain SQL uses too.
    */
-  readonly type?: 'async' | 'hnsw' | 'ivfflat' | 'none';
+  readonly type?: 'async' | 'hnsw' | 'none';
   readonly m?: number;
   readonly efConstruction?: number;
-  readonly lists?: number;
 }
 
 /** The text that searches with `text` use: a field of the metadata, or a column. */

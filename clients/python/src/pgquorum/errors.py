@@ -261,8 +261,8 @@ class TableBusy(PgquorumError):
 
 
 class ResolverMissing(PgquorumError):
-    """The resolver of the collection is missing or cannot be loaded. Name a function that exists on every node
-    (sql:schema.function), or a module in the folder of resolvers (module:file).
+    """The resolver of the collection is missing or cannot be called. Name a function that exists on every node
+    (sql:schema.function).
     """
 
     code = "resolver_missing"
@@ -917,7 +917,7 @@ class BackupKeyMissing(PgquorumError):
 
 
 class PostgresMissing(PgquorumError):
-    """No Postgres with pgvector was found. Install Postgres with pgvector, or Python with pip, or Docker. Or set
+    """No Postgres with pgvector was found. Install Postgres with pgvector, micromamba, or Python with pip. Or set
     PGQUORUM_PG_BIN to the folder of its programs.
     """
 

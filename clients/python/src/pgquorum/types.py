@@ -58,12 +58,6 @@ class CollectionDefinitionIndex(TypedDict):
 
 @final
 class CollectionDefinitionIndex2(TypedDict):
-    type: Literal["ivfflat"]
-    lists: NotRequired[int]
-
-
-@final
-class CollectionDefinitionIndex3(TypedDict):
     type: Literal["none"]
 
 
@@ -139,13 +133,12 @@ class CollectionDefinition(TypedDict):
     shards: int
     partitioning: NotRequired[CollectionDefinitionPartitioning]
     replicationFactor: NotRequired[int]
-    nonHostWrites: NotRequired[Literal["accept"]]
     consistency: NotRequired[Consistency]
     coordinator: NotRequired[Literal["primary"]]
     readOnly: NotRequired[Literal[True]]
     writes: Literal["any", "leased"]
     conflicts: CollectionDefinitionConflicts
-    index: CollectionDefinitionIndex | CollectionDefinitionIndex2 | CollectionDefinitionIndex3
+    index: CollectionDefinitionIndex | CollectionDefinitionIndex2
     quantization: NotRequired[Literal["halfvec", "binary"]]
     metadataIndex: NotRequired[Literal[True]]
     rangeFields: NotRequired[Sequence[str]]
@@ -263,7 +256,7 @@ class ConflictRules(TypedDict):
     crdt: NotRequired[Mapping[str, CrdtType]]
     """CRDT fields. Concurrent writes to them are merged, instead of one write winning."""
     resolver: NotRequired[str]
-    """`sql:<schema>.<function>`, or `module:<file>` for a file in the folder of resolvers."""
+    """The function of the strategy `custom`, as `sql:<schema>.<function>`."""
     cosineTolerance: NotRequired[float]
     """If the vector of a losing row is within this cosine distance of the current vector, the conflict is shown as
     noise.
@@ -286,13 +279,12 @@ class ConflictRules(TypedDict):
 
 @final
 class IndexRequest(TypedDict):
-    type: NotRequired[Literal["async", "hnsw", "ivfflat", "none"]]
-    """`async`: an HNSW index beside the table, for which writes do not wait. `hnsw` and `ivfflat`: the indexes of
-    pgvector on the table, which plain SQL uses too.
+    type: NotRequired[Literal["async", "hnsw", "none"]]
+    """`async`: an HNSW index beside the table, for which writes do not wait. `hnsw`: the index of pgvector on the
+    table, which plain SQL uses too.
     """
     m: NotRequired[int]
     efConstruction: NotRequired[int]
-    lists: NotRequired[int]
 
 
 @final
@@ -341,8 +333,6 @@ class CollectionRequest(TypedDict):
     replicationFactor: NotRequired[int]
     """How many nodes hold each shard. Default: all."""
     partitioning: NotRequired[CollectionRequestPartitioning]
-    nonHostWrites: NotRequired[Literal["accept", "refuse"]]
-    """What a node does with an SQL write to a shard that it does not hold. Default: `refuse`."""
     consistency: NotRequired[Consistency]
     coordinator: NotRequired[Literal["nearest", "primary"]]
     """Where a gateway with a zone writes and reads. `primary` has fewer conflicts. Default: `nearest`."""

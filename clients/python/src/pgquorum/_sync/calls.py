@@ -50,7 +50,6 @@ class CollectionsCalls(Calls):
         shards: int | None = None,
         replication_factor: int | None = None,
         partitioning: api.CollectionRequestPartitioning | None = None,
-        non_host_writes: Literal["accept", "refuse"] | None = None,
         consistency: api.Consistency | None = None,
         coordinator: Literal["nearest", "primary"] | None = None,
         writes: Literal["any", "leased"] | None = None,
@@ -68,8 +67,6 @@ class CollectionsCalls(Calls):
         Args:
             dimension: Required, unless there is an embedder. Its model then gives the dimension.
             replication_factor: How many nodes hold each shard. Default: all.
-            non_host_writes: What a node does with an SQL write to a shard that it does not hold. Default:
-                `refuse`.
             coordinator: Where a gateway with a zone writes and reads. `primary` has fewer conflicts. Default:
                 `nearest`.
             writes: `leased`: each shard has one node that writes it.
@@ -91,7 +88,6 @@ class CollectionsCalls(Calls):
                 "shards": shards,
                 "replicationFactor": replication_factor,
                 "partitioning": partitioning,
-                "nonHostWrites": non_host_writes,
                 "consistency": consistency,
                 "coordinator": coordinator,
                 "writes": writes,
