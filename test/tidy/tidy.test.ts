@@ -8,6 +8,7 @@ import { describe, expect, test } from '@jest/globals';
 import { projectRoot } from '#core/platform/config/project-root.ts';
 import { doorsOf, doorViolations, unusedOffers } from './doors.ts';
 import { longFunctions } from './functions.ts';
+import { countModes, modeViolations } from './modes.ts';
 import { circlesOfFiles, circlesOfFolders, rooms } from './rooms.ts';
 import { rules } from './rules.ts';
 import { importsOf, projectFiles, target, withoutComments } from './tree.ts';
@@ -121,6 +122,22 @@ describe('sizes', () => {
   test('a function that is too long is seen', () => {
     const text = `export class A {\n  b(): void {\n${'    f();\n'.repeat(70)}  }\n}\n`;
     expect(longFunctions({ path: 'a.ts', text }, 60)).toEqual([{ name: 'b', lines: 72 }]);
+  });
+});
+
+describe('modes', () => {
+  test('there are as many settings, fields of a definition, loops and limits as was decided', () => {
+    expect(modeViolations(countModes(textOf), textOf('docs/internals/decisions.md'))).toEqual([]);
+  });
+
+  test('one more needs a row with a reason, and one less leaves no room for another', () => {
+    const table =
+      '\n## Modes\n| settings | fields | loops | limits | reason |\n|\n| 1 | 2 | 3 | 4 | first |\n';
+    const counts = { settings: 1, fields: 2, loops: 4, limits: 4 };
+    expect(modeViolations(counts, table)).toEqual([expect.stringContaining('4 loops, not 3')]);
+    expect(modeViolations(counts, `${table}| | | +1 | | |`)).toEqual([expect.stringContaining('no reason')]);
+    expect(modeViolations(counts, `${table}| | | +1 | | needed |`)).toEqual([]);
+    expect(modeViolations({ ...counts, loops: 2 }, table)).toHaveLength(1);
   });
 });
 

@@ -1,0 +1,40 @@
+/** Counts the modes of the product, and compares them with the table in docs/internals/decisions.md. */
+import { settingsTable } from '#core/platform/config/settings.ts';
+
+export type ModeCounts = Readonly<Record<'settings' | 'fields' | 'loops' | 'limits', number>>;
+
+const countMatches = (text: string, pattern: RegExp): number => [...text.matchAll(pattern)].length;
+
+function countFields(text: string, name: string): number {
+  const [body] = new RegExp(`^export interface ${name} \\{$.*?^\\}`, 'ms').exec(text)!;
+  return countMatches(body, /^ {2}(readonly )?\w+\??:/gm);
+}
+
+export const countModes = (textOf: (path: string) => string): ModeCounts => ({
+  settings: Object.keys(settingsTable).length,
+  fields:
+    countFields(textOf('libs/core/src/collections/definition.ts'), 'CollectionDefinition') +
+    countFields(textOf('libs/core/src/collections/conflict-rules.ts'), 'ConflictRules'),
+  loops: countMatches(textOf('apps/replicator/src/loops.ts'), /\bdoes:\s+['"`]/g),
+  limits: countMatches(textOf('docs/reference/limits.md'), /^- /gm),
+});
+
+/** A count must equal its number in the first row of the table, plus the changes in the rows below. */
+export function modeViolations(counts: ModeCounts, decisions: string): string[] {
+  const section = decisions.split('\n## Modes\n')[1]!.split('\n## ')[0]!;
+  const [header, , ...rows] = section
+    .split('\n')
+    .filter((line) => line.startsWith('|'))
+    .map((line) => line.split('|').map((cell) => cell.trim()));
+  const column = (name: string): string[] => rows.map((row) => row[header!.indexOf(name)] ?? '');
+
+  const violations = column('reason').includes('') ? ['a row of the table has no reason'] : [];
+  for (const [name, count] of Object.entries(counts)) {
+    const allowed = column(name).reduce((sum, cell) => sum + Number(cell), 0);
+    if (count !== allowed)
+      violations.push(
+        `there are ${count} ${name}, not ${allowed}: add a row to docs/internals/decisions.md#modes`,
+      );
+  }
+  return violations;
+}
