@@ -246,7 +246,8 @@ async function measure(system: System): Promise<Result> {
     (await run(8, isTimeUp, () => system.search(embeddings.question(question++), effort))).perSecond;
   const usual = reported('usual', await rateOf(await tune(system, [{}])));
   const tuned = await tune(system, system.efforts);
-  const [searches, { recall }] = [reported('searches', await rateOf(tuned)), tuned];
+  const searches = reported('searches', await rateOf(tuned));
+  const { recall } = tuned;
   const upserts = reported('upserts', (await run(16, isTimeUp, () => write(1))).perSecond);
   await awaitIdle(system);
   const upsert = reported(
@@ -286,7 +287,8 @@ for (const { name, hasLimits, results } of sides) {
   const recall = medianOf(results, 'recall');
   title(`${name}: recall ${recall.toFixed(3)}, medians of the rounds`);
   for (const key of Object.keys(figures) as Key[]) {
-    const [figure, value] = [figures[key], medianOf(results, key)];
+    const figure = figures[key];
+    const value = medianOf(results, key);
     const shown = { name: figure.name, value: valueOf(key, value) };
     if (rival === results) {
       show(shown);

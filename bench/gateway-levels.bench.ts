@@ -305,7 +305,8 @@ const comparisons: readonly Comparison[] = [
   },
 ];
 for (const { way, clients, what, against, limit } of comparisons) {
-  const [value, base] = [of(way, clients, what), of(against.way, against.clients, what)];
+  const value = of(way, clients, what);
+  const base = of(against.way, against.clients, what);
   if (value === null || base === null) continue;
   const ratio = value / base;
   const isLess = what === 'p50';

@@ -39,7 +39,8 @@ const add = (sums: Map<string, number>, name: string, value: number) =>
 
 async function sample(cluster: StartedCluster): Promise<Sample> {
   const applications = new Map<number, string>();
-  let [commits, walBytes] = [0, 0];
+  let commits = 0;
+  let walBytes = 0;
   for (const node of cluster.addresses.nodes)
     await withConnection(node, { application: 'bench' }, async (client) => {
       const { rows } = await client.query<Session>(

@@ -96,7 +96,8 @@ async function load(cluster: StartedCluster, asked: { rows: number; rate: number
   await Promise.all(Array.from({ length: count }, (_, at) => write(at)));
   await sleep(2000);
   const after = await look(cluster);
-  const [rows, ms] = [count * asked.rows, after.atMs - before.atMs];
+  const rows = count * asked.rows;
+  const ms = after.atMs - before.atMs;
   const cores = (after.cpuMs - before.cpuMs) / ms;
   const isSaturated = Math.max(cores, asked.idleShare) > 0.8 * availableParallelism();
   say(`  ${rows} rows kept ${cores.toFixed(2)} cores busy${isSaturated ? ': too many for a figure' : ''}`);

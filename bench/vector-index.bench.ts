@@ -267,7 +267,9 @@ async function measureWrites(some: readonly Collection[]): Promise<void> {
  * times a second.
  */
 async function load(collection: Collection, isOver: (ms: number) => boolean | Promise<boolean>) {
-  const [began, rowsBefore, cpuBefore] = [performance.now(), collection.vectors.length, serverCpuMs(node)];
+  const began = performance.now();
+  const rowsBefore = collection.vectors.length;
+  const cpuBefore = serverCpuMs(node);
   const write = async (): Promise<void> => {
     while (!(await isOver(performance.now() - began))) {
       const vectors = append(collection, 200).map(

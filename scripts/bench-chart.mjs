@@ -47,7 +47,10 @@ function inWords(speed) {
   return percent === 0 ? 'as fast' : `${percent} % ${speed > 1 ? 'faster' : 'slower'}`;
 }
 
-const [width, labelWidth, barsWidth, rowHeight] = [820, 270, 290, 28];
+const width = 820;
+const labelWidth = 270;
+const barsWidth = 290;
+const rowHeight = 28;
 const fastest = Math.max(1, ...groups.flatMap(({ bars }) => bars.map(speedOf)));
 const xOf = (speed) => labelWidth + Math.round((barsWidth * speed) / fastest);
 const text = (x, y, content, style = '') => `<text x="${x}" y="${y}"${style}>${content}</text>`;
@@ -58,7 +61,8 @@ for (const { title, bars } of groups) {
   shapes.push(text(16, y + 22, title, ' font-weight="600"'));
   const top = (y += 34);
   for (const bar of bars) {
-    const [speed, { value }] = [speedOf(bar), figureOf(bar)];
+    const speed = speedOf(bar);
+    const { value } = figureOf(bar);
     const color = speed >= 1 ? '#2f7d5b' : '#b9652a';
     shapes.push(
       text(16, y + 18, bar.label),

@@ -59,7 +59,8 @@ function parentOfShell() {
 function endWithNpx() {
   const { npm_lifecycle_event: event, npm_lifecycle_script: script = '' } = process.env;
   if (event !== 'npx' || !/^\W?pgquorum\b/.test(script)) return;
-  const [parent, npx] = [process.ppid, parentOfShell()];
+  const parent = process.ppid;
+  const npx = parentOfShell();
   const timer = setInterval(() => {
     if (process.ppid === parent && parentOfShell() === npx) return;
     clearInterval(timer);

@@ -65,7 +65,8 @@ const laddersOf = ({ isBinary }: Searched, isFiltered: boolean): Effort[][] =>
 
 /** The least effort that reaches the recall, or else the highest. */
 async function leastEffort(index: Searched, ladder: readonly Effort[], recall: number): Promise<Way> {
-  let [low, high] = [0, ladder.length - 1];
+  let low = 0;
+  let high = ladder.length - 1;
   while (low < high) {
     const middle = (low + high) >> 1;
     const [tried] = await measure([{ index, effort: ladder[middle]! }]);

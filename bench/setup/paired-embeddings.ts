@@ -68,7 +68,8 @@ export class PairedEmbeddings {
     const best: { readonly row: number; readonly score: number }[] = [];
     for (let row = 0; row < vectors.length; row += 1) {
       if (!passes(row)) continue;
-      const [a, b] = [firstOf(vectors[row]!), secondOf(vectors[row]!)];
+      const a = firstOf(vectors[row]!);
+      const b = secondOf(vectors[row]!);
       const score = (first![a]! + second![b]!) / Math.sqrt(this.#squares[a]! + this.#squares[b]!);
       if (score <= (best[9]?.score ?? -Infinity)) continue;
       best.push({ row, score });

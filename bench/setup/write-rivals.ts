@@ -17,10 +17,12 @@ export interface Rival extends AsyncDisposable {
 export async function startNative({ rows, clients }: { rows: number; clients: number }): Promise<Rival> {
   await using stack = new AsyncDisposableStack();
   const servers = stack.use(await startBenchServers(2));
-  const [origin, peer] = [servers.nodes[0]!, servers.nodes[1]!];
+  const origin = servers.nodes[0]!;
+  const peer = servers.nodes[1]!;
   const open = async (server: typeof origin) =>
     stack.adopt(await connect(server, { application: 'bench writer' }), (client) => client.end());
-  const [atOrigin, atPeer] = [await open(origin), await open(peer)];
+  const atOrigin = await open(origin);
+  const atPeer = await open(peer);
   const native = await replicateNatively({ origin, peer, atOrigin, atPeer }, 'plain', index);
   await native.enable();
   for (const batch of (await RowSource.of(atOrigin)).batches('row', rows, 500))

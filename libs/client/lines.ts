@@ -87,7 +87,9 @@ export async function* importItems(
   options: CallOptions,
 ): AsyncGenerator<ImportReport, void> {
   const startedAt = performance.now();
-  let [line, written, failed] = [from, 0, 0];
+  let line = from;
+  let written = 0;
+  let failed = 0;
   let token: string | null | undefined;
   const report = (done: boolean, errors: ImportReport['errors']): ImportReport => ({
     line,

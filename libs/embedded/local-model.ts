@@ -51,7 +51,8 @@ export async function prepareLocalModel(options: LocalModelOptions): Promise<Loc
     );
   const runtime = await installRuntime(options);
   const port = await portOr(0);
-  const [hub, cacheDir] = [process.env['HF_ENDPOINT'] || undefined, join(machineCacheDir(), 'models')];
+  const hub = process.env['HF_ENDPOINT'] || undefined;
+  const cacheDir = join(machineCacheDir(), 'models');
   const server: ModelServerOptions = { port, runtime, model: localModelName, folder, hub, cacheDir };
   // Small batches keep a search from waiting long. Two concurrent calls keep the model busy between answers.
   const limits = { batchSize: 16, concurrency: 2 };

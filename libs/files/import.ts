@@ -102,7 +102,8 @@ export async function* importSource(
    * items up to that report.
    */
   const places: string[] = [];
-  let [reported, unreadable] = [0, 0];
+  let reported = 0;
+  let unreadable = 0;
   async function* items(): AsyncGenerator<ImportItem, void> {
     for await (const entry of source.entries(definition, before.written + before.failed)) {
       options.signal?.throwIfAborted();
@@ -120,7 +121,8 @@ export async function* importSource(
     const sent = places.splice(0, report.line - reported);
     for (const { line, error } of report.errors ?? []) fail(sent[line - reported - 1]!, error.detail);
     reported = report.line;
-    const [written, failed] = [before.written + report.written, before.failed + report.failed + unreadable];
+    const written = before.written + report.written;
+    const failed = before.failed + report.failed + unreadable;
     const done = report.line + unreadable;
     const total = report.done ? done : source.estimate();
     onProgress?.({ done, total });

@@ -10,7 +10,9 @@ type Read<T> = (view: DataView, at: number, little: boolean) => T;
 /** Decodes a half-precision float by hand, because not every JavaScript engine has `getFloat16`. */
 const float16: Read<number> = (view, at, little) => {
   const bits = view.getUint16(at, little);
-  const [sign, exponent, fraction] = [bits >> 15 ? -1 : 1, (bits >> 10) & 0x1f, (bits & 0x3ff) / 1024];
+  const sign = bits >> 15 ? -1 : 1;
+  const exponent = (bits >> 10) & 0x1f;
+  const fraction = (bits & 0x3ff) / 1024;
   if (exponent === 0x1f) return fraction === 0 ? sign * Infinity : NaN;
   return sign * (exponent === 0 ? fraction * 2 ** -14 : (1 + fraction) * 2 ** (exponent - 15));
 };
@@ -71,7 +73,9 @@ interface Layout {
 function layoutOf(header: string): Layout {
   const [, order, kind = '', digits = ''] = /'descr':\s*'([<>|=])(\w)(\d*)/.exec(header) ?? [];
   const shape = (/'shape':\s*\(([^)]*)\)/.exec(header)?.[1]?.match(/\d+/g) ?? []).map(Number);
-  const [little, size, read] = [order !== '>', Number(digits), numbers[kind + digits]];
+  const little = order !== '>';
+  const size = Number(digits);
+  const read = numbers[kind + digits];
   if (kind === 'O')
     throw new FileError(
       'contains pickled Python objects',

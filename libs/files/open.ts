@@ -34,7 +34,8 @@ export async function openTable(file: DataFile): Promise<OpenTable> {
           'Check that the file is complete.',
           cause,
         );
-  let [bytes, rows] = [0, 0];
+  let bytes = 0;
+  let rows = 0;
   const table = await readerOf(
     file,
     chunksOf(file.stream(), (length) => (bytes += length)),

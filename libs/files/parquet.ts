@@ -151,7 +151,8 @@ class Leaf {
     for (let left = rows; (this.#page ??= await this.#nextPage()) !== undefined;) {
       const { data, definitions, repetitions }: Page = this.#page;
       const entries = definitions.length || data.length;
-      let [entry, value] = [0, 0];
+      let entry = 0;
+      let value = 0;
       for (; entry < entries; entry++) {
         // An entry with repetition level 0 begins a row.
         if (!repetitions[entry] && left-- === 0) break;

@@ -114,7 +114,8 @@ const unevenFiles = (main: { name: string }, side: { name: string }, counts: str
  */
 async function checkSameRows(main: DataFile, side: DataFile): Promise<void> {
   if (main.size === null || side.size === null) return;
-  const [first, second] = [await countRows(main), await countRows(side)];
+  const first = await countRows(main);
+  const second = await countRows(side);
   if (first !== second) throw unevenFiles(main, side, `they have ${first} and ${second} rows`);
 }
 

@@ -27,7 +27,8 @@ export async function* textOf(chunks: AsyncIterable<Uint8Array>, encoding: strin
 }
 
 async function* linesOf(text: Text): AsyncGenerator<{ at: number; line: string }, void> {
-  let [at, rest] = [0, ''];
+  let at = 0;
+  let rest = '';
   for await (const chunk of text) {
     const lines = chunk.split('\n');
     lines[0] = rest + lines[0]!;

@@ -197,7 +197,8 @@ export class Member {
     const { topic, partition } = position;
     const isCurrent = (): boolean => positions === this.#positions && !this.#ended.signal.aborted;
     const extent = (await this.#admin.fetchTopicOffsets(topic)).find((one) => one.partition === partition)!;
-    const [low, high] = [BigInt(extent.low), BigInt(extent.high)];
+    const low = BigInt(extent.low);
+    const high = BigInt(extent.high);
     if (!isCurrent()) return;
     const gap = gapAtStart(position, { low, high, wasRead: this.#group.read.has(nameOf(position)) });
     if (gap !== null && (!(await this.#report(gap)) || positions !== this.#positions)) return;

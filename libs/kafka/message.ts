@@ -233,7 +233,9 @@ interface Envelope {
 function fromDebezium(json: Envelope | { payload: Envelope }, message: ReceivedMessage): Content {
   const { op, after, ts_ms: timeMs, source } = 'payload' in json ? json.payload : json;
   const { id, key, shard, origin, origin_number: originNumber } = source;
-  const [epoch, hlc, counter] = [String(source.epoch), String(source.hlc), String(source.counter)];
+  const epoch = String(source.epoch);
+  const hlc = String(source.hlc);
+  const counter = String(source.counter);
   return {
     id,
     ...(op === 'd' ? { op: 'delete', row: null } : { op: 'upsert', row: after! }),

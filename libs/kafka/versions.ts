@@ -27,6 +27,9 @@ export class MemoryVersions implements VersionStore {
 
   set(collection: string, key: string, order: string): void {
     this.#recent.set(`${collection}\0${key}`, order);
-    if (this.#recent.size >= this.#rows) [this.#older, this.#recent] = [this.#recent, new Map()];
+    if (this.#recent.size >= this.#rows) {
+      this.#older = this.#recent;
+      this.#recent = new Map();
+    }
   }
 }

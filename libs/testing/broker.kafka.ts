@@ -91,7 +91,8 @@ export async function startKafkaCluster(members: readonly ClusterMember[]): Prom
   const ports = await freePorts(2 * members.length);
   const voters = members.map((_, at) => `${at + 1}@127.0.0.1:${ports[2 * at + 1]}`).join(',');
   const starting = members.map(async ({ listeners }, at) => {
-    const [port, controllerPort] = [ports[2 * at]!, ports[2 * at + 1]!];
+    const port = ports[2 * at]!;
+    const controllerPort = ports[2 * at + 1]!;
     const all = Object.entries({ PLAINTEXT: { port, advertisedPort: port }, ...listeners });
     const urls = (key: 'port' | 'advertisedPort') =>
       all.map(([name, one]) => `${name}://127.0.0.1:${one[key]}`);

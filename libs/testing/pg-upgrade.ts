@@ -15,7 +15,8 @@ interface UpgradeOptions {
 /** Upgrades the data folder. The new folder replaces the old one, which is kept next to it under the name `old`. */
 export async function pgUpgrade({ dataDir, account, from, to }: UpgradeOptions): Promise<void> {
   const folder = dirname(dataDir);
-  const [fresh, old] = [join(folder, 'new'), join(folder, 'old')];
+  const fresh = join(folder, 'new');
+  const old = join(folder, 'old');
   const execute = async (program: 'initdb' | 'pg_upgrade', flags: readonly string[]): Promise<void> => {
     const args = ['--username=postgres', '--no-sync', ...flags];
     const { code, stdout, stderr } = await run(join(to.folder, program), args, {

@@ -47,10 +47,12 @@ async function install(folder: string, packages: readonly string[]): Promise<str
   const noVenv = 'python3 with venv is needed (Debian: apt-get install python3-venv)';
   if ((await run('python3', ['-m', 'venv', '--without-pip', folder], { timeoutMs })).code !== 0)
     return noVenv;
-  let [python, pip] = ['python3', ['-m', 'pip', '--python', own]];
+  let python = 'python3';
+  let pip = ['-m', 'pip', '--python', own];
   if ((await run(python, [...pip, '--version'], { timeoutMs })).code !== 0) {
     if ((await run(own, ['-m', 'ensurepip'], { timeoutMs })).code !== 0) return noVenv;
-    [python, pip] = [own, ['-m', 'pip']];
+    python = own;
+    pip = ['-m', 'pip'];
   }
   // Skip compiling, because few of the installed modules are ever imported. Python compiles those on import.
   const options = ['--quiet', '--disable-pip-version-check', '--only-binary=:all:', '--no-compile'];

@@ -166,9 +166,11 @@ class Server implements TestServer {
   }
 
   async upgrade(major: TestMajor): Promise<void> {
-    const [from, to] = [await testInstallation(this.major), await testInstallation(major)];
+    const from = await testInstallation(this.major);
+    const to = await testInstallation(major);
     await pgUpgrade({ ...this.#options, from, to });
-    [this.major, this.#server] = [major, this.#guarded(to)];
+    this.major = major;
+    this.#server = this.#guarded(to);
   }
 
   get port(): number {

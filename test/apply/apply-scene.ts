@@ -32,7 +32,8 @@ export function changeOf(table: TableImage, key: string, version: Version, conte
   const change = { kind: 'write', collection, key: [key], shard: 0 as ShardNumber, version } as const;
   const single = { ...change, row: null, seen: null, losers: [], requests: [] };
   if (version.deleted) return single;
-  const [id, metadata] = [Buffer.from(key), Buffer.from(`\x01${JSON.stringify({ note: content.note })}`)];
+  const id = Buffer.from(key);
+  const metadata = Buffer.from(`\x01${JSON.stringify({ note: content.note })}`);
   if (content.vector === undefined) return { ...single, delta: { table, values: [id, undefined, metadata] } };
   const vector = Buffer.alloc(16);
   vector.writeInt16BE(3);

@@ -20,7 +20,8 @@ test('a delta that waits for a fetch does not count for tokens, quorums, purging
   await cluster.edges.stop();
   await cluster.query(1, `update docs set embedding = array_fill(2, array[${dimension}])`);
   await cluster.query(0, `update docs set metadata = '{"n": 1}'`);
-  const [origin, target] = [await cluster.session(0), await cluster.session(1)];
+  const origin = await cluster.session(0);
+  const target = await cluster.session(1);
   const barriers = await barriersOf(logsOf([{ node: cluster.numbered[0]!, client: origin }]));
   const [dot] = await cluster.query<{ origin: number; counter: number }>(
     0,

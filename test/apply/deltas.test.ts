@@ -13,7 +13,9 @@ import { listeningLogger } from '#testing/logger.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { SlotReading } from '../harness/slot-reading.ts';
 
-const [a, b, c] = [0, 1, 2] as const;
+const a = 0;
+const b = 1;
+const c = 2;
 const dimension = 768;
 /** SQL for a vector that is stored out of line. */
 const wide = (seed: number): string =>
@@ -210,7 +212,8 @@ describe('the target', () => {
     await seed('docs', 'keep');
     const stored = `select pg_column_toast_chunk_id(embedding) as chunk from docs where id = 'keep'`;
     const before = await cluster.query(b, stored);
-    const [first, second] = [await write(a, tag('keep', 1)), await write(a, tag('keep', 2))];
+    const first = await write(a, tag('keep', 1));
+    const second = await write(a, tag('keep', 2));
     for (const changes of [first, second, first, second]) expect(await apply(b, changes)).toBe('applied');
     await expectSame([a, b], 'keep');
     expect(before).toEqual([{ chunk: expect.any(Number) }]);

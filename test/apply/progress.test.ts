@@ -11,7 +11,8 @@ test('an edge writes its progress at once when it is asked to', async () => {
   cluster.edges.start(0, 1, { idleProgressMs: 3_600_000 });
   const from = { node: cluster.numbered[0]!, client: await cluster.session(0) };
   const to = { node: cluster.numbered[1]!, client: await cluster.session(1) };
-  const [origins, targets] = [logsOf([from]), logsOf([to])];
+  const origins = logsOf([from]);
+  const targets = logsOf([to]);
   // An edge writes its first progress at once. So only the second round tests that the edge reacts to the request.
   for (const _ of ['first', 'second'])
     expect(await drain(origins, targets, { withinMs: 30_000 })).toEqual([]);
@@ -25,8 +26,10 @@ test('an edge writes its progress at once when it is asked to', async () => {
 
 test('idle edges into a node share one session, and one whose origin is being removed writes no progress', async () => {
   await using cluster = await startCluster({ count: 3, collections: ['docs'], started: 'nodes' });
-  const [removed, other] = [cluster.edges.start(0, 2), cluster.edges.start(1, 2)];
-  const [from, to] = [await cluster.session(0), await cluster.session(2)];
+  const removed = cluster.edges.start(0, 2);
+  const other = cluster.edges.start(1, 2);
+  const from = await cluster.session(0);
+  const to = await cluster.session(2);
   const sessions = `select application_name as name from pg_stat_activity
     where datname = current_database() and application_name ~ '^pgquorum (edge|apply)'`;
   const read = 'select from pg_replication_slots where active and database = current_database()';

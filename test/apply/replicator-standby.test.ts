@@ -74,7 +74,7 @@ async function startPair(cluster: Cluster, log: LogName): Promise<Pair> {
 
 /** Starts the replicator that has ended. It becomes the standby. */
 async function swap(pair: Pair): Promise<void> {
-  [pair.first, pair.second] = [pair.second, pair.first];
+  Object.assign(pair, { first: pair.second, second: pair.first });
   await pair.second.start();
   await standsBy(pair);
 }

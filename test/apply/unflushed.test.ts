@@ -123,7 +123,8 @@ test.each([
         sets: [],
       };
       const collection = await directory.get('docs', deadlineIn(5000));
-      const [source, target] = [nodes.byName('n1')!, nodes.byName('n2')!];
+      const source = nodes.byName('n1')!;
+      const target = nodes.byName('n2')!;
       if (waits) {
         const arrived = await states.arrived(target, source, { collection, keys: [key] });
         if (!arrived.has(key)) continue; // `arrived` was called too late; try again

@@ -26,7 +26,8 @@ test('each node keeps an allowed unique constraint: a row that violates it becom
   cluster.edges.startAll();
   await attachAll(cluster, 'users', { table: 'public.users', allow: { uniqueConstraints: true } });
   await cluster.edges.stop();
-  const [ours, theirs] = ['00000000-0000-0000-0000-00000000000a', '00000000-0000-0000-0000-00000000000b'];
+  const ours = '00000000-0000-0000-0000-00000000000a';
+  const theirs = '00000000-0000-0000-0000-00000000000b';
   await cluster.query(
     0,
     `insert into users values (1, '${ours}', 'A@b.c', false), (2, '${ours}', 'x', false),

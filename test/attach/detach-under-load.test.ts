@@ -36,7 +36,8 @@ test('writers on several nodes refuse a detach, a writer on one node does not, a
   await attach(cluster, 'orders', { table: 'public.orders' });
   const nodes = cluster.numbered.map(({ address }) => address);
   const detach = () => detachCollection({ nodes, name: 'orders', waitMs: 120_000 });
-  const [stopFirst, stopSecond] = [await keepWriting(cluster, 0), await keepWriting(cluster, 1)];
+  const stopFirst = await keepWriting(cluster, 0);
+  const stopSecond = await keepWriting(cluster, 1);
   await expect(detach()).rejects.toMatchObject({ code: 'detach_refused', extra: { reason: 'writes' } });
   await stopFirst();
   await detach();

@@ -203,7 +203,8 @@ test('a table or key that was renamed on every node can be detached, as the advi
 
 test('a node that stops committing while the table is closed does not keep it closed', async () => {
   await attached('stuck');
-  const [user, blocker] = [await cluster.session(2), await cluster.session(1)];
+  const user = await cluster.session(2);
+  const blocker = await cluster.session(1);
   await user.query(`begin; insert into stuck values (1, 'open')`);
   const detaching = detach('stuck').catch((cause: unknown) => cause);
   const waiting = `select from pg_stat_activity where application_name like '%change stuck'

@@ -272,7 +272,8 @@ test("the plan does not grant pgquorum a role that is a member of pgquorum's own
 
 test("no role gets pgquorum's rights by what it has put into the schema, nor pgquorum a superuser's", async () => {
   await using cluster = await startCluster({ count: 2, started: 'nodes' });
-  const [stranger, deputy] = [`${cluster.name}_stranger`, `${cluster.name}_deputy`];
+  const stranger = `${cluster.name}_stranger`;
+  const deputy = `${cluster.name}_deputy`;
   // The planner evaluates the constant part of an index definition for any query on the table, with the privileges of
   // the role that runs the query.
   await cluster.asSuper(

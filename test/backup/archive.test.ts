@@ -106,7 +106,8 @@ test('only pgquorum makes a commit a part of a transaction: no reader gets a log
   const backup = await archiving.backUp();
   archiving.start();
   cluster.edges.startAll();
-  const [forged, real] = [randomUUID(), randomUUID()];
+  const forged = randomUUID();
+  const real = randomUUID();
   for (const isTransactional of [true, false])
     await archiving.query(`select pg_logical_emit_message(${isTransactional}, 'pgquorum transaction',
       '${forged} n1 n2' || repeat(' ', 1000000)); insert into docs values ('${isTransactional}', '[1,2,3]')`);

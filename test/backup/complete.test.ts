@@ -23,7 +23,8 @@ describe.each(['wal', 'kafka'] as const)('with the log %s', (log) => {
   let cluster: Cluster;
   let folder: string;
   /** The indexes of the archived node and of its peer in `cluster.nodes`. */
-  let [archived, peer] = [0, 1];
+  let archived = 0;
+  let peer = 1;
 
   beforeAll(async () => {
     folder = held.use(temporaryFolder()).path;

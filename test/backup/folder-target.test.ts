@@ -128,7 +128,9 @@ describe('the places that the settings allow', () => {
   });
 
   test('the allowed folder may be a symbolic link, but no link below it is followed', async () => {
-    const [real, link, outside] = [newPlace(), newPlace(), newPlace()];
+    const real = newPlace();
+    const link = newPlace();
+    const outside = newPlace();
     for (const folder of [real, outside]) mkdirSync(folder);
     writeFileSync(join(outside, 'secret'), 'x');
     symlinkSync(real, link);

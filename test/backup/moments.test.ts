@@ -196,7 +196,8 @@ test.each([
       ]);
 
     const written: Written[] = [];
-    let [round, lastRound] = [0, Infinity];
+    let round = 0;
+    let lastRound = Infinity;
     const writing = (async () => {
       const clients = await Promise.all(places.map((place) => cluster.session(place)));
       for (; round < lastRound; round += 1) {

@@ -17,7 +17,8 @@ test('missed changes and a resync keep the complete moment where it was, while t
   const backup = await archiving.backUp();
   archiving.start();
   cluster.edges.start(1, 0);
-  const [node, origin] = [cluster.numbered[0]!, cluster.numbered[1]!.number];
+  const node = cluster.numbered[0]!;
+  const origin = cluster.numbered[1]!.number;
   const heard = async () => {
     await cluster.edges.caughtUp();
     // Wait twice, because the heartbeat that ends the first wait may have begun before the node had caught up.

@@ -54,7 +54,8 @@ test('attached tables come back with types, sequences and foreign keys, in a new
      insert into shop.orders (customer, place, note) select i, i, '{"a":  1}' from generate_series(1, 5) i`,
   );
   await taking.backUp();
-  const [rows, shape] = [await shopRows(cluster), await lines(cluster, 0, shopShape)];
+  const rows = await shopRows(cluster);
+  const shape = await lines(cluster, 0, shopShape);
 
   await using two = await startCluster({ count: 2, started: 'nodes' });
   expect((await restoreInto(two, taking)).warnings).toEqual([]);

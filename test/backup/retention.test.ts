@@ -89,7 +89,8 @@ async function retain(
 test('only expired backups of the own schedule are removed, each with its archive', async () => {
   using folder = temporaryFolder();
   const target = await openTarget({ backupTarget: folder.path });
-  const [expired, base] = [await storeBackup(target, 9), await storeBackup(target, 8)];
+  const expired = await storeBackup(target, 9);
+  const base = await storeBackup(target, 8);
   const damaged = await storeBackup(target, 12);
   await target.write(manifestName(damaged), '{');
   const bad = await storeBackup(target, 1);
@@ -111,11 +112,9 @@ test('only expired backups of the own schedule are removed, each with its archiv
 test('a backup stays while it is read or archived, and a hold that nobody renews runs out', async () => {
   using folder = temporaryFolder();
   const target = await openTarget({ backupTarget: folder.path });
-  const [read, crashed, archived] = [
-    await storeBackup(target, 4),
-    await storeBackup(target, 3),
-    await storeBackup(target, 2),
-  ];
+  const read = await storeBackup(target, 4);
+  const crashed = await storeBackup(target, 3);
+  const archived = await storeBackup(target, 2);
   await storeBackup(target, 1);
   await using hold = await holdBackup(target, read, 'job');
   await (await holdBackup(target, crashed, 'job'))[Symbol.asyncDispose]();
@@ -149,7 +148,8 @@ test('the remains of killed backups go after a day; running backups and files of
   using folder = temporaryFolder();
   const target = await openTarget({ backupTarget: folder.path });
   const whole = await storeBackup(target, 5);
-  const [killed, running] = [backupId(daysAgo(4), 'aaaaaa'), backupId(daysAgo(3), 'bbbbbb')];
+  const killed = backupId(daysAgo(4), 'aaaaaa');
+  const running = backupId(daysAgo(3), 'bbbbbb');
   const justBegun = backupId(new Date(), 'cccccc');
   for (const name of [killed, running, justBegun, 'photos']) await target.write(`${name}/file`, 'x');
   for (const name of [whole, 'photos']) writeFileSync(join(folder.path, name, '.unfinished-1'), 'x');

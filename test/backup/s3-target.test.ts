@@ -93,7 +93,8 @@ function cutsEvery(bytes: number, times: number) {
 
   test('a profile may give endpoint, region and credentials, and the path may name the bucket', async () => {
     using home = temporaryFolder();
-    const [config, credentials] = [join(home.path, 'config'), join(home.path, 'credentials')];
+    const config = join(home.path, 'config');
+    const credentials = join(home.path, 'credentials');
     writeFileSync(
       config,
       `[profile backups]\nregion = us-east-1\nendpoint_url = http://localhost:${s3.port}\n`,
@@ -274,7 +275,8 @@ function cutsEvery(bytes: number, times: number) {
   test('a new cluster is restored from an encrypted backup and its archive, but only with the right key', async () => {
     using home = temporaryFolder();
     using other = temporaryFolder();
-    const [key, wrongKey] = [await newKey(home.path), await newKey(other.path)];
+    const key = await newKey(home.path);
+    const wrongKey = await newKey(other.path);
     const target = await open();
     const start = async (env: Readonly<Record<string, string>>): Promise<Cluster> => {
       const all = { ...archiveEnv(target.place), ...env };

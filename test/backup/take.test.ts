@@ -160,7 +160,8 @@ test('verify finds a damaged and a missing file, and a damaged manifest does not
   rmSync(file);
   expect(await taking.verify(id)).toMatchObject(failsWith('backup_file_missing'));
 
-  const [broken, unfinished] = ['20200101T000000000Z-000001', '20200101T000000000Z-000002'];
+  const broken = '20200101T000000000Z-000001';
+  const unfinished = '20200101T000000000Z-000002';
   for (const name of [broken, unfinished]) mkdirSync(join(taking.folder, name));
   writeFileSync(join(taking.folder, broken, 'manifest.json'), '{"format": 1');
   expect(await listBackups(await taking.target())).toMatchObject({

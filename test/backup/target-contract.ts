@@ -176,11 +176,9 @@ function damageContract(open: () => Promise<BackupTarget>): void {
 function keysContract(newPlace: () => string): void {
   test('the public key is enough to write and to check, and only a private key that fits can read', async () => {
     using keys = temporaryFolder();
-    const [first, second, wrong] = [
-      await newKey(keys.path),
-      await newKey(keys.path),
-      await newKey(keys.path),
-    ];
+    const first = await newKey(keys.path);
+    const second = await newKey(keys.path);
+    const wrong = await newKey(keys.path);
     const backupTarget = newPlace();
     const writer = await openTarget({ backupTarget, backupRecipients: [first.recipient, second.recipient] });
     const readWith = async (backupIdentityFile?: string) =>

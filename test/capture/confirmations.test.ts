@@ -23,7 +23,8 @@ test('a commit that begins exactly at the confirmed position is delivered after 
     collections: ['docs'],
     started: 'nodes',
   });
-  const [one, two] = [await cluster.session(0), await cluster.session(0)];
+  const one = await cluster.session(0);
+  const two = await cluster.session(0);
   let round = 0;
   let from: bigint | undefined;
   const adjacent = async () => {

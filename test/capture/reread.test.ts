@@ -283,7 +283,8 @@ test('a transaction beyond the budget is re-read in chunks, whole and exact', as
 
 test('what is read again at once is bounded in bytes too, and counts once against a limit of bandwidth', async () => {
   await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
-  const [rows, bytes] = [40, 300_000];
+  const rows = 40;
+  const bytes = 300_000;
   await cluster.query(0, 'alter table docs add body text; alter table docs alter body set storage external');
   await cluster.query(
     0,

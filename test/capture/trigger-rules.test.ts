@@ -60,7 +60,8 @@ describe.each([18, 16] as const)('rules on Postgres %i', (major) => {
   });
 
   test('a writer that is cancelled while it notes or draws something keeps no lock', async () => {
-    const [holder, writer] = [await cluster.session(0), await cluster.session(0)];
+    const holder = await cluster.session(0);
+    const writer = await cluster.session(0);
     const note = `select pgquorum.unconfirmed_number(n.number, n.spare, n.timeline, 'epoch') from pgquorum.node n`;
     await writer.query('set statement_timeout = 200');
     for (const [sequence, statement] of [

@@ -177,7 +177,8 @@ describe.each([18, 16] as const)('triggers on Postgres %i', (major) => {
       '6 alive',
       '7 alive',
     ]);
-    const [gone, twice] = [await cluster.session(0), await cluster.session(0)];
+    const gone = await cluster.session(0);
+    const twice = await cluster.session(0);
     await gone.query(`with d as (delete from ${name} where id = '0' returning 1)
       insert into ${name} (id, embedding) select x, '[1,2,3]' from (values ('8'), ('9')) v(x), d`);
     expect(await versions(name)).toEqual(expect.arrayContaining(['0 dead', '8 alive', '9 alive']));
@@ -299,7 +300,8 @@ describe.each([18, 16] as const)('triggers on Postgres %i', (major) => {
 
   test('a writer that waited for another one of the key has seen it', async () => {
     const name = await collection(`('a', '[1,2,3]'), ('b', '[1,2,3]')`);
-    const [one, two] = [await cluster.session(0), await cluster.session(0)];
+    const one = await cluster.session(0);
+    const two = await cluster.session(0);
     await one.query(`begin; update ${name} set metadata = '{"by":1}' where id = 'a'`);
     const waiting = two.query(`update ${name} set metadata = '{"by":2}' where id = 'a'`);
     await eventually(

@@ -14,7 +14,8 @@ test('a reader is in resync before it applies a change from beyond the gap, and 
     log: 'kafka',
     started: 'nodes',
   });
-  const [origin, target] = [cluster.numbered[0]!, cluster.numbered[1]!];
+  const origin = cluster.numbered[0]!;
+  const target = cluster.numbered[1]!;
   const log = new MemoryLog({ origin: origin.number });
   const feed = (signal: AbortSignal): Promise<void> =>
     runResyncedFeed(

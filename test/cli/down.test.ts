@@ -29,7 +29,8 @@ test('it ends what a killed up has left, and no stranger that has one of its pid
     account: serverAccount(),
     settings: testServerSettings,
   });
-  const [child, stranger] = [spawn('sleep', ['600']), spawn('sleep', ['600'])];
+  const child = spawn('sleep', ['600']);
+  const stranger = spawn('sleep', ['600']);
   try {
     await node.start();
     const pids = [node.server.pid!, child.pid!, stranger.pid!];

@@ -74,7 +74,8 @@ test('row numbers go on from file to file, and replace the rows of an earlier im
 });
 
 test('a later file without the column of the ids does not replace rows by its row numbers', async () => {
-  const [first, second] = [join(folder, 'first.csv'), join(folder, 'second.csv')];
+  const first = join(folder, 'first.csv');
+  const second = join(folder, 'second.csv');
   writeFileSync(first, 'id,embedding\n1,[1]\n');
   writeFileSync(second, 'key,embedding\n7,[2]\n');
   expect(await run(['mixed', first, second, '--create'])).toMatchObject({

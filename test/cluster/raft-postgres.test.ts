@@ -115,7 +115,8 @@ test('a leader that is cut off answers nothing, and what it was asked is done on
 
 test('a far follower answers in place, but only while it runs and reaches the leader', async () => {
   await using fresh = await freshNodes({ count: 2 });
-  const [first, second] = [fresh.nodes[0]!, fresh.nodes[1]!];
+  const first = fresh.nodes[0]!;
+  const second = fresh.nodes[1]!;
   await using there = await FaultProxy.beforeUrl(second.url);
   await using back = await FaultProxy.beforeUrl(first.url);
   there.toServer.delayMs = 15;
@@ -127,7 +128,9 @@ test('a far follower answers in place, but only while it runs and reaches the le
     const ends = { from, to: 3 - from };
     return { ...ends, starts: {}, kind: 'message', message: { ...ends, term: 1, kind, commit: 0, reads: 0 } };
   };
-  let [heard, answers, isAnswering] = [0, 0, true];
+  let heard = 0;
+  let answers = 0;
+  let isAnswering = true;
   await leader.start(() => answers++);
   await follower.start(() => {
     heard += 1;
@@ -206,7 +209,8 @@ test('a process that was frozen cannot vote or confirm entries when another one 
 test('two processes that send for one member, as during a takeover, cause no error on the server', async () => {
   await using fresh = await freshNodes({ count: 2 });
   const members = new Map(fresh.nodes.map((address, at) => [at + 1, address]));
-  const [former, next] = [mailboxOn(1, members, 100), mailboxOn(1, members, 100)];
+  const former = mailboxOn(1, members, 100);
+  const next = mailboxOn(1, members, 100);
   using errors = jest.spyOn(
     pg.Query.prototype as unknown as { handleError(error: Error): void },
     'handleError',

@@ -36,7 +36,8 @@ const refusal = (call: Promise<unknown>) =>
 
 beforeAll(async () => {
   cluster = await startCluster({ count: 1, started: 'gateways', env: { PGQUORUM_API_KEYS: keys.join(',') } });
-  [gateway, other] = [cluster.gateway, await cluster.startGateway()];
+  gateway = cluster.gateway;
+  other = await cluster.startGateway();
   root = as('root');
   for (const name of ['one', 'two', 'secret', 'mine']) await root.collections.put(name, { dimension: 1 });
 });

@@ -243,7 +243,8 @@ test('no value is too large for the index of a range field', async () => {
 });
 
 const longList = { $in: [7, 8, ...Array.from({ length: 100 }, (_, at) => -at)] };
-const [gin, range] = ['docs_metadata_idx', rangeIndexName({ table: 'docs' }, 'n')];
+const gin = 'docs_metadata_idx';
+const range = rangeIndexName({ table: 'docs' }, 'n');
 
 test.each<[string, object, number, string[]]>([
   ['equality', { group: 7 }, 10, [gin]],

@@ -188,7 +188,8 @@ test('what a transaction wrote that ends later than a younger one is told all th
   await found('f');
   await listener.until(1);
   const node = gateway.nodes.find(({ name }) => name === listener.reported[0]!.data['node'])!;
-  const [slow, fast] = [new pg.Client(node.url), new pg.Client(node.url)];
+  const slow = new pg.Client(node.url);
+  const fast = new pg.Client(node.url);
   await slow.connect();
   await fast.connect();
   try {

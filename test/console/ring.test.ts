@@ -9,7 +9,8 @@ const cases = [1, 2, 3, 4, 5, 6, 7].flatMap((count) =>
 test.each(cases)('%i nodes fit into %i pixels, and no two zones touch', (count, width) => {
   const nodes = Array.from({ length: count }, (_, at) => ({ name: `n${at}`, zone: `z${at % 3}` }));
   const { places, card, height } = ringOf(nodes, width);
-  const [wide, high] = [card.width + 2 * zonePad, card.height + 2 * zonePad];
+  const wide = card.width + 2 * zonePad;
+  const high = card.height + 2 * zonePad;
   const all = [...places.values()];
   expect(all).toHaveLength(count);
   const outside = all.filter(

@@ -100,7 +100,8 @@ describe.each([18, 16] as const)('on Postgres %i', (major) => {
   test('an operation takes a dot that is seen, and is no new version of the row', async () => {
     const name = await collection();
     const row = () => one(`select xmin::text, ctid::text from ${name} where id = 'a'`);
-    const [before, rowBefore] = [await version(name), await row()];
+    const before = await version(name);
+    const rowBefore = await row();
     // Simulates that the last write of the row came from replication.
     await cluster.query(
       0,
@@ -282,7 +283,8 @@ describe.each([18, 16] as const)('on Postgres %i', (major) => {
 
   test('the row is locked before its version, as users and apply do', async () => {
     const name = await collection();
-    const [user, counter] = [await cluster.session(0), await cluster.session(0)];
+    const user = await cluster.session(0);
+    const counter = await cluster.session(0);
     await user.query(`begin; select from ${name} where id = 'a' for update`);
     const counting = change(counter, name, { likes: { increment: 1 } });
     await eventually(

@@ -93,7 +93,8 @@ test('the chart has the version of the package', () => {
   let example: Manifest[];
   let full: Manifest[];
   beforeAll(async () => {
-    [example, full] = [await render({}), await render(everything)];
+    example = await render({});
+    full = await render(everything);
   });
   const podOf = (name: string) =>
     ofKind(full, 'Deployment').find(({ metadata }) => metadata.name === `x-pgquorum-${name}`)!.spec.template
@@ -166,7 +167,8 @@ test('the chart has the version of the package', () => {
   });
 
   test('gives the keys only to gateways, and probes them with TLS if they have it', () => {
-    const [gateway, replicator] = [podOf('gateway').containers[0]!, podOf('replicator-a').containers[0]!];
+    const gateway = podOf('gateway').containers[0]!;
+    const replicator = podOf('replicator-a').containers[0]!;
     expect(gateway.envFrom!.map(({ secretRef }) => secretRef.name)).toEqual(['settings', 'pgquorum-access']);
     expect(replicator.envFrom).toEqual([{ secretRef: { name: 'settings' } }]);
     expect([gateway, replicator].map((one) => one.readinessProbe.httpGet.scheme)).toEqual(['HTTPS', 'HTTP']);

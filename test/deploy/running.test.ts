@@ -32,7 +32,8 @@ const { bootstrap, postgresql } = (
 ).items[0]!.spec;
 const example = parse(deployText('cloudnative-pg/values.yaml')) as { nodes: object[] };
 const dashboard = JSON.parse(deployText('helm/monitoring/dashboard.json')) as Dashboard;
-const [adminKey, metricsKey] = ['a'.repeat(48), 'm'.repeat(48)];
+const adminKey = 'a'.repeat(48);
+const metricsKey = 'm'.repeat(48);
 const forScrapes = { ...longWait, everyMs: 1000 };
 const metricsDigest = createHash('sha256').update(metricsKey).digest('hex');
 

@@ -29,7 +29,8 @@ async function someoneElse(): Promise<{ server: Server; port: number }> {
 test('up starts in front of them, on free ports, and stops when told to, even while it waits for them', async () => {
   await using fresh = await freshNodes({ count: 2, bare: true });
   const folder = mkdtempSync(join(tmpdir(), 'pgquorum-own-'));
-  const [http, grpc] = [await someoneElse(), await someoneElse()];
+  const http = await someoneElse();
+  const grpc = await someoneElse();
   const logFile = join(folder, 'said');
   const said = () => readFileSync(logFile, 'utf8');
   const env = {

@@ -22,7 +22,8 @@ const rewrite = (id: string, text: string): string =>
 
 /** Holds back the answer to the call with this text. */
 function hold(text: string) {
-  const [arrived, gate] = [Promise.withResolvers<void>(), Promise.withResolvers<void>()];
+  const arrived = Promise.withResolvers<void>();
+  const gate = Promise.withResolvers<void>();
   endpoint.before = ({ input }) => (input.includes(text) ? (arrived.resolve(), gate.promise) : undefined);
   return { arrived: arrived.promise, release: gate.resolve };
 }
@@ -94,7 +95,8 @@ describe('the API', () => {
   });
 
   test('no transaction is open while the endpoint is asked', async () => {
-    const [ofApi, ofSql] = ['held for the API', 'held for SQL'];
+    const ofApi = 'held for the API';
+    const ofSql = 'held for SQL';
     const open = `select query from pg_stat_activity where datname = current_database()
       and state = 'idle in transaction' and state_change < now() - interval '300 ms' and backend_xid is not null`;
     const gate = Promise.withResolvers<void>();

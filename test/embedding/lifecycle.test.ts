@@ -63,7 +63,8 @@ describe('on three nodes with two gateways', () => {
     const users = [0, 1].map(async (at) => {
       const own = cluster.client(at, { deadlineMs: 120_000, retries: 20 });
       for (let turn = 0; !isOver; turn++, await sleep(150)) {
-        const [id, text] = [`user-${at}-${turn % 7}`, `turn ${turn} of ${at}`];
+        const id = `user-${at}-${turn % 7}`;
+        const text = `turn ${turn} of ${at}`;
         const { results } = await own.vectors.upsert('docs', [{ id, metadata: { text } }]);
         expect(results).toMatchObject([{ version: {} }]);
         last.set(id, text);

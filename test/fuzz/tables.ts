@@ -288,7 +288,8 @@ class TableMaker {
     for (const [place, column] of columns.entries()) this.#lines.push(`${column} ${parent.key[place]!.type}`);
     const acts = choice.chance(15) || this.#options.replicaRole;
     const actions = acts ? foreignKeyActions : foreignKeyActions.slice(0, 2);
-    const [onDelete, onUpdate] = [choice.of(actions), choice.of(actions)];
+    const onDelete = choice.of(actions);
+    const onUpdate = choice.of(actions);
     const deferred = choice.chance(25) ? ' deferrable initially deferred' : '';
     this.#features.push('foreign key', `on delete ${onDelete}`, `on update ${onUpdate}`);
     this.#lines.push(

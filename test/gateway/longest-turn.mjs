@@ -4,10 +4,12 @@ const usedMs = () => {
   return (user + system) / 1000;
 };
 
-let [lastMs, longestMs] = [usedMs(), 0];
+let lastMs = usedMs();
+let longestMs = 0;
 function note() {
   const nowMs = usedMs();
-  [lastMs, longestMs] = [nowMs, Math.max(longestMs, nowMs - lastMs)];
+  longestMs = Math.max(longestMs, nowMs - lastMs);
+  lastMs = nowMs;
 }
 
 setInterval(note, 2).unref();

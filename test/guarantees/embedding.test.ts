@@ -33,7 +33,8 @@ test('each text ends with the embedding of its last version, and is paid for onc
 
   // Each region inserts rows and edits its own recent ones, often while they are being embedded. All regions also write
   // the `shared-` rows.
-  let [isOver, written] = [false, 0];
+  let isOver = false;
+  let written = 0;
   const edits = new Map<string, number>();
   const writers = cluster.places.map(async (place) => {
     await using session = await cluster.session(place);

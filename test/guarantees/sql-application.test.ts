@@ -45,7 +45,8 @@ test('a disk is destroyed under load: no commit whose call has returned is lost'
     (await cluster.query<{ id: string }>(place, 'select id from store.receipt')).map(({ id }) => id);
   await run.goesOn(undefined, 3);
   await eventually('the node has commits that no other one has', async () => {
-    const [own, ...others] = [await receipts(2), await receipts(0), await receipts(1)];
+    const own = await receipts(2);
+    const others = [await receipts(0), await receipts(1)];
     return own.some((id) => !others.flat().includes(id));
   });
   await run.under([diskDestroyed], 2, () => Promise.resolve(cluster.regions.reconnect()));

@@ -179,12 +179,10 @@ export class Cluster implements AsyncDisposable {
   #users = new AsyncDisposableStack();
 
   constructor(options: ClusterOptions, parts: Parts) {
-    [this.#options, this.#parts, this.name, this.nodes] = [
-      options,
-      parts,
-      options.name ?? parts.name,
-      parts.nodes,
-    ];
+    this.#options = options;
+    this.#parts = parts;
+    this.name = options.name ?? parts.name;
+    this.nodes = parts.nodes;
     logFolders?.push(this.folder);
     this.places = [...this.nodes.keys()].slice(0, this.nodes.length - (options.spare ?? 0));
     const { replicators = options.regions ? 'each' : 'one', gateways = 1 } = options;
@@ -447,7 +445,8 @@ export class Cluster implements AsyncDisposable {
 
   /** Creates a collection. With a replication factor, the replicas of shard n begin at the nth node. */
   async create(name: string, more: Partial<CollectionDefinition> = {}): Promise<void> {
-    const [definition, nodes] = [{ ...testDefinition, ...more }, this.addresses()];
+    const definition = { ...testDefinition, ...more };
+    const nodes = this.addresses();
     const { shards, replicationFactor } = definition;
     const replicas = Array.from({ length: replicationFactor === undefined ? 0 : shards }, (_, shard) =>
       nodes.map((_, at) => nodes[(shard + at) % nodes.length]!.name).slice(0, replicationFactor),

@@ -155,7 +155,9 @@ export class Run implements AsyncDisposable {
   #clients = 0;
 
   private constructor(cluster: Cluster, options: RunOptions) {
-    [this.cluster, this.options, this.initialNodes] = [cluster, options, cluster.places];
+    this.cluster = cluster;
+    this.options = options;
+    this.initialNodes = cluster.places;
   }
 
   /** Resolves when each kind of work has been done once. */
@@ -251,7 +253,8 @@ export class Run implements AsyncDisposable {
     const { cluster } = this;
     const heals: Heal[] = [];
     for (const fault of faults) {
-      const [server, replicator] = [cluster.servers[place]!, cluster.replicators[place]!];
+      const server = cluster.servers[place]!;
+      const replicator = cluster.replicators[place]!;
       heals.unshift(await fault({ run: this, cluster, place, server, replicator, choice: this.choice }));
     }
     await meanwhile?.();
@@ -303,7 +306,8 @@ export class Run implements AsyncDisposable {
   }
 
   async #loop(client: Client, kind: string, step: Load['steps'][string], pauseMs: number): Promise<void> {
-    const [counts, { signal }] = [this.#work.get(kind)!, this.#end];
+    const counts = this.#work.get(kind)!;
+    const { signal } = this.#end;
     const { slowdown = 1 } = this.options;
     while (!signal.aborted) {
       const beganMs = performance.now();

@@ -129,7 +129,8 @@ test('health names the open transaction for which a new number waits', async () 
   const env = { PGQUORUM_FAILURE_TIMEOUT_MS: '600000' }; // no replicator runs
   await using cluster = await startCluster({ ...withCounters, env, started: 'gateways' });
   const { gateway } = cluster;
-  const [user, worker] = [await cluster.session(1), await cluster.session(1)];
+  const user = await cluster.session(1);
+  const worker = await cluster.session(1);
   await user.query('begin; select pg_current_xact_id()');
   const { name, number, spare, address } = cluster.numbered[1]!;
   const next = { number: spare!, former: [], reason: 'it was restored' };

@@ -82,7 +82,8 @@ const exportAll = async (collection: string, more: object = {}): Promise<Exporte
 
 test('values of CRDT fields are imported as they were exported', async () => {
   const definition = { conflicts: { strategy: 'crdt', crdt: { views: 'g-counter', tags: 'or-set' } } };
-  const [first, second] = [await fresh(definition), await fresh(definition)];
+  const first = await fresh(definition);
+  const second = await fresh(definition);
   const crdtJson = '{"tags":["red"],"views":7}';
   const onAll = { options: { consistency: 'all' } };
   await importAll(first, [{ id: 'a', crdtJson }, { id: 'b' }], onAll);
@@ -107,7 +108,8 @@ const numbered = (count: number): Vector[] =>
   Array.from({ length: count }, (_, at) => ({ id: `k${at}`, embedding: { f32le: f32le(at, -at) } }));
 
 test('what an import was given an export gives, and another import takes as it is', async () => {
-  const [first, second] = [await fresh(), await fresh()];
+  const first = await fresh();
+  const second = await fresh();
   const vectors = Array.from({ length: 5000 }, (_, at) => ({
     id: `id ${at}\n"`,
     ...(at % 100 === 0

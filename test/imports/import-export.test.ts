@@ -47,7 +47,8 @@ const versionsOf = async (collection: string): Promise<Map<string, string>> =>
   new Map((await rowsOf(collection, '?include=version')).map(({ id, version }) => [id, version!.text]));
 
 test('many rows are the same after an import, an export and another import, packed and not', async () => {
-  const [first, second] = [await fresh({ dimension: 4 }), await fresh({ dimension: 4 })];
+  const first = await fresh({ dimension: 4 });
+  const second = await fresh({ dimension: 4 });
   const count = isLong ? 20_000 : 5000;
   const rows = Array.from({ length: count }, (_, at) => ({
     id: `id ${at} é"`,
@@ -122,7 +123,8 @@ test.each([
   ['sparsevec', { dimension: 3, indices: [0, 2], values: [0.5, 3] }],
   ['bit', '101'],
 ])('embeddings of the type %s go out and in again', async (vectorType, embedding) => {
-  const [from, to] = [await fresh({ dimension: 3, vectorType }), await fresh({ dimension: 3, vectorType })];
+  const from = await fresh({ dimension: 3, vectorType });
+  const to = await fresh({ dimension: 3, vectorType });
   await importLines(gateway, from, `${JSON.stringify({ id: 'a', embedding })}`);
   for (const query of ['', '?embedding=base64']) {
     const text = await exportText(gateway, from, { query });
@@ -173,7 +175,8 @@ test('a row that the table refuses keeps none of its neighbours out', async () =
 test('values of CRDT fields come back as they were, also over others, and a repeat counts nothing twice', async () => {
   const crdt = { views: 'g-counter', stock: 'pn-counter', title: 'lww-register', tags: 'or-set' };
   const definition = { conflicts: { strategy: 'crdt', crdt } };
-  const [first, second] = [await fresh(definition), await fresh(definition)];
+  const first = await fresh(definition);
+  const second = await fresh(definition);
   const fields = [
     { views: 7, stock: -3, title: { de: 'Apfel' }, tags: [true, 5, 'red'] },
     { views: 0, stock: 0, title: null, tags: [] },

@@ -93,7 +93,9 @@ test('a job that can not be done ends with the code of its error, and shows no v
     },
     bug: () => Promise.reject(new TypeError('secret is undefined')),
   });
-  const [refused, database, bug] = [await start('refused'), await start('database'), await start('bug')];
+  const refused = await start('refused');
+  const database = await start('database');
+  const bug = await start('bug');
   expect((await reaches(refused.id, 'failed')).error).toEqual({
     code: 'collection_not_found',
     detail: 'collection gone',

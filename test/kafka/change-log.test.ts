@@ -375,7 +375,8 @@ describeWithKafka('the reader', () => {
 
 describeWithKafka('if the first listed broker never answers', () => {
   test('changes are written and read through another one, and no connection to it stays open', async () => {
-    const [usual, silent] = [await newLog(), await silentBroker()];
+    const usual = await newLog();
+    const silent = await silentBroker();
     const log = { ...usual, kafka: { brokers: [silent.address, ...usual.kafka.brokers] } };
     const writer = await openWriter(log);
     await writer.append([log.source.batch([{ key: 'k', kind: 'put', size: 10 }])]);

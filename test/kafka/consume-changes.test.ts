@@ -119,7 +119,8 @@ describeWithKafka('consumeChanges', () => {
 
   test('a handler that throws ends it, and the next run begins with that change', async () => {
     await (await node(1)).write(put('a'), put('b'), put('c'));
-    const [versions, failure] = [new MemoryVersions(), new Error('the disk is full')];
+    const versions = new MemoryVersions();
+    const failure = new Error('the disk is full');
     const first = follow({ versions, onChange: ({ key }) => (key === 'b' ? Promise.reject(failure) : null) });
     expect(await first.ended).toBe(failure);
     expect(first.keys).toEqual(['a']);
@@ -145,7 +146,8 @@ describeWithKafka('consumeChanges', () => {
   });
 
   test('after a restart, a store of the program drops what memory has forgotten', async () => {
-    const [n1, n2] = [await node(1), await node(2)];
+    const n1 = await node(1);
+    const n2 = await node(2);
     const held = new Map<string, string>();
     const versions = {
       get: async (collection: string, key: string) => held.get(collection + key),
@@ -195,7 +197,8 @@ describeWithKafka('consumeChanges', () => {
     const failure = new Error('the rows cannot be read');
     expect(await follow({ onGap: undefined }).ended).toEqual(expect.any(GapError));
     expect(await follow({ onGap: () => Promise.reject(failure) }).ended).toBe(failure);
-    const [taking, fresh] = [follow(), follow({ groupId: `${cluster}-new` })];
+    const taking = follow();
+    const fresh = follow({ groupId: `${cluster}-new` });
     await n1.write(put('b'));
     await Promise.all([taking, fresh].map((consumer) => consumer.has('b').then(() => consumer.stop())));
     expect(taking.gaps).toMatchObject([
@@ -238,7 +241,8 @@ describeWithKafka('consumeChanges', () => {
   });
 
   test('a topic that is deleted is a gap, and the other topics go on', async () => {
-    const [n1, n2] = [await node(1), await node(2)];
+    const n1 = await node(1);
+    const n2 = await node(2);
     await n1.write(put('a'));
     const consumer = follow();
     await consumer.has('a');

@@ -72,8 +72,10 @@ describeWithKafka('with Kafka as the change log', () => {
   });
 
   test('a cold copy is noticed by its WAL position alone, even if it writes much at its start', async () => {
-    const [server, peers] = [servers[1]!, [servers[0]!, servers[2]!]];
-    const [copy, { spare }] = [join(cluster.folder, 'backup-second'), await identityOf(server)];
+    const server = servers[1]!;
+    const peers = [servers[0]!, servers[2]!];
+    const copy = join(cluster.folder, 'backup-second');
+    const { spare } = await identityOf(server);
     await server.stop();
     await copyFolder(server.dataDir, copy);
     const tokenSql = `select token, lsn from pgquorum.remembered where name = 'n2'`;

@@ -130,7 +130,8 @@ describeWithKafka('while the broker is killed and comes back', () => {
       await away.has('lost');
     }
     // The consumer `running` notices the outage. The consumer `slow` stays in its handler, and notices nothing.
-    const [busy, grown] = [Promise.withResolvers<void>(), Promise.withResolvers<void>()];
+    const busy = Promise.withResolvers<void>();
+    const grown = Promise.withResolvers<void>();
     const onChange = ({ key }: { key: string }) => key === 'lost' && (busy.resolve(), grown.promise);
     await using running = new Following(scene, { groupId: 'running' });
     await using slow = new Following(scene, { groupId: 'slow', onChange, topicsEveryMs: 600_000 });

@@ -67,7 +67,8 @@ describeWithKafka('a batch that Kafka has already', () => {
 
   test('is acknowledged once more and not kept twice, over the same connection and over a new one', async () => {
     const { producer, ends } = await newTopic();
-    const [first, second] = [batchOf(0, 3), batchOf(2, 5)];
+    const first = batchOf(0, 3);
+    const second = batchOf(2, 5);
     await producer.send([first, second]);
     expect([first.state, second.state]).toEqual(['durable', 'durable']);
     await producer.send([again(first), again(second)]);
@@ -100,7 +101,8 @@ describeWithKafka('a batch that Kafka has already', () => {
 describeWithKafka('a batch that Kafka refuses', () => {
   test('says why, and those beside it are durable', async () => {
     const { producer, ends } = await newTopic([{ name: 'max.message.bytes', value: '1000' }]);
-    const [good, bad] = [batchOf(0, 1), batchOf(1, 1, 2000)];
+    const good = batchOf(0, 1);
+    const bad = batchOf(1, 1, 2000);
     await expect(producer.send([good, bad])).rejects.toThrow();
     expect(good.state).toBe('durable');
     expect(bad.state).toMatchObject({ apiId: 'MESSAGE_TOO_LARGE' });

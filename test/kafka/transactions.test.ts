@@ -80,7 +80,8 @@ describeWithKafka('a topic', () => {
 
   test('returns a transaction once and whole after its feed has crashed in it and gone back', async () => {
     const log = await newLog();
-    const [first, second] = [log.source.batch(puts('a')), log.source.batch(puts('b', 'c', 'd'))];
+    const first = log.source.batch(puts('a'));
+    const second = log.source.batch(puts('b', 'c', 'd'));
     const crashed = await openWriter(log);
     await crashed.append([first, begun(second)]);
     await crashed.close();

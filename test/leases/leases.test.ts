@@ -43,7 +43,8 @@ const knows = (place: number, { resource, epoch }: WriterLease) =>
 const lost = ({ signal }: WriterLease) => eventually('the holder learns of its loss', () => signal.aborted);
 
 test('a lease has one holder at a time, and each holder gets a higher epoch', async () => {
-  const [a, b] = [storeOf(cluster, 'a'), storeOf(cluster, 'b')];
+  const a = storeOf(cluster, 'a');
+  const b = storeOf(cluster, 'b');
   const first = await granted(a.tryAcquire('one'));
   const by = {
     resource: 'one',

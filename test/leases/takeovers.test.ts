@@ -286,7 +286,8 @@ describe('on three nodes', () => {
       const how = `?consistency=${level}&timeoutMs=60000`;
       const isCompared = ['compared', 'buried', 'both', 'alone', 'replaced'].includes(id);
       const headers = { 'idempotency-key': id, ...(isCompared ? { 'if-match': versions.get(id)! } : {}) };
-      const [metadata, crdt] = [{ count: 2 }, { views: { increment: 1 } }];
+      const metadata = { count: 2 };
+      const crdt = { views: { increment: 1 } };
       if (id === 'deleted') return cluster.gateway.send('DELETE', `${vectors}/${id}${how}`, { headers });
       if (id === 'upserted')
         return cluster.gateway.send('POST', vectors + how, {

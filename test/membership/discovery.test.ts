@@ -151,7 +151,8 @@ test('a database that appears in DNS later does not join, whatever number of ini
 test('npm start finds the cluster in DNS, and so do its gateway and its replicators', async () => {
   announce(0);
   const folder = mkdtempSync(join(tmpdir(), 'pgquorum-discovery-'));
-  const [dataDir, logFile] = [join(folder, 'data'), join(folder, 'said')];
+  const dataDir = join(folder, 'data');
+  const logFile = join(folder, 'said');
   const ports = { PGQUORUM_HTTP_PORT: '0', PGQUORUM_GRPC_PORT: '0' };
   const helper = new URL('../../dist/libs/testing/dns-server.js', import.meta.url);
   const preload = `import { useAsSystemDns } from "${helper.href}"; useAsSystemDns("${dns.address}")`;

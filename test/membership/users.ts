@@ -7,7 +7,8 @@ export async function startUsers(cluster: Cluster, places: readonly number[]) {
   /** Ids of acknowledged rows, each of which is written once. */
   const written: string[] = [];
   /** Answers of the gateway that are no success, and SQLSTATEs of refused statements. */
-  const [refused, refusedSql]: [string[], string[]] = [[], []];
+  const refused: string[] = [];
+  const refusedSql: string[] = [];
   const sessions = await Promise.all(places.map((place) => cluster.session(place)));
   // Each statement writes a new row, and a row that all nodes write.
   const sql = `insert into docs (id, embedding) values ($1, '[1,1,1]'), ($2, '[1,2,1]')

@@ -27,7 +27,8 @@ const untilTick = 'select pg_sleep(0.25 - extract(epoch from clock_timestamp()) 
 
 /** Keeps adding 1 on each node. Returns a function that stops this and returns the number of committed additions. */
 function keepAdding(cluster: Cluster, urls = cluster.members.map(({ url }) => url)): () => Promise<number> {
-  let [count, isOver] = [0, false];
+  let count = 0;
+  let isOver = false;
   const writers = urls.map(async (url) => {
     await using session = await cluster.session(url);
     while (!isOver)
@@ -213,7 +214,8 @@ describe('on servers of their own', () => {
 
   test('a restored node keeps what it counts before it is confirmed, and what only the others have', async () => {
     const server = cluster.servers[2]!;
-    const [backup, { spare }] = [`${server.dataDir}-backup`, await identityOf(server)];
+    const backup = `${server.dataDir}-backup`;
+    const { spare } = await identityOf(server);
     await cluster.query(0, 'update account set balance = 0');
     await convergedRows(cluster, 'account');
     await cluster.query(2, add(5, 'true'));

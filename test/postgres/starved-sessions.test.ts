@@ -65,7 +65,8 @@ test('after a statement without an answer, later ones are not sent', async () =>
 });
 
 test('a lock that could not be released goes with its session', async () => {
-  const [kept, other] = [await LockSession.on(node), await LockSession.on(node)];
+  const kept = await LockSession.on(node);
+  const other = await LockSession.on(node);
   expect(await kept.tryLock('7')).toBe(true);
   // An aborted transaction makes the server refuse the unlock. This simulates an unlock that somebody cancels.
   await kept.query('begin');

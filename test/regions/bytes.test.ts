@@ -152,15 +152,11 @@ test('a copy asks for the next batches before the first one has arrived', async 
   await using cluster = await startCluster({ count: 2, collections: ['docs'], started: 'nodes' });
   await cluster.query(0, `insert into docs select 'k' || n, '[1,2,3]' from generate_series(1, 190) n`);
   await using regions = await Regions.of(cluster.numbered.map(({ address }) => address));
-  const [source, target] = [
-    { ...cluster.numbered[0]!, address: regions.seenFrom('n2')[0]! },
-    cluster.numbered[1]!,
-  ];
-  const [{ logger }, { signal }, limit] = [
-    listeningLogger(),
-    new AbortController(),
-    { rows: 10, bytes: 1e6 },
-  ];
+  const source = { ...cluster.numbered[0]!, address: regions.seenFrom('n2')[0]! };
+  const target = cluster.numbered[1]!;
+  const { logger } = listeningLogger();
+  const { signal } = new AbortController();
+  const limit = { rows: 10, bytes: 1e6 };
   await using copy = await NodeCopy.open({ cluster: cluster.name, source, target, logger, signal, limit });
   const { toServer, toClient } = regions.link('n2', 'n1');
   let asked = 0;

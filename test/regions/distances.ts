@@ -109,7 +109,8 @@ async function leastRoundTrips(
   call: (turn: number) => Promise<unknown>,
   { atMost, scale: first = 3 }: RoundTripOptions,
 ): Promise<number> {
-  let [least, turn] = [Infinity, 0];
+  let least = Infinity;
+  let turn = 0;
   let failure: unknown;
   for (const [growth, samples] of samplesByGrowth) {
     scale(cluster, first * growth);

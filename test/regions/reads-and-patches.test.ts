@@ -64,7 +64,8 @@ test.each([
   ['n2', 1],
   ['n3', farthest],
 ])('a patch and a compare-and-set with the primary %s take their round trips', async (primary, trips) => {
-  const [name, id] = [ledBy(primary), 'patched'];
+  const name = ledBy(primary);
+  const id = 'patched';
   await put(id, name);
   let version: string | undefined;
   // On a busy machine, another node may stand in for the primary. Such a patch only makes its sample longer.

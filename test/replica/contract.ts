@@ -259,7 +259,8 @@ export function replicaContract(subject: () => Subject): void {
     expect(await patch(0, 'patched', { metadata, ifMatch: '9.9' })).toMatchObject({
       error: { code: 'version_mismatch' },
     });
-    const [request, given] = [keyed(), { metadata, needs: clock, ifMatch: versionText(origin, counter) }];
+    const request = keyed();
+    const given = { metadata, needs: clock, ifMatch: versionText(origin, counter) };
     expect(await patch(0, 'patched', given, request)).toMatchObject({
       kind: 'written',
       operation: null,
@@ -277,7 +278,8 @@ export function replicaContract(subject: () => Subject): void {
     const { counted } = subject();
     await on(0).upsert(groupOf(rowOf('page', {}, counted), plain(), { collection: counted }));
     await copy(0, 1, 'page', counted);
-    const [unaware, aware] = [keyed(), keyed()];
+    const unaware = keyed();
+    const aware = keyed();
     const increment = (place: number, request: RequestIdentity) =>
       patch(place, 'page', { operations: '{"views": {"increment": 1}}' }, request, counted);
     for (const place of [0, 1]) expect(await increment(place, unaware)).toMatchObject({ kind: 'written' });

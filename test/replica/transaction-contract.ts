@@ -104,7 +104,8 @@ export function transactionContract(subject: () => TransactionSubject): void {
     const { transaction: first } = await writing('written');
     await first.lock(docs, ['missing']);
     const second = await begin();
-    const [locking, reading] = [second.lock(docs, ['missing']), second.read(docs, ['other'])];
+    const locking = second.lock(docs, ['missing']);
+    const reading = second.read(docs, ['other']);
     await Promise.all([
       expect(reasonOf(locking)).resolves.toBe('lock_timeout'),
       expect(reading).rejects.toThrow(),
@@ -143,7 +144,9 @@ export function transactionContract(subject: () => TransactionSubject): void {
     const record = { ...key, content: 'the record', hasTwoPhases: false };
     const end = (name: string) =>
       on(0).endAttempt({ ...key, kind: 'abort', name, content: null, atMs: null }, soon());
-    const [ended, first, second] = [await writing('ended'), await writing('first'), await writing('second')];
+    const ended = await writing('ended');
+    const first = await writing('first');
+    const second = await writing('second');
     expect(await end(ended.uuid)).toEqual([]);
     expect(await reasonOf(commit(ended.transaction, markerOf(ended.uuid, { record })))).toBe('node');
     await commit(first.transaction, markerOf(first.uuid, { record }));

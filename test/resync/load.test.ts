@@ -131,7 +131,8 @@ test('keys that the target has, or gets meanwhile, are merged and not replaced',
   await writing;
   expect(loaded).toBeGreaterThan(keys / 4);
   await copy('written', { source: 1, target: 0, rows: 2 * keys });
-  const [there, here] = [await stateOf(0, 'written'), await stateOf(1, 'written')];
+  const there = await stateOf(0, 'written');
+  const here = await stateOf(1, 'written');
   expect([here[0], here[2]]).toEqual([there[0], there[2]]);
   expect(here[1]).toHaveLength(there[1]!.length);
   expect(await cluster.query(1, `select from written where embedding = '[7,7,7]'`)).not.toEqual([]);

@@ -257,7 +257,8 @@ test('who asks to see a write of a key that was deleted and purged since is answ
 
 test('a counter is told once every transaction that drew one up to it has ended', async () => {
   await using cluster = await startCluster({ count: 1, collections: ['docs'], started: 'nodes' });
-  const [asking, writing] = [await cluster.session(0), await cluster.session(0)];
+  const asking = await cluster.session(0);
+  const writing = await cluster.session(0);
   const before = await readCommittedCounter(asking, signal);
   await writing.query(`begin; insert into docs values ('k', '[1,2,3]')`);
   let reported: number | null = null;

@@ -73,7 +73,8 @@ test('rows that lack an exchange of unique values are repaired by a replay, and 
   expect(await places(1)).toEqual([1, 2]);
   const alike = () =>
     eventually('the rows are alike', async () => {
-      const [one, two] = [await places(0), await places(1)];
+      const one = await places(0);
+      const two = await places(1);
       return one.join() === '2,1' && two.join() === '2,1';
     });
   await runVerify(cluster, { deep: true, repair: 'prefer:n1' });

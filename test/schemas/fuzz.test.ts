@@ -60,7 +60,8 @@ class Round {
       while (this.#at < due && !this.#isOver) await sleep(50);
       if (this.#isOver) return;
       await sleep(choice.below(500));
-      const [node, downMs] = [choice.below(3), choice.below(2000)];
+      const node = choice.below(3);
+      const downMs = choice.below(2000);
       this.counts.kills += 1;
       if (choice.chance(60)) await this.#restartReplicator(node, downMs);
       else {

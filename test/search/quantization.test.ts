@@ -117,7 +117,8 @@ const indexOf = async (place: number, name: string): Promise<string> =>
 (real.kind === 'available' ? describe : describe.skip)('quantized indexes', () => {
   beforeAll(async () => {
     const embeddings = (await (real as RealEmbeddings).rows(1000)).map(({ embedding }) => embedding);
-    [rows, questions] = [embeddings.slice(20), embeddings.slice(0, 20)];
+    rows = embeddings.slice(20);
+    questions = embeddings.slice(0, 20);
     cluster = await startCluster({
       servers: true,
       tuning: { indexCheckIntervalMs: 1000 },

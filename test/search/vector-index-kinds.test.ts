@@ -35,7 +35,8 @@ const shareOf = (found: readonly string[], best: readonly string[]): number =>
   'recall stays at 0.97 on each node after all rows were rewritten three times, and after half were deleted',
   async () => {
     // A build copies 2,000 rows at a time, and must need a second batch.
-    const [rows, questionsTotal] = [3000, 60];
+    const rows = 3000;
+    const questionsTotal = 60;
     const halves = real.kind === 'available' ? await real.rows(rows + questionsTotal + 1) : [];
     const questions = halves
       .slice(rows + 1)

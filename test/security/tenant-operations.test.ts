@@ -74,7 +74,9 @@ beforeAll(async () => {
     },
   });
   url = `http://127.0.0.1:${cluster.gateway.gateway.httpPort}`;
-  [root, acme, acm] = [clientOf('root'), clientOf('acme'), clientOf('acm')];
+  root = clientOf('root');
+  acme = clientOf('acme');
+  acm = clientOf('acm');
   const textSearch = { field: 'text' };
   await create('docs', { replicationFactor: 2, textSearch });
   await create('alone', { textSearch, tenant: undefined });
@@ -323,7 +325,8 @@ describe('the catalog', () => {
 
 test('a tenant sees only collections with tenants, without their sizes and split points', async () => {
   await create('ranges', { shards: 2, partitioning: { type: 'range', splitPoints: ['globex/'] } });
-  const [listed, sized] = [await acme.collections.list(), await acme.collections.sizes()];
+  const listed = await acme.collections.list();
+  const sized = await acme.collections.sizes();
   expect(listed.map(({ name }) => name)).toEqual(['docs', 'papers', 'ranges', 'shared']);
   expect(sized.map(({ name, size }) => [name, size])).toEqual(listed.map(({ name }) => [name, undefined]));
   expect(JSON.stringify([listed, sized, await acme.collections.get('ranges')])).not.toContain('globex');
@@ -398,7 +401,8 @@ test('the metadata always names the tenant of the id, whoever writes', async () 
 });
 
 test('counters, idempotency keys and transactions of one caller are apart for each tenant', async () => {
-  const [first, second] = [clientOf('root', 'acme'), clientOf('root', 'acm')];
+  const first = clientOf('root', 'acme');
+  const second = clientOf('root', 'acm');
   for (const [client, increment] of [
     [first, 1],
     [second, 5],

@@ -7,7 +7,8 @@ import { asApp, schemasConverged, startApplication } from '../schemas/applicatio
 
 test('the schema node is upgraded with its partitions and event triggers, while a gateway writes', async () => {
   await using cluster = await startApplication({ servers: true, major: 16 });
-  const [first, nodes] = [cluster.servers[0]!, cluster.addresses()];
+  const first = cluster.servers[0]!;
+  const nodes = cluster.addresses();
   await cluster.create('docs');
   await asApp(
     cluster,

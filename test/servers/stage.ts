@@ -79,7 +79,8 @@ export async function startStandby({ first, standby }: Stage): Promise<void> {
  * and the readers of failover slots waited for the standby.
  */
 export async function untilMirrored(stage: Stage): Promise<void> {
-  const [first, standby] = [stage.first, standbyOf(stage)];
+  const first = stage.first;
+  const standby = standbyOf(stage);
   const slots = `select slot_name from pg_replication_slots where slot_type = 'logical' and not temporary order by 1`;
   await eventually(
     'the standby has the slots',

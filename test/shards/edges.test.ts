@@ -54,9 +54,11 @@ test('a node that is restored to a time before a move hands over what only it ha
     PGQUORUM_REQUEST_RETENTION_MS: '60000',
   };
   await using cluster = await startWithDocs({ spare: 3, env: purges, tuning: { verifyIntervalMs: 3000 } });
-  const [api, restored] = [cluster.client(), cluster.servers[2]!];
+  const api = cluster.client();
+  const restored = cluster.servers[2]!;
   await api.vectors.upsert('docs', rowsOf('k', 60), { consistency: 'all' });
-  const [backup, before] = [`${restored.dataDir}-backup`, await identityOf(restored)];
+  const backup = `${restored.dataDir}-backup`;
+  const before = await identityOf(restored);
   await baseBackup(restored, backup, []);
   // These writes are not in the backup. So the restored node will use their dots (node number and counter) again, which
   // are below the purge horizon by then.
@@ -120,7 +122,8 @@ describe('two sets without an edge between them', () => {
   });
 
   test('a prepared part is committed if only the other set knows that its transaction was', async () => {
-    const [map, id] = [await cluster.map('docs'), randomUUID()];
+    const map = await cluster.map('docs');
+    const id = randomUUID();
     const row = rowsOf('k', 60).find((one) => map[shardOf(one.id, docs)]!.replicas.includes('n1'))!;
     await cluster.query(3, `insert into pgquorum.transaction_marker values ($1, 'n4', true, '{}', now())`, [
       id,

@@ -191,7 +191,8 @@ export function checkSurvivors(world: World): void {
     for (const node of survivors) {
       checkKey(world, node, key);
       const where = `key ${key} on node ${node.number} at the end`;
-      const [own, first] = [stateOf(node, key), stateOf(survivors[0]!, key)];
+      const own = stateOf(node, key);
+      const first = stateOf(survivors[0]!, key);
       hold(
         own === first,
         where,

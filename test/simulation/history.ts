@@ -127,7 +127,9 @@ export function makeHistory(seed: number): History {
   const overtakePercent = prng.between(10, 70);
   const unparkPercent = prng.between(0, 15);
   const steps = plain.steps.flatMap((step): Step[] => {
-    const [from, to, first] = [prng.below(60), prng.below(60), prng.below(60)];
+    const from = prng.below(60);
+    const to = prng.below(60);
+    const first = prng.below(60);
     const more: Step[] = prng.chance(unparkPercent) ? [{ kind: 'unpark', from, to, first }] : [];
     if ((step.kind === 'write' || step.kind === 'operate') && prng.chance(overtakePercent))
       more.push({ kind: 'overtake', from: step.node, to, waits: prng.chance(40) });

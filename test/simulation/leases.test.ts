@@ -154,7 +154,8 @@ test('leases go on without one of three voters and all learners', () =>
 test('a holder whose answers all come late learns that somebody else has released its lease', () =>
   playEach(5, async (world) => {
     const { time, routes, nodes } = world;
-    const [holder, other] = [world.newProcess('holder'), world.newProcess('other')];
+    const holder = world.newProcess('holder');
+    const other = world.newProcess('other');
     const storeOf = (process: Process) =>
       new LeaseStore(world.networkOf(process), { holder: process.name, ttlMs: 2000 });
     let reason: unknown;
@@ -197,7 +198,8 @@ test('a reader that has not asked while all nodes were replaced finds the new on
   }));
 
 test('a seed gives the same history each time', async () => {
-  const [one, other] = [new World(first), new World(first)];
+  const one = new World(first);
+  const other = new World(first);
   await one.play();
   await other.play();
   expect([other.log, other.counts]).toEqual([one.log, one.counts]);

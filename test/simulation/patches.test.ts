@@ -41,7 +41,8 @@ async function stage() {
 }
 
 test('a gateway loses none of its patches when it goes back to the primary', async () => {
-  const [callers, patchesOfCaller] = [8, 10];
+  const callers = 8;
+  const patchesOfCaller = 10;
   for (let seed = 1; seed <= 10; seed++)
     await onVirtualClock(new Prng(seed), 60_000, async () => {
       const { cluster, primary, patch, fields } = await stage();

@@ -28,7 +28,9 @@ const measure = (nodes: number, hasSmallTable = false) =>
   });
 
 test('a node that does not lead has as many messages among 96 nodes as among 12', async () => {
-  const [few, many, withTable] = [await measure(12), await measure(96), await measure(12, true)];
+  const few = await measure(12);
+  const many = await measure(96);
+  const withTable = await measure(12, true);
   process.stdout.write(
     `messages of the busiest node in a minute: ${few.messages} with 12 nodes, ${many.messages} with 96, and ` +
       `${withTable.messages} with 12 and a table on all nodes\n`,

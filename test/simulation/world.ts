@@ -109,7 +109,8 @@ export class World {
       case 'resolve':
         return this.#call(step);
       case 'away': {
-        const [node, { away }] = [this.#node(step.node), this.network];
+        const node = this.#node(step.node);
+        const { away } = this.network;
         if (away.size > 0) away.clear();
         else away.add(node);
         this.trace.push(away.has(node) ? `node ${node.number} is cut off` : 'who was cut off is back');

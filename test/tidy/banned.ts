@@ -22,6 +22,15 @@ const swallowed = /\.catch\(\(\) => (undefined|null|\{\})\)/;
 
 const banned: readonly Banned[] = [
   {
+    what: 'several variables from one list of values',
+    pattern:
+      /(^\s*|\b(const|let) )\[[^=[\]]+,[^=[\]]+\](: \[.*\])? = \[(?!\.\.\.)((?!\]\s*( as const\))?\.).)*\]( as const)?;$/,
+    instead: 'one declaration or assignment on each line',
+    where: anyScript,
+    except: /^test\/tidy\//,
+    broken: inProduct('let [token, left] = [null, items];'),
+  },
+  {
     what: 'new pg.Client and new pg.Pool',
     pattern: /\bnew pg\.(Client|Pool)\(/,
     instead: 'connect and createPool of postgres/connect.pg.ts: they set durability, names and deadlines',

@@ -270,7 +270,8 @@ describe('over HTTP', () => {
 
 describe('over gRPC', () => {
   test('all operations work, and a run can be repeated with its key', async () => {
-    const [a, b] = [newKey(), newKey()];
+    const a = newKey();
+    const b = newKey();
     const f32le = Buffer.from(new Float32Array([3, 4]).buffer);
     const on = { collection: 'counted' };
     const vectors = [
@@ -327,7 +328,8 @@ describe('the client', () => {
   const problem = (status: number, body: object) => ({ kind: 'answer', status, body }) as const;
 
   test('runs a function again after a deadlock', async () => {
-    const [a, b] = [newKey(), newKey()];
+    const a = newKey();
+    const b = newKey();
     await client.transactions.run([upsert(a, { n: 0 }), upsert(b, { n: 0 })]);
     const both = Promise.withResolvers<void>();
     let attempts = 0;

@@ -49,7 +49,9 @@ const accountsOn = (pair: number): string[] =>
   Array.from({ length: 200 }, (_, at) => `a${at}`)
     .filter((id) => shardOf(id, testDefinition) % 3 === pair)
     .slice(0, 6);
-const [on12, on23, on13] = [accountsOn(0), accountsOn(1), accountsOn(2)];
+const on12 = accountsOn(0);
+const on23 = accountsOn(1);
+const on13 = accountsOn(2);
 const accounts = [...on12, ...on23, ...on13];
 const total = 100 * accounts.length;
 
@@ -141,7 +143,8 @@ const nowMs = async (place: number): Promise<number> =>
 const at = (timeMs: number): RestoreRequest => ({ backup: scheduled.id, to: new Date(timeMs).toISOString() });
 
 async function archivesHaveThePresent(): Promise<void> {
-  const [target, timeMs] = [await taking.target(), await nowMs(0)];
+  const target = await taking.target();
+  const timeMs = await nowMs(0);
   for (const node of scheduled.nodes)
     await eventually(
       'the archive has the present',
@@ -155,7 +158,8 @@ async function archivesHaveThePresent(): Promise<void> {
  */
 const splitting = <T>(work: () => Promise<T>) =>
   eventually('the work takes less time than the clocks are apart', async () => {
-    const [before, timeMs] = [await liveBalances(), await nowMs(0)];
+    const before = await liveBalances();
+    const timeMs = await nowMs(0);
     await eventually('the time has passed', async () => (await nowMs(0)) > timeMs + 1);
     const done = await work();
     return (await nowMs(1)) < timeMs && { before, timeMs, done };
@@ -270,7 +274,8 @@ const available = !('missing' in found);
   });
 
   test('it completes a transaction with one phase of which a replica has a part', async () => {
-    const [a, b] = [on12[0]!, on13[0]!];
+    const a = on12[0]!;
+    const b = on13[0]!;
     const { before, timeMs, done } = await splitting(async () => {
       const id = await transfer(a, b, 7);
       const balance = (await balancesOn(cluster, 0))[a];

@@ -84,7 +84,9 @@ const abortedFor = (reason: string) => ({ code: 'transaction_aborted', extra: { 
 
 describe('on one node', () => {
   test('a transaction sees its own writes, and nobody else does before it commits', async () => {
-    const [a, b, c] = [newKey(), newKey(), newKey()];
+    const a = newKey();
+    const b = newKey();
+    const c = newKey();
     await coordinator.run([upsert('docs', [b, c], { doc: a })], all);
     const { id } = coordinator.begin(all);
     const run = (operation: object) => coordinator.execute(id, operation, me);
@@ -142,7 +144,8 @@ describe('on one node', () => {
   });
 
   test('conditions refuse the whole transaction', async () => {
-    const [a, b] = [newKey(), newKey()];
+    const a = newKey();
+    const b = newKey();
     const { results } = await coordinator.run([upsert('docs', [a], { n: 5 })], me);
     const version = results[0]!.written![0]!.version.text;
     const guarded = (condition: object) =>
@@ -159,7 +162,8 @@ describe('on one node', () => {
 
   test('a key without a row can be locked', async () => {
     const a = newKey();
-    const [first, second] = [coordinator.begin(me).id, coordinator.begin(me).id];
+    const first = coordinator.begin(me).id;
+    const second = coordinator.begin(me).id;
     expect(await coordinator.execute(first, lock('docs', a), me)).toEqual({ count: 0, vectors: [] });
     const waiting = coordinator.execute(second, lock('docs', a), me);
     await waitsForLock(0);
@@ -181,7 +185,8 @@ describe('on one node', () => {
   });
 
   test('a locking read aborts if another node has changed a row that the transaction has written before', async () => {
-    const [a, b] = [newKey(), newKey()];
+    const a = newKey();
+    const b = newKey();
     await coordinator.run([upsert('docs', [a], { n: 1 })], all);
     const { id } = coordinator.begin(all);
     await coordinator.execute(id, { op: 'patch', collection: 'docs', id: a, metadata: { m: 1 } }, me);
@@ -230,7 +235,9 @@ describe('on one node', () => {
   });
 
   test('a delete by filter that has waited also deletes the rows that were added meanwhile', async () => {
-    const [doc, a, b] = [newKey(), newKey(), newKey()];
+    const doc = newKey();
+    const a = newKey();
+    const b = newKey();
     await coordinator.run([upsert('docs', [a], { doc })], me);
     const clear = { op: 'delete', collection: 'docs', filter: { doc } };
     const { id } = coordinator.begin(me);
@@ -287,7 +294,8 @@ describe('on one node', () => {
 
 describe('with two phases', () => {
   test('all parts commit, the log has the decision, and another process repeats the commit', async () => {
-    const [a, b] = [keyOn(1), keyOn(2)];
+    const a = keyOn(1);
+    const b = keyOn(2);
     const { id } = coordinator.begin(all);
     await coordinator.execute(id, upsert('parts', [a, b]), me);
     await coordinator.execute(id, upsert('docs', [a]), me);
@@ -349,7 +357,8 @@ describe('with two phases', () => {
   });
 
   test('if one node cannot prepare, the others roll back', async () => {
-    const [a, b] = [keyOn(0), keyOn(1)];
+    const a = keyOn(0);
+    const b = keyOn(1);
     await sql(
       1,
       `create function refuse() returns trigger language plpgsql as $$ begin raise exception 'no'; end $$;
@@ -364,7 +373,8 @@ describe('with two phases', () => {
   });
 
   test('a process that was told that the transaction has not committed can rely on that', async () => {
-    const [a, b] = [keyOn(0), keyOn(1)];
+    const a = keyOn(0);
+    const b = keyOn(1);
     const { id } = coordinator.begin(me);
     await coordinator.execute(id, upsert('parts', [a, b]), me);
     await expect((await open()).commit(id, me)).rejects.toMatchObject(abortedFor('ended'));
@@ -373,7 +383,8 @@ describe('with two phases', () => {
   });
 
   test('if the log has aborted the transaction first, its prepared parts are rolled back', async () => {
-    const [a, b] = [keyOn(0), keyOn(1)];
+    const a = keyOn(0);
+    const b = keyOn(1);
     const { id } = coordinator.begin(me);
     await coordinator.execute(id, upsert('parts', [a, b]), me);
     await using store = new TopologyStore(cluster.addresses());
@@ -388,8 +399,10 @@ describe('with two phases', () => {
 
   test('a deadlock between nodes ends with an error that says retry', async () => {
     const impatient = await open({ PGQUORUM_TRANSACTION_LOCK_TIMEOUT_MS: '300' });
-    const [a, b] = [keyOn(0), keyOn(1)];
-    const [first, second] = [coordinator.begin(me).id, impatient.begin(me).id];
+    const a = keyOn(0);
+    const b = keyOn(1);
+    const first = coordinator.begin(me).id;
+    const second = impatient.begin(me).id;
     await coordinator.execute(first, upsert('parts', [a]), me);
     await impatient.execute(second, upsert('parts', [b]), me);
     const waiting = coordinator.execute(first, upsert('parts', [b]), me);

@@ -192,7 +192,8 @@ test('wherever the coordinator dies, all parts end alike, and a repeated commit 
 });
 
 test('a replicator dies after it has had a transaction aborted, and any process can finish that', async () => {
-  const [id, row] = [randomUUID(), rowOn(1)];
+  const id = randomUUID();
+  const row = rowOn(1);
   await replicator.dies('recovery-decided', { during: () => prepareByHand(1, id, row) });
   const undecided = randomUUID();
   await prepareByHand(2, undecided, pair());
@@ -228,7 +229,8 @@ test('a committed marker on another node wins over an abort, and over the lack o
 });
 
 test('a node that is down gets its part redone on the other replica, and commits it after its restart', async () => {
-  const [first, second] = [rowOn(0), pair()];
+  const first = rowOn(0);
+  const second = pair();
   const id = await commitFirstPart([first, second]);
   expect([await has(0, first), await has(1, second), await has(2, second)]).toEqual([true, false, false]);
   await cluster.servers[1]!.kill9();
@@ -256,7 +258,8 @@ test('a promoted standby gets the parts that it lacks, and its old prepared part
   await replicator.start();
   await commitsAgain();
   await nothingInDoubt();
-  const [finished, decided] = [rowOn(2), rowOn(2)];
+  const finished = rowOn(2);
+  const decided = rowOn(2);
   const operations = [rowOn(0), finished].map(([collection, id]) => ({
     op: 'upsert',
     collection,
@@ -321,7 +324,8 @@ test('when the leader is killed too, the other replicators settle all nodes', as
   const own = places.map((beside) => cluster.program('replicator', { beside, isChild: true }));
   await Promise.all(own.map((one) => one.start()));
   await commitsAgain();
-  const [undecided, decided] = [places.map(rowOn), places.map(rowOn)];
+  const undecided = places.map(rowOn);
+  const decided = places.map(rowOn);
   const ids = await Promise.all([
     dieCommitting('transaction-prepared', undecided),
     dieCommitting('transaction-decided', decided),

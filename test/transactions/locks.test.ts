@@ -89,7 +89,8 @@ test('a node that returns runs no locking read before those on the other node ha
   const name = await create('failback');
   await openAccounts(name, 'a', 'b');
   await deposit(name, 'a', 1);
-  const [locked, mayEnd] = [Promise.withResolvers<void>(), Promise.withResolvers<void>()];
+  const locked = Promise.withResolvers<void>();
+  const mayEnd = Promise.withResolvers<void>();
   let first!: Promise<void>;
   await withoutN1('stop', () => {
     first = client.transaction(async (transaction) => {

@@ -104,7 +104,8 @@ test('a lost part is redone in one transaction before it is forgotten, without a
 });
 
 test('rows of a lost part that a constraint refuses are parked, and written when it allows them', async () => {
-  const [key, other] = [keyOn(1), keyOn(1)];
+  const key = keyOn(1);
+  const other = keyOn(1);
   const id = await commit([['more', key]]);
   await sql(1, `create unique index one_name on more ((metadata ->> 'name'))`);
   await lose(id, [['more', key]], `insert into more values ('${other}', '[1,2,3]', '{"name": "${key}"}')`);

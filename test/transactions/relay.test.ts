@@ -47,7 +47,8 @@ test('over HTTP, each request of a transaction may reach another gateway', async
   await using second = await cluster.startGateway();
   const path = async () =>
     `/v1/transactions/${((await first.send('POST', '/v1/transactions', { body: {} })).body as { id: string }).id}`;
-  const [done, refused] = [await path(), await path()];
+  const done = await path();
+  const refused = await path();
   expect(await second.send('POST', `${done}/execute`, { body: upsert('docs', ['i']) })).toMatchObject({
     status: 200,
   });
@@ -80,7 +81,8 @@ test('the principal and the errors are kept', async () => {
 });
 
 test('a caller that leaves ends its transaction', async () => {
-  const [holder, waiter] = [await owner.relay.begin(me), await owner.relay.begin(me)];
+  const holder = await owner.relay.begin(me);
+  const waiter = await owner.relay.begin(me);
   await owner.relay.execute(holder.id, lock('docs', 'd'), me);
   const leaving = new AbortController();
   const waiting = other.relay.execute(waiter.id, lock('docs', 'd'), { ...me, signal: leaving.signal });

@@ -28,7 +28,8 @@ test.each([
   { step: 'commit', problem: late, forMs: Infinity, outcome: late.code, isRetried: false },
 ])('after $problem.code from $step for $forMs ms, the outcome is $outcome', async (scene) => {
   const { step, problem, forMs, outcome, isRetried } = scene;
-  const [startMs, endMs] = [nowMs, nowMs + forMs];
+  const startMs = nowMs;
+  const endMs = nowMs + forMs;
   const answer = (url: string): Response =>
     url.endsWith(step) && nowMs < endMs ? Response.json(problem, problem) : Response.json({ id: 'a' });
   const client = new PgquorumClient({ url: 'http://gateway', fetch: async (url) => answer(url as string) });

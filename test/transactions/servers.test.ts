@@ -97,7 +97,8 @@ describe('without prepared transactions', () => {
   });
 
   test('one phase works, and two phases are refused before anything is written', async () => {
-    const [a, b] = [keyOn(1), keyOn(2)];
+    const a = keyOn(1);
+    const b = keyOn(2);
     const committed = await other.relay.run([lock('parts', b), upsert('parts', [keyOn(1), keyOn(1)])], me);
     expect(committed.nodes).toEqual(['n2']);
     // A sequence records whether an insert was attempted, because it keeps its value after a rollback.
@@ -199,7 +200,8 @@ describe('a server that is full', () => {
 
   test('has no free connection: transactions that have one go on, and the node counts as up', async () => {
     await using fresh = await openRelayed(cluster.nodes, cluster.name);
-    const [first, second] = [await fresh.relay.begin(me), await fresh.relay.begin(me)];
+    const first = await fresh.relay.begin(me);
+    const second = await fresh.relay.begin(me);
     await fresh.relay.execute(first.id, upsert('parts', [keyOn(1)]), me);
     await fresh.relay.execute(second.id, upsert('parts', [keyOn(0)]), me);
     await cluster.asSuper(1, 'alter role pgquorum connection limit 1');
@@ -277,7 +279,8 @@ describe('requests that are passed on', () => {
   test('a request that waits outlives the nodes that carry it', async () => {
     await using owner = await openRelayed(cluster.nodes, cluster.name, 200);
     const key = keyOn(2);
-    const [holder, waiter] = [await owner.relay.begin(me), await owner.relay.begin(me)];
+    const holder = await owner.relay.begin(me);
+    const waiter = await owner.relay.begin(me);
     await listensEverywhere(owner);
     await owner.relay.execute(holder.id, upsert('parts', [key]), me);
     const waiting = other.relay.execute(waiter.id, upsert('parts', [key]), me);

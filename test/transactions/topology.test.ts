@@ -71,7 +71,8 @@ describe('a move', () => {
   });
 
   test('waits for a long transaction without stopping others, and can be cancelled meanwhile', async () => {
-    const [a, b] = [keyIn(1), keyIn(1)];
+    const a = keyIn(1);
+    const b = keyIn(1);
     const { options, from } = await moveOf(1);
     const cancel = new AbortController();
     const begun = Promise.withResolvers<string>();
@@ -97,7 +98,8 @@ describe('a move', () => {
 
   test('waits for a transaction with two phases, whose part is then on the new replica', async () => {
     const { options, from } = await moveOf(2);
-    const [a, b] = [keyIn(2), keyIn(3)];
+    const a = keyIn(2);
+    const b = keyIn(3);
     const release = await steps.holdPreparing(0);
     const begun = Promise.withResolvers<string>();
     const moving = switchShard(

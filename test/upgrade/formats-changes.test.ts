@@ -82,7 +82,8 @@ test('the WAL of version 1 gives the same changes', async () => {
 });
 
 test('the same statements write the same columns and the same changes to the WAL', async () => {
-  const [before, now] = [await readWal(await goldenWal()), await readWal(written)];
+  const before = await readWal(await goldenWal());
+  const now = await readWal(written);
   expect(now.tables).toEqual(before.tables);
   // Only the timestamps (HLCs) differ between runs.
   const masked = (changes: DataChange[]): unknown =>

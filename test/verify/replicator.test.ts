@@ -35,7 +35,8 @@ async function run(log: LogName): Promise<void> {
     eventually(`${text} is ${expected} everywhere`, async () =>
       (await cluster.everywhere<{ n: number }>(text)).flat().every(({ n }) => n === expected),
     );
-  const [first, third] = [await cluster.session(0), await cluster.session(2)];
+  const first = await cluster.session(0);
+  const third = await cluster.session(2);
   await first.query(`insert into docs select 'k' || i, '[1,2,3]' from generate_series(1, 40) i`);
   await everywhere('select count(*)::int as n from docs', 40);
   await third.query(`delete from docs where id <= 'k2'`);

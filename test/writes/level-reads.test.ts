@@ -171,7 +171,10 @@ test('a delete and a patch beyond ONE find what the primary does not have', asyn
 });
 
 test('a patch builds on the writes that were acknowledged without its primary', async () => {
-  const [merged, stale, current, deleted] = ['merged', 'stale', 'current', 'deleted'] as const;
+  const merged = 'merged';
+  const stale = 'stale';
+  const current = 'current';
+  const deleted = 'deleted';
   const old = await put(stale, 1, '?consistency=all');
   for (const id of [merged, current, deleted]) await put(id, 1, '?consistency=all');
   const [first, ...others] = cluster.addresses();

@@ -146,7 +146,8 @@ test.each(await changeLogs())(
 
 test('records are copied in pages with their age, and expire with the other requests', async () => {
   await using cluster = await startCluster({ count: 2, started: 'nodes' });
-  const [source, target] = [await cluster.session(0), await cluster.session(1)];
+  const source = await cluster.session(0);
+  const target = await cluster.session(1);
   await source.query(`insert into pgquorum.request_record (request, kind, name, body_hash, content, at)
     select gen_random_uuid(), 'commit', n, '', repeat('x', case when n <= 3 then 3000000 else 1 end),
       now() - n % 2 * interval '2 days' from generate_series(1, 4500) n`);

@@ -106,9 +106,11 @@ test('a node that has refused the row does not count, although it has read past 
 });
 
 test('a token is awaited on another node, in SQL and by the API', async () => {
-  let [id, token] = ['', ''];
+  let id = '';
+  let token = '';
   await whileStopped(2, async () => {
-    [id, token] = [await write(), await tokenNow()];
+    id = await write();
+    token = await tokenNow();
     await cluster.query(0, 'call pgquorum.await_token($1, 1)', [token]);
     await expect(cluster.query(2, 'call pgquorum.await_token($1, 200)', [token])).rejects.toMatchObject({
       code: 'PQ071',

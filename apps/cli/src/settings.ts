@@ -22,7 +22,8 @@ export function readSettings(): Settings {
 
 /** Returns each setting with its value as text. If the settings are invalid, returns the mistakes and the defaults. */
 export function describeSettings() {
-  let [settings, mistakes] = [loadSettings({}), undefined as string | undefined];
+  let settings = loadSettings({});
+  let mistakes = undefined as string | undefined;
   try {
     settings = readSettings();
   } catch (cause) {

@@ -12,7 +12,11 @@ import type { Upgrade } from '#core/cluster/versions/versions.ts';
 const styleCodes = [0, 1, 2, 31, 32, 33];
 const placeholders = /[\uFDD0-\uFDD5]/g;
 const style = (at: number) => (text: string) => `${String.fromCodePoint(0xfdd0 + at)}${text}\uFDD0`;
-export const [bold, dim, red, green, yellow] = [style(1), style(2), style(3), style(4), style(5)];
+export const bold = style(1);
+export const dim = style(2);
+export const red = style(3);
+export const green = style(4);
+export const yellow = style(5);
 
 /** The state of a node, an edge, a shard or a job, colored green, yellow or red by its severity. */
 export function stateText(state: string): string {
@@ -90,7 +94,8 @@ export function widthOf(text: string): number {
 
 export function shortened(text: string, width: number): string {
   if (widthOf(text) <= width) return text;
-  let [kept, left] = ['', width - 1];
+  let kept = '';
+  let left = width - 1;
   for (const one of text) {
     if ((left -= widthOf(one)) < 0) break;
     kept += one;
@@ -165,7 +170,8 @@ export function fieldsText(fields: Readonly<Record<string, Cell>>): string {
 function distance(a: string, b: string): number {
   const rows = [Array.from({ length: b.length + 1 }, (_, at) => at)];
   for (let i = 0; i < a.length; i++) {
-    const [above, row] = [rows[i]!, [i + 1]];
+    const above = rows[i]!;
+    const row = [i + 1];
     for (let j = 0; j < b.length; j++) {
       const swapped = a[i] === b[j - 1] && a[i - 1] === b[j] ? rows[i - 1]![j - 1]! + 1 : Infinity;
       row.push(Math.min(row[j]! + 1, above[j + 1]! + 1, above[j]! + (a[i] === b[j] ? 0 : 1), swapped));

@@ -33,7 +33,8 @@ export const runHousekeeping =
   (schedule: Schedule, { name, address }: ClusterNode): Promise<void> =>
     withConnection(address, connection, (client) => {
       const logger = r.logger.child({ node: name });
-      let [forgotAt, ranAt] = [-Infinity, -Infinity];
+      let forgotAt = -Infinity;
+      let ranAt = -Infinity;
       schedule.healthy?.();
       return every(schedule, async () => {
         if (r.view.board.isIdle && monotonicMs() - ranAt < idleEveryMs) return;
@@ -51,7 +52,8 @@ export const runHousekeeping =
         if (records > 0) logger.info({ records }, 'added new columns of the table to its conflict records');
         await count(r, client, name);
         // Limits the WAL that is kept for change streams.
-        const [keptBytes, unusedMs] = [r.settings.changesKeptBytes, changesUnusedMs];
+        const keptBytes = r.settings.changesKeptBytes;
+        const unusedMs = changesUnusedMs;
         if ((await limitAnchor(client, { keptBytes, unusedMs })) === 'dropped')
           logger.info('dropped the slot for change streams, because no stream was open for a long time');
       });

@@ -42,7 +42,8 @@ export function withoutSteps(samples: readonly Sample[]): Sample[] {
  */
 export function trendOf(samples: readonly Sample[], minutes: number, slack: number): Trend {
   const quarter = (at: number) => samples.filter(({ minute }) => Math.ceil((4 * minute) / minutes) === at);
-  const [early, late] = [median(quarter(2)), median(quarter(4))];
+  const early = median(quarter(2));
+  const late = median(quarter(4));
   const peak = Math.max(...samples.map(({ value }) => value));
   return { early, late, peak, isLevel: late <= early * growthMax + slack };
 }

@@ -57,7 +57,8 @@ const hasSeen = (shown: Shown, text: string): boolean => {
 
 function compare(a: Shown, b: Shown): number {
   if (a.hlc !== b.hlc) return BigInt(a.hlc) < BigInt(b.hlc) ? -1 : 1;
-  const [[origin, counter], [other, than]] = [dotOf(a.text), dotOf(b.text)];
+  const [origin, counter] = dotOf(a.text);
+  const [other, than] = dotOf(b.text);
   if (origin !== other) return Number(origin) - Number(other);
   return counter === than ? 0 : counter < than ? -1 : 1;
 }

@@ -109,7 +109,8 @@ export const shardMoves =
 
 /** Makes this node the writer of all shards of the leased collection of which it has a replica. */
 export const writersHandedOver: Fault = async ({ run, cluster, server }) => {
-  const [collection, transfer] = [await run.collection('leased'), { to: server.name, timeoutMs: 60_000 }];
+  const collection = await run.collection('leased');
+  const transfer = { to: server.name, timeoutMs: 60_000 };
   await surely('the writers change', () => cluster.client().cluster.transferWriters(collection, transfer));
   return () => undefined;
 };

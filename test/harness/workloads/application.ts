@@ -42,7 +42,8 @@ export const application: Workload = async (run) => {
    */
   const written = new Map<string, Map<number, (number | null)[]>>();
   const dropped = new Set<string>();
-  let [turn, names] = [0, 0];
+  let turn = 0;
+  let names = 0;
 
   /** Each node writes keys of its own, mostly new ones. All nodes write key 1. */
   async function write({ choice: own }: Client): Promise<boolean> {
@@ -50,7 +51,8 @@ export const application: Workload = async (run) => {
     const tables = await on<FuzzTable>(place, ownTablesSql);
     if (tables.length === 0) return false;
     const { name, key } = own.chance(60) ? tables[0]! : own.of(tables);
-    const [isNew, n] = [own.chance(70), (turn += 1)];
+    const isNew = own.chance(70);
+    const n = (turn += 1);
     const id = own.chance(10) ? 1 : 10 * (isNew ? n : own.between(1, n)) + place;
     const value = !isNew && own.chance(40) ? null : n;
     const rows = written.get(stemOf(name)) ?? new Map<number, (number | null)[]>();

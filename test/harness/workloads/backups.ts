@@ -29,7 +29,8 @@ async function rowsOf(nodes: readonly TestNode[], table: string): Promise<string
 
 export const backups: Workload = async (run) => {
   const { cluster } = run;
-  const [api, notes] = [cluster.client(), 'notes'];
+  const api = cluster.client();
+  const notes = 'notes';
   const banks = await Promise.all(
     (['everywhere', 'parts', 'leased', 'single'] as const).map((one) => run.collection(one)),
   );

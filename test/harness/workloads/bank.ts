@@ -42,7 +42,8 @@ export const bank =
   ({ level = 'quorum', clients = 2, snapshots = false, ...layouts }: BankOptions): Workload =>
   async (run) => {
     const name = `${layouts.accounts} at ${level}`;
-    const [accounts, ledger] = [await run.collection(layouts.accounts), await run.collection(layouts.ledger)];
+    const accounts = await run.collection(layouts.accounts);
+    const ledger = await run.collection(layouts.ledger);
     const ids = Array.from({ length: accountsOfBank }, (_, at) => `account ${at} in ${name}`);
     const { api } = run.client();
     const commit = <T>(what: string, work: (transaction: Transaction) => Promise<T>) =>
@@ -58,7 +59,8 @@ export const bank =
     const transfer: Load['steps'][string] = (client) =>
       transactions.one(client, () => {
         const [from, to] = client.choice.some(ids, 2) as [string, string];
-        const [id, amount] = [`transfer ${outcomes.size} in ${name}`, client.choice.between(1, 100)];
+        const id = `transfer ${outcomes.size} in ${name}`;
+        const amount = client.choice.between(1, 100);
         outcomes.set(id, 'unknown');
         return {
           run: async (transaction) => {

@@ -42,7 +42,8 @@ export const contended =
     );
     const attached = await attach(run, 'legacy');
 
-    const [choice, numbers] = [run.choice.fork('contended'), new Map<string, number>()];
+    const choice = run.choice.fork('contended');
+    const numbers = new Map<string, number>();
     // Reads the node numbers. A joining node has its number some seconds before it accepts its first write.
     const readNumbers = async (): Promise<void> => {
       const sql = 'select name, number from pgquorum.member where not spare and not retired';

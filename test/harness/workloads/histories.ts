@@ -17,7 +17,8 @@ const unlessMissing = (cause: unknown): null => {
 
 /** Requests at QUORUM that are retried until they get a response. Every sixth write loses its first response. */
 export const orderedWrites: Workload = async (run) => {
-  const [rows, counted] = [await run.collection('everywhere'), await run.collection('counted')];
+  const rows = await run.collection('everywhere');
+  const counted = await run.collection('counted');
   await upsert(
     run.client().api,
     counted,
@@ -25,15 +26,20 @@ export const orderedWrites: Workload = async (run) => {
     { ...patient, consistency: 'all' },
   );
   const history: Step[] = [];
-  let [writes, lostAnswers] = [0, 0];
+  let writes = 0;
+  let lostAnswers = 0;
 
   async function write(
     client: Client,
     { kind, key }: Pick<Write, 'kind' | 'key'>,
     send: (api: PgquorumClient, metadata: Record<string, string | boolean>) => Promise<unknown>,
   ): Promise<Write> {
-    const [name, losesAnswer, began] = [`w${(writes += 1)}`, writes % 6 === 0, performance.now()];
-    let [tries, ended, isRefused] = [0, Infinity, false];
+    const name = `w${(writes += 1)}`;
+    const losesAnswer = writes % 6 === 0;
+    const began = performance.now();
+    let tries = 0;
+    let ended = Infinity;
+    let isRefused = false;
     const lossy: typeof fetch = async (input, init) => {
       tries += 1;
       const response = await client.fetch(input, init);
@@ -159,7 +165,8 @@ export const versionedWrites: Workload = async (run) => {
   }
 
   async function read({ api, choice }: Client, named?: (typeof tokens)[number]): Promise<boolean> {
-    const [key, began] = [named?.write.key ?? keyOf(choice.below(3)), performance.now()];
+    const key = named?.write.key ?? keyOf(choice.below(3));
+    const began = performance.now();
     const level = named === undefined ? choice.of(['quorum', 'quorum', 'all'] as const) : 'one';
     const options = { consistency: level, token: named?.token, timeoutMs: 3000, retries: 0 } as const;
     const version = ((await api.vectors.get(rows, key, options).catch(unlessMissing))?.version ??

@@ -42,7 +42,8 @@ const fixed = Array.from({ length: 40 }, (_, at) => ({
 }));
 
 export const keys: Workload = async (run) => {
-  const [everywhere, parts] = [await run.collection('everywhere'), await run.collection('parts')];
+  const everywhere = await run.collection('everywhere');
+  const parts = await run.collection('parts');
   const leased = await run.collection('leased');
   for (const collection of [everywhere, parts])
     await surely('the fixed rows are written', async () => {
@@ -57,7 +58,8 @@ export const keys: Workload = async (run) => {
    * row must win.
    */
   const ordered: Row[] = [];
-  let [markers, newestEpoch] = [0, 0n];
+  let markers = 0;
+  let newestEpoch = 0n;
 
   async function write(
     { api, choice }: Client,
@@ -84,7 +86,8 @@ export const keys: Workload = async (run) => {
 
   /** Acquires the lease. Then writes with the epoch of an earlier holder, which must be refused, and with its own. */
   async function underLease(client: Client): Promise<boolean> {
-    const [resource, before] = ['keys', newestEpoch];
+    const resource = 'keys';
+    const before = newestEpoch;
     const isAccepted = (epoch: string) =>
       write(client, [everywhere, parts], { consistency: 'quorum', lease: { resource, epoch } }).catch(
         (cause) => {

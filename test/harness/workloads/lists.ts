@@ -30,12 +30,14 @@ export const lists =
     const { model = 'strict-serializable', clients = 2, pauseMs = 700 } = options;
     const collections = [await run.collection(layouts[0]), await run.collection(layouts[1])];
     const transactions = new Transactions(level);
-    let [numbers, attempts] = [0, 0];
+    let numbers = 0;
+    let attempts = 0;
     const firstInUse = (): number => Math.floor(numbers / (appendsPerList * listsInUse));
 
     async function runStep(transaction: Transaction, step: Step): Promise<Step> {
       const [kind, key] = step;
-      const [collection, id] = [collections[key % 2]!, `list ${key} in ${layouts[0]}`];
+      const collection = collections[key % 2]!;
+      const id = `list ${key} in ${layouts[0]}`;
       const isLocked = locks === 'all reads' || (locks === 'appends' && kind === 'append');
       const row = await (isLocked
         ? transaction.getForUpdate(collection, id)

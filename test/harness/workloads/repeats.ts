@@ -13,7 +13,8 @@ type Request = (api: PgquorumClient, options: WriteOptions) => Promise<unknown>;
 const repeatedWithinMs = 240_000;
 
 export const repeats: Workload = async (run) => {
-  const [everywhere, counted] = [await run.collection('everywhere'), await run.collection('counted')];
+  const everywhere = await run.collection('everywhere');
+  const counted = await run.collection('counted');
   for (const [collection, id] of [
     [everywhere, 'deposits'],
     [counted, 'tally'],
@@ -35,7 +36,8 @@ export const repeats: Workload = async (run) => {
     request: Request,
     consistency: 'one' | 'quorum' = 'quorum',
   ): Promise<true> {
-    const [options, atMs] = [{ consistency, idempotencyKey: `request ${(keys += 1)}` }, performance.now()];
+    const options = { consistency, idempotencyKey: `request ${(keys += 1)}` };
+    const atMs = performance.now();
     let tries = 0;
     await surely('a request is acknowledged', () => request(api, { ...options, isRetry: tries++ > 0 }));
     sent.push({ request, options, atMs });
@@ -46,7 +48,8 @@ export const repeats: Workload = async (run) => {
     pauseMs: 2000,
     steps: {
       increments: (client) => {
-        const [increment, tag] = [client.choice.between(1, 3), `tag ${client.choice.below(40)}`];
+        const increment = client.choice.between(1, 3);
+        const tag = `tag ${client.choice.below(40)}`;
         expected.views += increment;
         expected.tags.add(tag);
         const crdt = { views: { increment }, tags: { add: tag } };

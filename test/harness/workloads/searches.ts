@@ -39,7 +39,8 @@ export const searches: Workload = async (run) => {
   };
   await surely('the searched rows are written', () => rewrite(run.client(), 0, rows));
   const newestNotFoundSql = notFoundSql(name, `select * from ${name} order by metadata -> 'at' desc limit 4`);
-  let [written, next] = [0, 0];
+  let written = 0;
+  let next = 0;
 
   async function throughGateway({ api, choice }: Client): Promise<boolean> {
     const item = { id: `new ${written++}`, embedding: vectorOf(choice), metadata: { at: Date.now() } };

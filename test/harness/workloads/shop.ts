@@ -34,7 +34,8 @@ export const shop: Workload = async (run) => {
    * that have applied all these transfers, so that their snapshots are consistent again.
    */
   let barrier: { readonly writers: Promise<number[]>; readonly passed: Set<number> } | null = null;
-  let [nextWriter, wasCopied] = [1_000_000, false];
+  let nextWriter = 1_000_000;
+  let wasCopied = false;
 
   async function transfer(home: number, writer: number, { choice }: Client): Promise<number> {
     const own = Array.from({ length: schema.accountsPerNode }, (_, at) => home * schema.accountsPerNode + at);
@@ -62,7 +63,8 @@ export const shop: Workload = async (run) => {
   async function read(place: number, client: Client): Promise<schema.Snapshot | null> {
     const snapshot = (await query<schema.Snapshot>(nodes[place]!, schema.readSnapshot))[0]!;
     if (run.isCopying) {
-      [wasCopied, barrier] = [true, null];
+      wasCopied = true;
+      barrier = null;
       return null;
     }
     if (wasCopied && barrier?.passed.has(place) !== true) {

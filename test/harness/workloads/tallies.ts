@@ -34,7 +34,9 @@ export const tallies: Workload = async (run) => {
   let turn = 0;
 
   const add = ({ choice }: Client): Promise<boolean> => {
-    const [place, id, tally] = [choice.of(run.initialNodes), `receipt ${(turn += 1)}`, choice.below(2)];
+    const place = choice.of(run.initialNodes);
+    const id = `receipt ${(turn += 1)}`;
+    const tally = choice.below(2);
     const amount = choice.between(-500, 1000) / 100;
     return withUserSession(cluster.nodes[place]!, async (client) => {
       await client.query(`update store.tally set sum = sum + ${amount}, by_${place} = '${id}' where id = ${tally};

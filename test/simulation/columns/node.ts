@@ -162,7 +162,8 @@ export class MergingNode {
       const row = chosen && { table, values: valuesOf(rowFrom(chosen, before?.row ?? null)) };
       const dot = { origin: this.number, counter: (this.sequence += 1) };
       const made = withMerge({ plan, merge }, writes, { row, dot, floor: 0n as HlcValue });
-      [plan, rows] = [made.plan, [...rows, made.row]];
+      plan = made.plan;
+      rows = [...rows, made.row];
       this.merges += 1;
     }
     const rowOf = ({ version, row }: Stamped<RowSource>): Row | null =>

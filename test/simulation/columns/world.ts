@@ -56,7 +56,9 @@ export class MergingWorld {
     const random = this.#random;
     const any = (): MergingNode => this.#nodes[random.below(this.#nodes.length)]!;
     for (let steps = 5 + random.below(85); steps > 0; steps--) {
-      const [node, other, pick] = [any(), any(), random.below(100)];
+      const node = any();
+      const other = any();
+      const pick = random.below(100);
       this.#nowMs += random.below(3);
       if (pick < 45) this.#write(node);
       else if (pick < 90) this.#deliver(other, node, 1 + random.below(4));

@@ -17,7 +17,8 @@ export class Time {
   /** Schedules `work` for this time. Returns a function that cancels it. */
   at(atMs: number, work: () => void): () => void {
     const due = { atMs: Math.max(atMs, this.nowMs), work };
-    let [low, high] = [0, this.#due.length];
+    let low = 0;
+    let high = this.#due.length;
     while (low < high) {
       const middle = (low + high) >> 1;
       if (this.#due[middle]!.atMs > due.atMs) low = middle + 1;

@@ -32,7 +32,8 @@ class VirtualClock implements Simulated {
   }
 
   #countLater({ atMs }: Event): number {
-    let [low, high] = [0, this.events.length];
+    let low = 0;
+    let high = this.events.length;
     while (low < high) {
       const middle = (low + high) >> 1;
       if (this.events[middle]!.atMs > atMs) low = middle + 1;

@@ -149,7 +149,10 @@ export class MemoryCluster {
   }
 }
 
-const [probeUpMs, probeDownMs, probeTimeoutMs, inDoubtMs] = [1000, 200, 2000, 3000];
+const probeUpMs = 1000;
+const probeDownMs = 200;
+const probeTimeoutMs = 2000;
+const inDoubtMs = 3000;
 
 /** A node as one gateway sees it. It behaves like `Node`, with the same breaker. */
 class SeenNode implements RoutedNode, Link {
@@ -184,8 +187,13 @@ class SeenNode implements RoutedNode, Link {
 
   constructor(cluster: MemoryCluster, gateway: string, server: MemoryNode) {
     const { store } = server;
-    [this.server, this.number, this.topology] = [server, store.number, server.log.topology];
-    [this.#cluster, this.#gateway, this.#store, this.name] = [cluster, gateway, store, store.name];
+    this.server = server;
+    this.number = store.number;
+    this.topology = server.log.topology;
+    this.#cluster = cluster;
+    this.#gateway = gateway;
+    this.#store = store;
+    this.name = store.name;
     this.address = { name: store.name, url: `memory://${store.name}`, zone: store.name, weight: 1 };
     this.replica = new MemoryReplica(this, store, this);
     void this.#ask();
@@ -311,7 +319,9 @@ export class Gateway implements RoutedNodes<SeenNode> {
   readonly #zone: string | undefined;
 
   constructor(cluster: MemoryCluster, placement: ShardPlacement, name: string, zone: string | undefined) {
-    [this.name, this.#zone, this.hasZone] = [name, zone, zone !== undefined];
+    this.name = name;
+    this.#zone = zone;
+    this.hasZone = zone !== undefined;
     this.all = this.counted = cluster.control.nodes.map((server) => new SeenNode(cluster, name, server));
     const directory = {
       get: (collection: string) => Promise.resolve(cluster.collections.get(collection)!),

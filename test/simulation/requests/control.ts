@@ -94,10 +94,8 @@ export class MemoryControl {
   async requestLeases(from: string, collection: CollectionRow): Promise<void> {
     await this.#askMajority(from);
     const { settings } = this.#log.topology;
-    const [before, text] = [
-      (settings.get(neededGroupsSetting)?.value ?? []) as string[],
-      groupText(transactionGroup(collection)),
-    ];
+    const before = (settings.get(neededGroupsSetting)?.value ?? []) as string[];
+    const text = groupText(transactionGroup(collection));
     if (before.includes(text)) return;
     const known = new Set(this.#resources().keys());
     this.#decide({
@@ -190,7 +188,8 @@ export class MemoryControl {
       store.isConfirmed && this.#isUp(store.name) && this.#hasMajority(store.name);
     for (; !this.#network.isClosed; await sleep(4 * tickMs)) {
       const lease = this.#log.leases.get(resource);
-      const [holder, best] = [order.find(({ store }) => store.name === lease?.holder), order.find(isReady)];
+      const holder = order.find(({ store }) => store.name === lease?.holder);
+      const best = order.find(isReady);
       if (best === undefined) continue;
       if (holder === undefined || !this.#isUp(holder.store.name)) this.#grant(resource, best, null);
       else if (!isReady(holder)) continue;
@@ -223,10 +222,8 @@ export class MemoryControl {
     node.follow(this.#log);
     try {
       for (const part of node.lackingParts) {
-        const [writeSet, shares] = [
-          node.writeSetOf(part),
-          sharesOf(node.log.topology, part).get(node.store.name),
-        ];
+        const writeSet = node.writeSetOf(part);
+        const shares = sharesOf(node.log.topology, part).get(node.store.name);
         if (writeSet !== null && shares !== undefined) await node.redo(writeSet, shares);
       }
       if (node.store.isConfirmed) node.opened.set(resource, epoch);

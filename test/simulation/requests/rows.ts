@@ -152,7 +152,8 @@ export class Rows implements Workload {
   }
 
   async #write(kind: Write['kind'], key: string, sendOf: (name: string) => Send): Promise<Write> {
-    const [name, began] = [`w${(this.#names += 1)}`, monotonicMs()];
+    const name = `w${(this.#names += 1)}`;
+    const began = monotonicMs();
     const { ended, tries, refusal } = await this.#request(
       kind === 'increment' ? this.#counted : this.#rows,
       key,

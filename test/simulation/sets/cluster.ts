@@ -226,7 +226,9 @@ export class SetCluster {
 
   /** Models one round of the replicator's loop `shards`. */
   async #keepUp(node: SetNode): Promise<void> {
-    const [call, port, { topology, name }] = [this.callFrom(node.name), this.portOf(node.name), node];
+    const call = this.callFrom(node.name);
+    const port = this.portOf(node.name);
+    const { topology, name } = node;
     for (const place of node.leftovers) await this.tries(() => node.clean(entryOf(topology, place), call));
     for (const from of [...shardMaps(topology).values()].flat()) {
       if (!from.replicas.includes(name) || node.stateOf(from)!.role !== 'joining') continue;

@@ -161,7 +161,8 @@ export class History {
   /** Starts injecting random faults. Two sequences run at once, so that faults overlap. */
   beginFaults(): void {
     const { cluster } = this;
-    [this.isFaulty, cluster.deathRate] = [true, 0.05];
+    this.isFaulty = true;
+    cluster.deathRate = 0.05;
     const during = async (set: Set<string>, what: string): Promise<void> => {
       set.add(what);
       await sleep(30_000 * random());
@@ -242,7 +243,9 @@ export class History {
   /** Ends the faults and the writes. Returns the first violations. */
   async finish(): Promise<string[]> {
     const { cluster, violations } = this;
-    [this.isFaulty, this.isWriting, cluster.deathRate] = [false, false, 0];
+    this.isFaulty = false;
+    this.isWriting = false;
+    cluster.deathRate = 0;
     await sleep(35_000);
     await this.settle();
     for (const write of this.writes.values())

@@ -51,7 +51,8 @@ export class SetNode {
   messages = 0;
 
   constructor(number: number) {
-    [this.number, this.name] = [number, `n${number}`];
+    this.number = number;
+    this.name = `n${number}`;
   }
 
   rowsOf(place: ShardPlace): Set<number> {
@@ -111,7 +112,8 @@ export class SetNode {
       if (live === this.topology.collections.get(collection)?.live) continue;
       for (let at = 0; at < live!.definition.shards; at++) {
         const place = { collection, shard: at as ShardNumber };
-        const [before, entry] = [this.stateOf(place), live!.map[at]];
+        const before = this.stateOf(place);
+        const entry = live!.map[at];
         if (before !== null && (entry?.epoch ?? 0) <= before.epoch) continue;
         const first = entry?.replicas.includes(this.name) === false ? 'none' : 'replica';
         const role = entry ? roleAfter(this.name, before ?? { role: first, epoch: 0 }, entry) : first;
@@ -129,7 +131,8 @@ export class SetNode {
 
   /** Whether this node has applied the changes of an origin up to the barrier. Models `hasAppliedSql`. */
   hasApplied({ origin, position, index }: Barrier): boolean {
-    const [source, isPlaced] = [this.tables.sources.get(origin.name), this.topology.index >= index];
+    const source = this.tables.sources.get(origin.name);
+    const isPlaced = this.topology.index >= index;
     if (source === undefined) return isPlaced;
     const isEnough = source.readKind === 'full' || (source.kind === 'thin' && isPlaced);
     return source.state === 'valid' && source.position >= Number(position) && isEnough;

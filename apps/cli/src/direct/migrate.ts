@@ -42,7 +42,8 @@ export async function runMigration(
     },
   );
   for (const one of keyless) {
-    const [{ table }, statement] = [one, addKeySql(one)];
+    const { table } = one;
+    const statement = addKeySql(one);
     print(
       `the new table ${table} has no primary key, so its rows stay on the node where they are written. To replicate ` +
         `it, run this under pgquorum migrate: ${statement}`,

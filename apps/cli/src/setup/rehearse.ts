@@ -170,7 +170,8 @@ async function startPrograms({
   const env = { ...inherited(), ...settings, ...(pgBin && { PGQUORUM_PG_BIN: pgBin }) };
   const up = [process.execPath, join(projectRoot, 'dist/apps/cli/src/main.js'), 'up', '--json'];
   const child = spawn('/bin/sh', ['-c', guard, 'pgquorum', ...up], { cwd: folder, env, detached: true });
-  const [exited, printed] = [once(child, 'exit'), text(child.stderr)];
+  const exited = once(child, 'exit');
+  const printed = text(child.stderr);
   const stop = async (): Promise<void> => {
     child.stdin.end();
     await exited;

@@ -36,7 +36,8 @@ function countIn(type: Type | Field, reader: Reader, end: number, budget: ValueB
   if (type instanceof protobuf.Type && type.name === 'Embedding') floatsAsBytes(type, reader, end);
   while (reader.pos < end) {
     const tag = reader.uint32();
-    const [id, form] = [tag >>> 3, tag & 7];
+    const id = tag >>> 3;
+    const form = tag & 7;
     budget.take(1);
     if (form === startOfGroup) throw new RangeError('the message has a group');
     if (form !== delimited) {

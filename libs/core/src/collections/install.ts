@@ -292,7 +292,8 @@ const keepRequestFunctionName = (table: Pick<CollectionTable, 'collection'>): st
  * be recognized when it arrives.
  */
 function versionTriggerStatements(table: CollectionTable): string[] {
-  const [version, name] = [versionTable(table), keepRequestFunctionName(table)];
+  const version = versionTable(table);
+  const name = keepRequestFunctionName(table);
   return [
     `create or replace function ${name}() returns trigger
 language plpgsql set search_path = pg_catalog, pg_temp${keyFormats(table.key.map(({ type }) => type))} as $body$

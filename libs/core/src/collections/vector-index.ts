@@ -114,7 +114,8 @@ export const isLinkedSql = `copy <= ${copiesMax}`;
  * Concurrent writers may use a number twice.
  */
 export function intoGraphSql(number: number, keyLength: number, entries: string): string {
-  const [graph, entry] = [graphTable(number), entryColumnsSql(keyLength)];
+  const graph = graphTable(number);
+  const entry = entryColumnsSql(keyLength);
   return `insert into ${graph} (${entry}, digest, copy)
     select ${entry}, e.digest, least(${copiesMax + 1}, row_number() over (partition by e.digest)
       + coalesce((select g.copy from ${graph} g where g.digest = e.digest order by g.copy desc limit 1), 0))
@@ -130,7 +131,9 @@ export function createGenerationSql(
   { number, vectors }: Generation,
   quantization: Quantization,
 ): string {
-  const [graph, tail, code] = [graphTable(number), tailTable(number), codeFunction(number)];
+  const graph = graphTable(number);
+  const tail = tailTable(number);
+  const code = codeFunction(number);
   const vectorType = typeSql[vectors.vectorType];
   const coded = indexedAs(vectors, quantization).vectorType;
   const send = `${coded === 'bit' ? 'pg_catalog' : 'public'}.${coded}_send`;

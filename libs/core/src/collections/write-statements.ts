@@ -53,7 +53,8 @@ const givenSql = (vectorType: VectorType): string =>
 
 export function upsertStatement(table: CollectionTable, vectorType: VectorType): NamedStatement {
   if (table.attached !== undefined) return upsertAttached(table, vectorType);
-  const [column, embedding] = [embeddingColumn(table)!, castSql('u.embedding', vectorType)];
+  const column = embeddingColumn(table)!;
+  const embedding = castSql('u.embedding', vectorType);
   return statement(
     `insert into ${tableOf(table)} (${keyColumnsSql(table)}, ${column}, metadata) overriding system value
       select ${keyPartsSql(table, 'u.id')}, ${embedding}, u.metadata from ${givenSql(vectorType)}

@@ -46,7 +46,8 @@ test('quorums of sets that differ by one node always meet', () => {
         const before = names(count);
         const after = names(count + 1);
         const chosen = (flags: boolean[]) => new Set(after.filter((_, at) => flags[at]));
-        const [one, other] = [chosen(first), chosen(second)];
+        const one = chosen(first);
+        const other = chosen(second);
         if (!isMet('quorum', [before], one) || !isMet('quorum', [after], other)) return;
         expect([...one].some((name) => other.has(name) && before.includes(name))).toBe(true);
       },

@@ -35,7 +35,8 @@ const powerOf = (base: bigint, power: number): bigint => base ** BigInt(Math.max
 function shortest(type: FloatType, value: number): { digits: string; power: number } {
   const { fractionBits, bias } = formats[type];
   const bits = bitsOf(type, value);
-  const [stored, fraction] = [Number(bits >> fractionBits), bits % (1n << fractionBits)];
+  const stored = Number(bits >> fractionBits);
+  const fraction = bits % (1n << fractionBits);
   // The value is `quarters * 2^binary`. Below a power of two, the next float is only half as far away.
   const quarters = 4n * (stored === 0 ? fraction : fraction + (1n << fractionBits));
   const binary = Math.max(stored, 1) - bias - 2;
@@ -43,8 +44,10 @@ function shortest(type: FloatType, value: number): { digits: string; power: numb
   for (let power = Math.ceil(Math.log10(value)) + 1; ; power--) {
     const quarter = powerOf(2n, binary) * powerOf(10n, -power);
     const step = powerOf(2n, -binary) * powerOf(10n, power);
-    const [down, rest] = [(quarters * quarter) / step, (quarters * quarter) % step];
-    const [fitsDown, fitsUp] = [rest < below * quarter, step - rest < 2n * quarter];
+    const down = (quarters * quarter) / step;
+    const rest = (quarters * quarter) % step;
+    const fitsDown = rest < below * quarter;
+    const fitsUp = step - rest < 2n * quarter;
     if (!fitsDown && !fitsUp) continue;
     const isUpNearer = 2n * rest > step || (2n * rest === step && down % 2n === 1n);
     return { digits: String(fitsUp && (!fitsDown || isUpNearer) ? down + 1n : down), power };

@@ -206,7 +206,9 @@ class Outbox {
     const client = await this.#connections.on(this.#receiver);
     if (client !== undefined && client !== this.#client) {
       const { rows } = await client.query<{ last: string }>(lastSql, [this.#sender]);
-      [this.#client, this.#last, this.#repeatable] = [client, Number(rows[0]!.last), undefined];
+      this.#client = client;
+      this.#last = Number(rows[0]!.last);
+      this.#repeatable = undefined;
     }
     return client;
   }

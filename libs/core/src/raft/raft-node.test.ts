@@ -271,7 +271,8 @@ test.each([1, 15])(
     for (const node of nodes.slice(1)) await node.stop();
 
     group.disks.set(2, backup);
-    const [first, restored] = [await group.start(1), await group.start(2)];
+    const first = await group.start(1);
+    const restored = await group.start(2);
     await canResume(restored);
     restored.resume();
     for (const word of ['a', 'b', 'c']) await say(first, word);

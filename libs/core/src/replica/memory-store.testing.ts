@@ -114,7 +114,8 @@ export class MemoryStore {
 
   /** Runs `work`, which adds its changes to the list. If it throws, nothing is written. */
   commit<T>(work: (changes: WriteChange[]) => T): T {
-    const [before, changes] = [copyOf(this.tables), [] as WriteChange[]];
+    const before = copyOf(this.tables);
+    const changes: WriteChange[] = [];
     try {
       const done = work(changes);
       if (changes.length > 0) this.log.push(changes);

@@ -116,7 +116,8 @@ export class MemoryReplica implements Replica {
     group: WriteGroup<T>,
     rowOf: (item: T, old: Row) => Row,
   ): Promise<NodeOutcome> {
-    const [store, { collection, parts, again }] = [this.#store, group];
+    const store = this.#store;
+    const { collection, parts, again } = group;
     return this.#commit(group, (changes) => {
       const outcome = { written: new Map<string, WrittenKey>(), recorded: new Map<string, RecordedKey>() };
       const states = new Map<string, WriteChange>();
@@ -129,7 +130,8 @@ export class MemoryReplica implements Replica {
             request.bodyHash === null ? [] : this.#writesOf(collection.name, request.id, id)
           ).findLast((one) => one.isUnchanged || !isLost(request, id, one));
           if (earlier !== undefined) outcome.recorded.set(id, earlier);
-          const [old, row] = [winner?.row ?? null, rowOf(item, winner?.row ?? null)];
+          const old = winner?.row ?? null;
+          const row = rowOf(item, winner?.row ?? null);
           if (earlier !== undefined || (old === null && row === null)) continue;
           const change = store.write(collection, item, row, request);
           changes.push(change);
@@ -164,7 +166,8 @@ export class MemoryReplica implements Replica {
     item: BasedPatch,
     changes: WriteChange[],
   ): PatchOutcome {
-    const [store, { id, needs = {}, ifMatch, metadata, operations }] = [this.#store, item];
+    const store = this.#store;
+    const { id, needs = {}, ifMatch, metadata, operations } = item;
     const isRepeat = request.bodyHash !== null || request.mayBeCommitted === true;
     const records = (isRepeat ? this.#patchesOf(collection.name, request.id, id) : []).filter(
       (one) => !isLost(request, id, one),
@@ -335,7 +338,8 @@ export class MemoryReplica implements Replica {
   }
 
   async awaitWrites(source: RoutedNode, { collection, keys }: AwaitedWrites): Promise<Arrived> {
-    const [latency, beganMs] = [this.latencyFrom(source), monotonicMs()];
+    const latency = this.latencyFrom(source);
+    const beganMs = monotonicMs();
     const { patienceMs } = latency;
     const wait = async (): Promise<Arrived> => {
       await until(() => this.#arrived(collection, keys).size === keys.length, {

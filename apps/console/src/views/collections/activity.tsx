@@ -50,7 +50,9 @@ export async function runImport(
   label: string,
   start: (options: SourceOptions) => AsyncIterable<FileProgress>,
 ): Promise<void> {
-  const [id, stopped, timeLeft] = [`import ${++imports}`, new AbortController(), new TimeLeft()];
+  const id = `import ${++imports}`;
+  const stopped = new AbortController();
+  const timeLeft = new TimeLeft();
   let now: Import = {
     state: 'running',
     progress: { done: 0, total: null, unit: 'rows' },

@@ -120,7 +120,8 @@ export function AttachDialog({ onClose }: { readonly onClose: () => void }) {
 }
 
 function AttachFields({ form: { field }, name }: { form: Form<typeof blank>; name: string }) {
-  const [unique, sequences] = [field('uniqueConstraints'), field('sequences')];
+  const unique = field('uniqueConstraints');
+  const sequences = field('sequences');
   return (
     <>
       <div class="columns fields">

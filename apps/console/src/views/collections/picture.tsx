@@ -37,7 +37,8 @@ function layOut({ matches, origin, byAngle }: PictureProps): { places: Place[]; 
   const { points, shown } = project(embeddings, { byAngle });
   const [x, y] = [0, 1].map((axis) => {
     const values = points.map((point) => point[axis]!);
-    const [least, most] = [Math.min(...values), Math.max(...values)];
+    const least = Math.min(...values);
+    const most = Math.max(...values);
     return { middle: (least + most) / 2, span: most - least };
   });
   const scale = 88 / (Math.max(x!.span, y!.span * aspect) || 1);
@@ -115,7 +116,8 @@ function Plane(
     ? places.at(-1)
     : places[matches.findIndex((match) => match.id === origin.id)];
   const onKeyDown = (event: KeyboardEvent): void => {
-    const [next, previous] = [(active + 1) % matches.length, Math.max(0, active) - 1];
+    const next = (active + 1) % matches.length;
+    const previous = Math.max(0, active) - 1;
     const to = {
       ArrowRight: next,
       ArrowDown: next,

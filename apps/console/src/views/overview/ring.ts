@@ -81,7 +81,8 @@ function rowsOf(nodes: Placed, width: number): Ring {
         y: first + Math.floor(at / perRow) * step.y,
       });
     const bottom = places.get(members.at(-1)!.name)!.y + card.height / 2;
-    const [from, to] = [left - card.width / 2 + 4, width - left + card.width / 2 - 4];
+    const from = left - card.width / 2 + 4;
+    const to = width - left + card.width / 2 - 4;
     const outline = hullOf([top + 4, bottom - 4].flatMap((y) => [from, to].map((x) => ({ x, y }))));
     const label = { x: width / 2, y: top + 6 };
     top = bottom + 2 * zonePad + 12;
@@ -92,7 +93,8 @@ function rowsOf(nodes: Placed, width: number): Ring {
 
 /** Scales the values linearly, so that the smallest becomes `from` and the largest becomes `to`. */
 function spread(values: readonly number[], from: number, to: number): number[] {
-  const [least, most] = [Math.min(...values), Math.max(...values)];
+  const least = Math.min(...values);
+  const most = Math.max(...values);
   const share = (value: number): number => (most - least < 0.01 ? 0.5 : (value - least) / (most - least));
   return values.map((value) => Math.round(from + (to - from) * share(value)));
 }

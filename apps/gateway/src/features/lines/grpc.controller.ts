@@ -138,7 +138,8 @@ function* partsOf(page: readonly PageRow[]): Generator<readonly PageRow[], void>
     bytes += (row.embedding?.length ?? 0) + (row.metadata?.length ?? 0);
     if (bytes < messageBytes) continue;
     yield rows;
-    [rows, bytes] = [[], 0];
+    rows = [];
+    bytes = 0;
   }
   if (rows.length > 0) yield rows;
 }

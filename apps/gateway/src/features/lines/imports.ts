@@ -120,7 +120,8 @@ export class ImportOperations implements OnModuleDestroy {
       const keyed = { idempotencyKey, isRetry: from > 0 || isRetry };
       const call = { caller: { ...caller, signal: cut.signal }, options, ...keyed, lease, body: '' };
       await writeContextOf(this.#parts, name, 'upsert', call);
-      let [linesRead, embedded] = [0, 0];
+      let linesRead = 0;
+      let embedded = 0;
       const onEmbedded = (): void => void (embedded += 1);
       const reports = importBody({
         from,

@@ -166,7 +166,8 @@ export async function receivedBefore(source: ArchiveSource, point: RestorePoint)
   if (point.position === snapshotOf(source).position) return null;
   const { files } = await readChain(source);
   for (const file of files.filter(({ from }) => from.position < point.position).toReversed()) {
-    let [found, position]: [Received | null, bigint] = [null, file.from.position];
+    let found: Received | null = null;
+    let position: bigint = file.from.position;
     for await (const entries of readFile(source, file, file.from))
       for (const entry of entries)
         if (entry.kind === 'commit') position = entry.point.position;

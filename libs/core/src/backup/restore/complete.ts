@@ -196,7 +196,8 @@ class Completer {
   async #readAhead(node: BackupNode, point: RestorePoint): Promise<number> {
     const awaited = new Set([...this.#lacking].flatMap(([id, nodes]) => (nodes.has(node.name) ? id : [])));
     const lastOf = new Map<string, Commit>();
-    let [reached, keys] = [point, 0];
+    let reached = point;
+    let keys = 0;
     const next = (): Commit => ({ node, after: reached.position, part: null, keys: new Map(), needs: [] });
     let commit = next();
     try {

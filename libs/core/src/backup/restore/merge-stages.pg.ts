@@ -204,7 +204,8 @@ function mergeRows(collection: BackupCollection, rules: MergeRules, states: read
   if (sides[merge.from]!.version.deleted) return { winner, seen, losers: [sides[merge.from]!] };
   const rows = sides.map(({ row }) => JSON.parse(row ?? '{}') as NonNullable<Outcome['row']>);
   const valueOf = (name: string): string | null => {
-    const [value = null, amount] = [rows[sourceIn(merge, name)]![name], merge.amounts.get(name)];
+    const value = rows[sourceIn(merge, name)]![name] ?? null;
+    const amount = merge.amounts.get(name);
     return value === null || amount === undefined ? value : addDecimals(value, amount);
   };
   const crdt = withColumns(null, { ...merge.state, of: dotText(winner.version.dot) });

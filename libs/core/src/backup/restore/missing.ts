@@ -98,7 +98,8 @@ async function checkArrivals(
   // point. `latest` has the limits of the last heartbeat that was read.
   let awaited = limits?.filter(({ completeMs }) => completeMs < namedMs);
   let latest = limits ?? [];
-  let [earliestMs, reachedMs] = [Infinity, point.timeMs];
+  let earliestMs = Infinity;
+  let reachedMs = point.timeMs;
   // Whether a write from before the moment may have arrived late. A node that is behind applies only the last of
   // several writes of a row, so for such a node any arrival may hide an earlier write.
   const isLate = (limit: Limit): boolean =>

@@ -101,7 +101,8 @@ export async function planRestore(request: RestoreRequest, planning: Planning): 
   // Only a cluster that did not make the backup needs new node numbers (numbers.pg.ts). A cluster that once had one of
   // the backup's collections most likely made the backup.
   const isOther = manifest.collections.every(({ name }) => !topology.collections.has(name));
-  const [isComplete, takesNumbers] = [lacks.length === 0, isEmpty && isOther];
+  const isComplete = lacks.length === 0;
+  const takesNumbers = isEmpty && isOther;
   return { backup: manifest.id, points, completed, collections, takesNumbers, isComplete, warnings };
 }
 

@@ -230,7 +230,8 @@ class Restore {
 
   /** The progress counts each row of the backup once. The nodes load at the same time, so the slowest node counts. */
   get #progress() {
-    let [done, total] = [0, 0];
+    let done = 0;
+    let total = 0;
     for (const planned of this.#at.plan.collections) {
       const source = this.#sourceOf(planned);
       const parts = this.#loads

@@ -73,7 +73,8 @@ export async function openSnapshot(options: SnapshotOptions): Promise<NodeSnapsh
   };
   signal.addEventListener('abort', () => void close(), { once: true });
   try {
-    const [control, ...sessions] = [await open(), await open(), await open()] as const;
+    const control = await open();
+    const sessions = [await open(), await open()] as const;
     const { rows } = await sessions[0].query<{ version: string }>(
       `select current_setting('server_version') as version where pg_try_advisory_lock_shared(${locks.snapshots})`,
     );

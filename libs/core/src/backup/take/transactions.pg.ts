@@ -149,7 +149,8 @@ async function splitBy(
       await onAll<Part>(clients, `${markersSql} and m.id = any($1)`, [[...parts.keys()]]),
       ({ id }) => id,
     );
-  const [inDumps, committed] = [await markersOn(inSnapshots), await markersOn(present)];
+  const inDumps = await markersOn(inSnapshots);
+  const committed = await markersOn(present);
   const nodesOf = (some: readonly Part[] = []): string[] => [...new Set(some.map(({ node }) => node))];
   return [...parts].flatMap(([id, its]) => {
     const dumped = nodesOf(inDumps.get(id));

@@ -132,7 +132,8 @@ async function compareWithParts(
   completedKeys: ReadonlySet<string>,
   read: (copied: CopiedTable) => AsyncIterable<Buffer>,
 ): Promise<string[]> {
-  const [rows, versions] = [quoteTable(tableNameOf(table)), versionTable(table)];
+  const rows = quoteTable(tableNameOf(table));
+  const versions = versionTable(table);
   const listOf = (columns: readonly string[], prefix = ''): string =>
     columns.map((column) => prefix + quoteName(column)).join(', ');
   const key = keyColumnsSql(inVersions(table));

@@ -50,7 +50,7 @@ describe('the writer of common changes', () => {
 
   test('writes the rows of a table by what stands in each', () => {
     const writer = new ChangeWriter(schema, writers, messages);
-    const [table] = [{ collection: 'docs', columns: [{ name: 'v', type: 'vector', isKey: false }] }];
+    const table = { collection: 'docs', columns: [{ name: 'v', type: 'vector', isKey: false }] };
     const [sample] = fc.sample(change, 1);
     const commit = { origin: 1 as NodeNumber, commitTimeMs: 1, commitLsn: 1n };
     const about = { id: 'a', originName: 'eu' };

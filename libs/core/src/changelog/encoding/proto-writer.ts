@@ -155,11 +155,9 @@ export class ProtoWriters {
     const { name } = field;
     const key = basic(field.keyType);
     const content = this.#value(field as unknown as Field);
-    const [tag, keyTag, contentTag] = [
-      tagOf(field.id, 2),
-      tagOf(1, key.wireType),
-      tagOf(2, content.wireType),
-    ];
+    const tag = tagOf(field.id, 2);
+    const keyTag = tagOf(1, key.wireType);
+    const contentTag = tagOf(2, content.wireType);
     return (message, into) => {
       const entries = (message as Message)[name] as Record<string, never> | undefined;
       if (entries === undefined || entries === null) return;

@@ -90,7 +90,8 @@ export class TopicConnection {
     partitions: readonly number[],
     request: (leader: Connection, led: number[], kafka: typeof KafkaLibrary) => Promise<T>,
   ): Promise<T[]> {
-    const [kafka, admin] = [await kafkaLibrary(), await this.admin()];
+    const kafka = await kafkaLibrary();
+    const admin = await this.admin();
     const found = admin.currentMetadata?.topics.get(this.topic)?.partitions ?? [];
     const missing = partitions.find((partition) => found[partition] === undefined);
     if (missing !== undefined)

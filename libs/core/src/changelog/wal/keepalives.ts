@@ -60,8 +60,10 @@ export class KeepaliveLimit {
     this.#idleAsks = 0;
     if (this.#asking !== null || this.#isIdle) return;
     const nowMs = monotonicMs();
-    if (this.#count === 0 || nowMs - this.#sinceMs > burst.withinMs)
-      [this.#count, this.#sinceMs] = [0, nowMs];
+    if (this.#count === 0 || nowMs - this.#sinceMs > burst.withinMs) {
+      this.#count = 0;
+      this.#sinceMs = nowMs;
+    }
     if (++this.#count < burst.keepalives) return;
     this.#asking = setRepeatingTimer(() => this.#ask(), askEveryMs);
     this.afterStatus();

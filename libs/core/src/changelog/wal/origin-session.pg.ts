@@ -123,7 +123,8 @@ export class OriginSession implements AsyncDisposable {
 
   async #close(): Promise<void> {
     const opening = this.#opening;
-    [this.#opening, this.#isOpen] = [null, false];
+    this.#opening = null;
+    this.#isOpen = false;
     await opening?.then(closeClient, () => undefined); // ignore a failed attempt to open
   }
 }

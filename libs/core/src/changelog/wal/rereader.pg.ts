@@ -103,7 +103,9 @@ export class Rereader {
 
   async *drain(): AsyncGenerator<LogBatch> {
     const held = this.#held;
-    [this.#held, this.#keys, this.#bytes] = [[], 0, 0];
+    this.#held = [];
+    this.#keys = 0;
+    this.#bytes = 0;
     await this.#noteUnversioned(held);
     const records = await this.#records(held);
     const wanted = Map.groupBy(
@@ -163,7 +165,8 @@ export class Rereader {
           if (total > this.#options.transactionBytesMax) rowByRow = 'size';
           if (changes.length > 0 && bytes + rowBytes(states) > this.#options.bytesMax) {
             yield this.#batch(transaction, { changes, bytes, position: null, rowByRow });
-            [changes, bytes] = [[], 0];
+            changes = [];
+            bytes = 0;
           }
           if (isFetched) rowByRow ??= 'fetched';
           at += found.length;

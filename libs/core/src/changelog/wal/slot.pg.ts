@@ -303,7 +303,8 @@ export class SlotStream {
     if (this.options.keepsBefore === true) this.confirmed = lsnFromText(row.confirmed);
     if (row.in_use === true)
       throw new PgquorumError('slot_in_use', `slot ${slot} is still active for another process`);
-    const [id, names] = [await readPublicationsId(client), publicationNames.join(' or ')];
+    const id = await readPublicationsId(client);
+    const names = publicationNames.join(' or ');
     if (id === null) throw lost(`no longer has the publication ${names}`);
     if (publication !== null && id !== publication)
       throw lost(`was created for an earlier publication ${names}, which was dropped and created again`);

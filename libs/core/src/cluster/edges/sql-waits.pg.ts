@@ -169,7 +169,8 @@ class SqlWaits implements AsyncDisposable {
     if (begun === undefined) return;
     // Sessions that draw a ticket during this statement may send no notification. So check for new tickets again in the
     // next step.
-    [this.#lastTicket, this.#mayHaveTickets] = [begun.ticket, true];
+    this.#lastTicket = begun.ticket;
+    this.#mayHaveTickets = true;
     if (begun.problem !== null) {
       await this.#onOwn('problem', problemSql, [name, begun.ticket, begun.problem]);
       return;

@@ -128,7 +128,8 @@ export class LeaseReader {
    * Asks only the fastest majority if possible. Any majority is enough, and each further answer costs processor time.
    */
   async #ask(query: LeaseQuery): Promise<Report> {
-    const [links, timers] = [this.#links, this.#timers];
+    const links = this.#links;
+    const timers = this.#timers;
     const { names: only, tookMs, untilMs } = this.#fastest;
     if (timers.now() < untilMs) {
       const isEnough = isEnoughOf(links);

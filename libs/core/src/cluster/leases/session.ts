@@ -171,10 +171,13 @@ export class LeaseSession {
   async #judge(): Promise<readonly string[]> {
     this.#judgedAtMs = this.#timers.now();
     const sessions = await goneSessions(this.presence.links, this.presence.id);
-    if (sessions.length === 0) [this.#endings, this.#lastEnding] = [0, null];
-    else {
+    if (sessions.length === 0) {
+      this.#endings = 0;
+      this.#lastEnding = null;
+    } else {
       // Repeat the very same command, with its time, so that the leader appends it only once.
-      const [last, next] = [this.#lastEnding, this.#ending(sessions)];
+      const last = this.#lastEnding;
+      const next = this.#ending(sessions);
       this.#lastEnding = last !== null && isDeepStrictEqual(last, { ...next, at: last.at }) ? last : next;
       void this.#propose(this.#lastEnding, this.#endings++);
       this.#hurry();

@@ -457,7 +457,8 @@ export class Node implements RoutedNode, StatusSession {
     let isBack = false;
     const giveBack = (): void => {
       if (isBack) return;
-      [isBack, this.#hasLoan] = [true, false];
+      isBack = true;
+      this.#hasLoan = false;
       stop();
       client.off('end', giveBack);
       client.release();

@@ -123,7 +123,8 @@ export function withEdges(
     edges.set(text, { nodes, since, kind: covers(before?.kind, kind) ? before!.kind : kind, ...reserved });
   };
   for (const edge of given?.command.edges ?? []) {
-    const [text, atMs] = [pairText(...edge.nodes), Date.parse(given!.at)];
+    const text = pairText(...edge.nodes);
+    const atMs = Date.parse(given!.at);
     const before = edges.get(text);
     if (given!.command.kind === 'open-edges') raise(text, edge, atMs + reservedMs);
     else if (before === undefined || (before.reservedUntilMs ?? 0) > atMs) continue;
@@ -137,7 +138,8 @@ export function withEdges(
     if (nodes.every((name) => peers.has(name)))
       for (const [a, b] of [nodes, nodes.toReversed()]) peers.get(a)!.set(b!, edge);
   const parts = [...peers].flatMap(([name, own]): [string, NodeEdges][] => {
-    const [before, after] = [topology.edges.get(name), Object.fromEntries(own)];
+    const before = topology.edges.get(name);
+    const after = Object.fromEntries(own);
     if (!sameJson(before?.peers ?? {}, after)) return [[name, { index, peers: after }]];
     return before === undefined ? [] : [[name, before]];
   });

@@ -34,7 +34,8 @@ const factorsOf = ({ collections }: Topology): Set<number> =>
 /** Updates the replica sets to match the nodes and the collections. */
 export function withSets(topology: Topology): Topology {
   const sets = [...factorsOf(topology)].map((factor) => {
-    const [before, after] = [topology.sets.get(String(factor)), setsOf(topology, factor)];
+    const before = topology.sets.get(String(factor));
+    const after = setsOf(topology, factor);
     // Keep the old object if nothing has changed. `changedParts` compares by identity, so it is not stored again.
     return [String(factor), sameJson(before, after) ? before! : after] as const;
   });

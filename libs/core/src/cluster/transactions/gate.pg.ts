@@ -138,7 +138,8 @@ class NodeGates {
   }
 
   async seal(epoch: number): Promise<void> {
-    const [client, closed] = [this.#client, this.#closed];
+    const client = this.#client;
+    const closed = this.#closed;
     if (closed === null) return;
     const which = [...this.#which];
     this.#closed = await transactionWith(client, { settings: { lock_timeout: workMs } }, async () => {

@@ -229,7 +229,8 @@ export class Round {
   #settle(node: RoutedNode, transaction: string, work: () => Promise<void>): Promise<void> {
     return this.#attempt(node, () =>
       work().catch((cause: unknown) => {
-        const [{ message }, sqlstate] = [cause as Error, sqlStateOf(cause)];
+        const { message } = cause as Error;
+        const sqlstate = sqlStateOf(cause);
         const problem = sqlstate === null ? message : `${message} (${sqlstate})`;
         if (!isNodeFailure(cause))
           this.#note({ happened: 'failed', transaction, replica: node.number, problem });

@@ -165,7 +165,8 @@ class Round {
    * try. If this call fails, that loop takes over.
    */
   async #applyParked(parked: readonly ParkedChange[]): Promise<void> {
-    const [session, { node, nodes, logger }] = [this.#session, this.#options];
+    const session = this.#session;
+    const { node, nodes, logger } = this.#options;
     await using applier = new ParkedApplier({ target: node, nodes: nodes.all, logger });
     const oldestFirst = parked.toReversed();
     const apply = () => applier.apply(session, oldestFirst, { lockTimeoutMs: 300, actions: 'wait' });

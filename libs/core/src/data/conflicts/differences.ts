@@ -46,7 +46,8 @@ function fieldsOf(row: Row | null): Map<string, string> {
 
 /** All fields of both rows, by name. A row that is deleted is null. */
 export function pairsOf(loserRow: Row | null, winnerRow: Row | null): FieldPair[] {
-  const [loser, winner] = [fieldsOf(loserRow), fieldsOf(winnerRow)];
+  const loser = fieldsOf(loserRow);
+  const winner = fieldsOf(winnerRow);
   return [...new Set([...loser.keys(), ...winner.keys()])]
     .toSorted()
     .map((name) => ({ name, loser: loser.get(name), winner: winner.get(name) }));
@@ -58,7 +59,8 @@ export function pairsOf(loserRow: Row | null, winnerRow: Row | null): FieldPair[
  */
 export function changedPart(text: string, other: string): [before: string, changed: string, after: string] {
   const wordsOf = (one: string): string[] => one.match(/[\p{L}\p{N}.]+|./gsu) ?? [];
-  const [own, theirs] = [wordsOf(text), wordsOf(other)];
+  const own = wordsOf(text);
+  const theirs = wordsOf(other);
   const shorter = Math.min(own.length, theirs.length);
   let start = 0;
   while (start < shorter && own[start] === theirs[start]) start++;
@@ -83,7 +85,8 @@ function elementsOf(text: string): { readonly size: number; readonly values: Map
 
 /** The distance as pgvector defines it. NaN if there is none, as between embeddings of different dimensions. */
 export function distanceOf(metric: string, first: string, second: string): number {
-  const [a, b] = [elementsOf(first), elementsOf(second)];
+  const a = elementsOf(first);
+  const b = elementsOf(second);
   if (a.size !== b.size) return NaN;
   const indexes = [...new Set([...a.values.keys(), ...b.values.keys()])];
   const sum = (term: (x: number, y: number) => number): number =>

@@ -174,7 +174,8 @@ const deciding = (id: string, work: Work<Decided>): WriteKind<KeyItem> => ({
         );
       });
     if (found === null) return new Map(); // this node does not have the record yet
-    const [item, { version, fresh }] = [items[0]!, found.done];
+    const item = items[0]!;
+    const { version, fresh } = found.done;
     const write: CommittedWrite = {
       ...item,
       kind: fresh ? 'new' : 'found',

@@ -26,7 +26,8 @@ const vectorsOf = (texts: readonly string[]) => texts.map((text) => vectorOf(tex
 test('the texts of many requests go together, in calls of a limited size and number', async () => {
   const gate = Promise.withResolvers<void>();
   server.before = () => gate.promise;
-  const [embed, texts] = [open(), textsOf(34)];
+  const embed = open();
+  const texts = textsOf(34);
   const all = Promise.all(texts.map((text) => embed([text])));
   await eventually('two calls run', () => server.calls.length === 2);
   gate.resolve();

@@ -114,7 +114,8 @@ async function embedLines(
   round: number,
   lines: readonly Numbered[],
 ): Promise<{ items: readonly Numbered[]; unembedded: FailedLine[]; column: string | null }> {
-  const [items, unembedded]: [Numbered[], FailedLine[]] = [[], []];
+  const items: Numbered[] = [];
+  const unembedded: FailedLine[] = [];
   if (lines.every(({ item }) => item.item.text === undefined))
     return { items: lines, unembedded, column: null };
   const { collection, deadline: ofBlock } = await contextOf(round);

@@ -358,12 +358,14 @@ const agree = ({ rows, others }: Answers, id: string): boolean =>
   [...others.values()].every((digests) => same(rows.get(id), digests.get(id)));
 
 function same(a: Digest | undefined, b: Digest | undefined): boolean {
-  const [one, other] = [a?.seen ?? null, b?.seen ?? null];
+  const one = a?.seen ?? null;
+  const other = b?.seen ?? null;
   if (one === null || other === null) return one === other;
   return a!.origin === b!.origin && a!.counter === b!.counter && sameClock(one, other);
 }
 
 function hasMore(a: Digest | undefined, than: Digest | undefined): boolean {
-  const [seen, known] = [a?.seen ?? null, than?.seen ?? null];
+  const seen = a?.seen ?? null;
+  const known = than?.seen ?? null;
   return seen !== null && (known === null || !includes(known, seen));
 }

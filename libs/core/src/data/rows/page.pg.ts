@@ -135,7 +135,8 @@ function keysSql(collection: CollectionRow, wanted: PageWanted, bind: Bind): str
   const { tenant } = splitTenant(filter);
   if (tenant !== null)
     conditions.push(ofTenantSql({ ...collection, table: walked }, tenant, { alias, bind }));
-  let [passes, window] = ['true', windowKeys];
+  let passes = 'true';
+  let window = windowKeys;
   if (byVersions) {
     const test = rowFilterSql(collection, filter, { bind });
     conditions.push(`v.shard = ${bind(shards[0])}`);

@@ -247,7 +247,8 @@ function metadataSql({ table }: Filtered): string {
 
 /** `crdt.views` is the value of the field `views`, and `crdt.title.de` is a path within a register. */
 function crdtSql({ names, path }: Comparison, { collection: { table, definition }, bind }: Target): string {
-  const [field, fields] = [names[1]!, definition.conflicts.crdt!];
+  const field = names[1]!;
+  const fields = definition.conflicts.crdt!;
   if (!Object.hasOwn(fields, field))
     throw new PgquorumError('crdt_unknown_field', `${path}: the collection declares no such CRDT field`);
   // A subquery instead of a join, so that the index can still return the rows in order.
@@ -272,7 +273,8 @@ interface Values {
  * So at each number, the values of both meanings are collected in an array, and the path continues in that array.
  */
 function valuesOf(root: string, names: readonly string[], bind: Bind): Values {
-  let [document, at] = [root, '$'];
+  let document = root;
+  let at = '$';
   for (const name of names) {
     if (!isPosition(name)) {
       at += stepsOf([name]);

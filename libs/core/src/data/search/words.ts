@@ -25,7 +25,8 @@ const rowsPerWordMax = 10_000;
  */
 const rankedRows = 400;
 /** The usual parameters of BM25: how soon a repeated word stops counting, and how much a long text loses. */
-const [k1, b] = [1.2, 0.75];
+const k1 = 1.2;
+const b = 0.75;
 /**
  * Matches a line of dashes, including the characters between them that `websearch_to_tsquery` skips. That function
  * would read each dash as a negation, and fail at more than 32.

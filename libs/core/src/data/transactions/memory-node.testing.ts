@@ -65,7 +65,9 @@ export class MemoryNode {
   readonly transactions = new Set<ServerTransaction>();
 
   constructor(store: MemoryStore, log: LogState, propose: (command: TransactionCommand) => void) {
-    [this.store, this.log, this.propose] = [store, log, propose];
+    this.store = store;
+    this.log = log;
+    this.propose = propose;
   }
 
   follow(log: LogState): void {

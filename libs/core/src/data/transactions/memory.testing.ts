@@ -73,7 +73,8 @@ export const memoryTransactions = (node: MemoryNode, link: Link): TransactionRep
   begin: (limits, signal) => Promise.resolve(new MemoryTransaction(node, link, limits, signal)),
   readLeases: (collection, deadline) =>
     link.call(deadline, () => {
-      const [group, { index, topology, leases }] = [transactionGroup(collection), node.log];
+      const group = transactionGroup(collection);
+      const { index, topology, leases } = node.log;
       const needed = topology.settings.get(neededGroupsSetting)?.value as string[] | undefined;
       return {
         index,
@@ -203,7 +204,10 @@ class MemoryTransaction implements NodeTransaction {
   #last: Promise<unknown> = Promise.resolve();
 
   constructor(node: MemoryNode, link: Link, limits: TransactionLimits, signal: AbortSignal) {
-    [this.#node, this.#link, this.#limits, this.#signal] = [node, link, limits, signal];
+    this.#node = node;
+    this.#link = link;
+    this.#limits = limits;
+    this.#signal = signal;
     this.#request = { id: limits.request ?? randomId(), bodyHash: null };
   }
 
@@ -324,11 +328,13 @@ class MemoryTransaction implements NodeTransaction {
     items: readonly T[],
     rowOf: (item: T, old: Row) => Row | undefined,
   ): Promise<WrittenKey[]> {
-    const [{ store }, { name }] = [this.#node, collection];
+    const { store } = this.#node;
+    const { name } = collection;
     const write = (server: ServerTransaction, item: T): WrittenKey[] => {
       const { id, shard } = item;
       const { winner } = store.key(name, id);
-      const [old, row] = [winner?.row ?? null, rowOf(item, winner?.row ?? null)];
+      const old = winner?.row ?? null;
+      const row = rowOf(item, winner?.row ?? null);
       if (row === undefined) return [{ id, ...columnsOf(winner!.version), own: false, deleted: false }];
       if (old === null && row === null) return [];
       server.written.set(keyName(name, id), { id, shard, collection: name });
@@ -344,11 +350,9 @@ class MemoryTransaction implements NodeTransaction {
     item: PatchItem,
     request: RequestIdentity,
   ): ReturnType<NodeTransaction['patch']> {
-    const [{ store }, { name }, { id, shard, ifMatch, metadata, operations }] = [
-      this.#node,
-      collection,
-      item,
-    ];
+    const { store } = this.#node;
+    const { name } = collection;
+    const { id, shard, ifMatch, metadata, operations } = item;
     return this.#locking(collection, [id], (server) => {
       const { winner } = store.key(name, id);
       if (winner?.row == null) throw new PgquorumError('vector_not_found', `vector ${JSON.stringify(id)}`);
@@ -384,7 +388,8 @@ class MemoryTransaction implements NodeTransaction {
     collection: CollectionRow,
     ids: readonly string[],
   ): Promise<ReadonlyMap<string, WriteChange> | null> {
-    const [{ store }, { name }] = [this.#node, collection];
+    const { store } = this.#node;
+    const { name } = collection;
     return this.#locking(collection, [], ({ written }) =>
       store.isConfirmed
         ? new Map(ids.map((id) => [id, store.state(name, written.get(keyName(name, id))!)!]))
@@ -448,7 +453,8 @@ class MemoryTransaction implements NodeTransaction {
 
   prepare(): Promise<void> {
     return this.#run((server) => {
-      [server.state, server.preparedAtMs] = ['prepared', monotonicMs()];
+      server.state = 'prepared';
+      server.preparedAtMs = monotonicMs();
       this.#node.store.flush();
     });
   }

@@ -156,7 +156,8 @@ export class PostgresTransaction implements NodeTransaction {
   ): Promise<unknown> {
     const client = this.#client;
     const { name } = transactionGroup(collection);
-    const [shards, epochs] = [leases.map(({ shard }) => shard), leases.map(({ generation }) => generation)];
+    const shards = leases.map(({ shard }) => shard);
+    const epochs = leases.map(({ generation }) => generation);
     return awaitAll([
       shards.length > 0 && run(client, gatesStatement, [name, shards]),
       shards.length > 0 && assertTopology(client, { kind: 'writer', collection: name, shards, epochs }),

@@ -216,7 +216,8 @@ export class Relay {
     const { owner } = parseTransactionId(work.transaction);
     const repeatMs = repeatTicks * this.#tickMs;
     this.#awaited.set(id, awaited);
-    let [round, wasAbsent] = [0, false];
+    let round = 0;
+    let wasAbsent = false;
     const isHopeless = async (): Promise<boolean> => {
       if (monotonicMs() - awaited.heardMs < repeatMs) return false;
       if (awaited.sent >= sentMax) return true;

@@ -445,10 +445,8 @@ export class Transaction {
     const { collection, deadline } = context;
     const withinMs = Math.min(remainingMs(deadline), sessionTimeoutMs(node.address, this.#lockTimeoutMs));
     const others = items.filter(({ id }) => !participant.holds(collection, id));
-    const [{ router }, limited] = [
-      this.#parts,
-      { ...context, deadline: deadlineIn(withinMs, this.#cut.signal) },
-    ];
+    const { router } = this.#parts;
+    const limited = { ...context, deadline: deadlineIn(withinMs, this.#cut.signal) };
     try {
       await catchUpAll(router, limited, node, await keysBehind(router, limited, node, others));
     } catch (cause) {

@@ -66,7 +66,8 @@ export async function earlierOutcomes(
   writes: readonly EarlierWrite[],
   { request }: EarlierOptions = {},
 ): Promise<EarlierOutcome[]> {
-  const [{ collection }, { nodes }] = [context, replicas];
+  const { collection } = context;
+  const { nodes } = replicas;
   const replicasOf = ({ shard }: EarlierWrite): string[] =>
     everyReplica(replicaLists(collection, shard, nodes));
   let answers: ReadonlyMap<string, readonly Fate[]>;

@@ -107,7 +107,8 @@ export async function judge(
   const judgement: Judgement = { carried: new Set(), remedies: new Map() };
   const repeated: { readonly write: CommittedWrite; readonly verdict: Verdict }[] = [];
   for (const one of contested) {
-    const [{ write }, verdict] = [one, verdictOf(replicas, context, one, request)];
+    const { write } = one;
+    const verdict = verdictOf(replicas, context, one, request);
     if (verdict === 'carried') judgement.carried.add(write.id);
     else if (verdict !== 'unopposed') {
       if (write.kind === 'new') judgement.remedies.set(write.id, { kind: 'write-again' });

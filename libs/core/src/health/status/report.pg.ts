@@ -142,7 +142,8 @@ export class FactsReader {
     const found = await this.#query.ask(client, query, had.at(-1)?.[2] ?? -1);
     const [baseMs, now, flushPosition, heartbeat, dot, newPulses, edges, kept, view] = found.moving;
     const timeOf = (before: number | null): number | null => (before === null ? null : baseMs - before);
-    const [nowMs, heartbeatMs] = [baseMs - now, timeOf(heartbeat)];
+    const nowMs = baseMs - now;
+    const heartbeatMs = timeOf(heartbeat);
     const clocks = view && { atMs: baseMs - view[0], found: view[1] };
     const added = newPulses.map(([at, dots, position]) => [baseMs - at, dots, position] as const);
     // If the steady part has changed, the answer has all pulses. So old pulses are also dropped if the WAL position

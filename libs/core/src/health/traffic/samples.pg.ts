@@ -101,7 +101,10 @@ function merged(stored: readonly StoredSeries[], steps: number): Series {
   for (const { from, to, points } of stored) {
     for (const [step, value, samples] of points) {
       const rank = from === to ? samples : value;
-      if (rank > (ranks[step] ?? -1)) [values[step], ranks[step]] = [value, rank];
+      if (rank > (ranks[step] ?? -1)) {
+        values[step] = value;
+        ranks[step] = rank;
+      }
     }
   }
   return values;

@@ -97,7 +97,8 @@ export class Sampler {
   #addLags({ reports, edges, readAtMs }: Reading, downFor: DownFor): void {
     const byName = new Map(reports.map((report) => [report.name, report]));
     for (const edge of edges) {
-      const [from, to] = [byName.get(edge.from)!, byName.get(edge.to)!];
+      const from = byName.get(edge.from)!;
+      const to = byName.get(edge.to)!;
       const isOwn = from.name === this.#node;
       if (isOwn && edge.ms !== null) this.#reachedMs.set(to.name, readAtMs - edge.ms);
       // The lag to a target that does not answer keeps growing. Only the origin records that lag, because any other

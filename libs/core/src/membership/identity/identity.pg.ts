@@ -341,7 +341,8 @@ class IdentityWatch {
   }
 
   async #noteIfStable(own: OwnFacts, known: ReadonlyMap<string, PeerFacts>): Promise<void> {
-    const [peers, { statusOf }] = [this.#guardians, this.#options];
+    const peers = this.#guardians;
+    const { statusOf } = this.#options;
     const isDue = this.#calm.rounds >= this.#calm.needed && this.#token !== null;
     if (!isDue || !own.confirmed || !own.noted || this.#isOutdated(own)) return;
     if ([...known.values()].some(({ number }) => !own.known.includes(number))) return;
@@ -593,7 +594,8 @@ class IdentityWatch {
     });
     const lost = new AbortController();
     client.once('end', () => lost.abort());
-    [this.#own, this.#lost] = [client, lost];
+    this.#own = client;
+    this.#lost = lost;
     // Give up while commits hang. Otherwise each round would leave one more session hanging on the server.
     if ((await readUnwritable(client)) === 'commits_hang')
       throw cannotWrite(this.#options.node.name, 'commits_hang');
@@ -608,7 +610,8 @@ class IdentityWatch {
   async close(): Promise<void> {
     const own = this.#own;
     this.#stable = this.#token = null;
-    [this.#own, this.#lost] = [null, new AbortController()];
+    this.#own = null;
+    this.#lost = new AbortController();
     if (own !== null) await closeClient(own);
     this.#reached.clear();
     await this.#peers.close();

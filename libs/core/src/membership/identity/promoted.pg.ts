@@ -86,7 +86,8 @@ export async function continueAfterPromotion(promoted: Promoted): Promise<string
 
 /** Returns the LSN at which the current timeline forked from the one stored in pgquorum.node, or null if it did not. */
 async function forkOf({ address, own }: Promoted): Promise<bigint | null> {
-  const [before, now] = [parseInt(own.timeline, 16), parseInt(own.timeline_now, 16)];
+  const before = parseInt(own.timeline, 16);
+  const now = parseInt(own.timeline_now, 16);
   if (now < before) return null;
   const options = { application: 'pgquorum identity', replication: true, answerWithinMs: 10_000 };
   const { rows } = await withConnection(address, options, (client) =>

@@ -76,7 +76,8 @@ const said = (inspections: readonly Inspection[], log: 'wal' | 'kafka' = 'wal') 
 test('on a managed server, a setting is changed at the provider, and fsync counts unless its storage does that', () => {
   const off = { value: 'off', source: 'configuration file' };
   const settings = { ...facts.settings, fsync: off, max_wal_senders: { ...off, value: '0' } };
-  const [rds, neon] = [node(1, { provider: 'rds', settings }), node(2, { provider: 'neon', settings })];
+  const rds = node(1, { provider: 'rds', settings });
+  const neon = node(2, { provider: 'neon', settings });
   expect(said([rds, neon])).toEqual([
     'error n1 fsync',
     'error n1 max_wal_senders',

@@ -379,7 +379,8 @@ const parts = (version: string): number[] => version.split('.').map((part) => Nu
 
 /** Returns a negative number if `a` is older. */
 export function compareVersions(a: string, b: string): number {
-  const [left, right] = [parts(a), parts(b)];
+  const left = parts(a);
+  const right = parts(b);
   for (let at = 0; at < Math.max(left.length, right.length); at++) {
     const difference = (left[at] ?? 0) - (right[at] ?? 0);
     if (difference !== 0) return difference;
@@ -750,7 +751,8 @@ export const preparedTransactionsAdvised = 64;
 
 const prepared: Rule = (inspection, needs) => {
   const name = 'max_prepared_transactions';
-  const [max, want] = [numberOf(inspection, name), transactionsAtOnce(needs)];
+  const max = numberOf(inspection, name);
+  const want = transactionsAtOnce(needs);
   if (valueOf(inspection, name) === undefined || max >= want) return [];
   const used = inspection.facts.collections.find(({ hasTwoPhases }) => hasTwoPhases);
   if (max > 0 && used === undefined) return [];

@@ -92,7 +92,8 @@ export function setupOf(node: NodeAddress, inspection: Inspection, findings: rea
  */
 function forPlainServer(node: NodeAddress): string {
   const { PGUSER = '', PGDATABASE = '', PGPASSWORD = '' } = libpqVariables(node);
-  const [role, database] = [quoteName(PGUSER), quoteName(PGDATABASE)];
+  const role = quoteName(PGUSER);
+  const database = quoteName(PGDATABASE);
   const password = PGPASSWORD === '' ? '' : ` password ${quoteText(scramSecret(PGPASSWORD))}`;
   const optional = [
     `grant set on parameter session_replication_role to ${role}`,
@@ -151,7 +152,8 @@ grant usage, create on schema public to ${role};
  * plain password.
  */
 function scramSecret(password: string): string {
-  const [salt, rounds] = [randomBytes(16), 4096];
+  const salt = randomBytes(16);
+  const rounds = 4096;
   const salted = pbkdf2Sync(password.normalize('NFKC'), salt, rounds, 32, 'sha256');
   const key = (name: string): Buffer => createHmac('sha256', salted).update(name).digest();
   const stored = createHash('sha256').update(key('Client Key')).digest('base64');

@@ -71,7 +71,8 @@ test('every event is after the one before it, whatever the wall clock does, and 
 test('what is received is before what follows it, on both sides', () => {
   fc.assert(
     fc.property(wall, wall, wall, (a, b, now) => {
-      const [here, there] = [Hlc.fromMs(a), Hlc.fromMs(b)];
+      const here = Hlc.fromMs(a);
+      const there = Hlc.fromMs(b);
       const next = here.receive(there, now);
       for (const one of [here, there]) expect(next.compare(one)).toBeGreaterThan(0);
       expect(next.compare(there.receive(here, now))).toBe(0);

@@ -14,7 +14,8 @@ const clock = fc
 
 test('an event is after all that its node had seen, and concurrent with what it had not', () => {
   const first = new VectorClock().increment(1);
-  const [second, third] = [first.increment(2), first.increment(1)];
+  const second = first.increment(2);
+  const third = first.increment(1);
   expect(first.compare(second)).toBe('before');
   expect(second.compare(first)).toBe('after');
   expect(second.compare(third)).toBe('concurrent');
@@ -30,7 +31,8 @@ test('merging is commutative, associative and idempotent, and the least that is 
       expect(both.merge(c).compare(a.merge(b.merge(c)))).toBe('equal');
       expect(a.merge(a)).toBe(a);
       for (const one of [a, b]) expect(['before', 'equal']).toContain(one.compare(both));
-      const [ac, bc] = [a.compare(c), b.compare(c)];
+      const ac = a.compare(c);
+      const bc = b.compare(c);
       if (ac !== 'after' && ac !== 'concurrent' && bc !== 'after' && bc !== 'concurrent')
         expect(['before', 'equal']).toContain(both.compare(c));
     }),
@@ -57,8 +59,10 @@ test('incrementing changes only the copy, and is after', () => {
 test('the dotted form is the event and what came before; events that have not seen each other are concurrent', () => {
   fc.assert(
     fc.property(clock, clock, (x, y) => {
-      const [a, b] = [x.increment(1), y.increment(2)];
-      const [da, db] = [a.dotted(1), b.dotted(2)];
+      const a = x.increment(1);
+      const b = y.increment(2);
+      const da = a.dotted(1);
+      const db = b.dotted(2);
       expect(da.dot).toEqual(dot(1, a.get(1)));
       expect(da.context.covers(da.dot)).toBe(false);
       expect(VectorClock.fromDotted(da).compare(a)).toBe('equal');
@@ -79,8 +83,10 @@ test('pruning retired nodes keeps the order between clocks that include what all
         for (const node of retired) merged[node] = stable.get(node);
         return new VectorClock(merged);
       };
-      const [a, b] = [include(x), include(y)];
-      const [pa, pb] = [a.prune({ retired, stable }), b.prune({ retired, stable })];
+      const a = include(x);
+      const b = include(y);
+      const pa = a.prune({ retired, stable });
+      const pb = b.prune({ retired, stable });
       expect(pa.compare(pb)).toBe(a.compare(b));
       for (const node of retired) expect(pa.get(node)).toBe(0);
       for (const node of [1, 2, 3, 4].filter((one) => !retired.includes(one)))

@@ -122,7 +122,8 @@ export interface ColumnChanges {
 /** The state of the version `next`, which an update has made out of `before`. */
 export function afterUpdate(before: Written, next: Written, { set, add }: ColumnChanges): ColumnState {
   const state = columnsOf(before);
-  const [stamps, cells] = [{ ...state.set }, { ...state.cells }];
+  const stamps = { ...state.set };
+  const cells = { ...state.cells };
   for (const column of set) {
     const name = `${dotText(parseStamp(state.base))} ${next.dot.origin} ${column}`;
     if (!Object.hasOwn(add, column)) stamps[column] = stampOf(next);

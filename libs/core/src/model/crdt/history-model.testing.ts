@@ -70,7 +70,8 @@ function title(history: CrdtHistory, events: readonly Operated[]): unknown {
   const [last] = events
     .filter(({ what }) => 'title' in what.operations)
     .sort((a, b) => {
-      const [x, y] = [times.get(a.id)!, times.get(b.id)!];
+      const x = times.get(a.id)!;
+      const y = times.get(b.id)!;
       return x === y ? b.dot.origin - a.dot.origin : x < y ? 1 : -1;
     });
   const operation = last?.what.operations['title'];

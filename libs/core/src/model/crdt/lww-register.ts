@@ -54,7 +54,8 @@ export class LwwRegister<T extends Json = Json> {
   }
 
   merge(other: LwwRegister<T>): LwwRegister<T> {
-    const [ours, theirs] = [this.#register, other.#register];
+    const ours = this.#register;
+    const theirs = other.#register;
     return new LwwRegister<T>(
       this.node,
       ours === null ? theirs : theirs === null ? ours : mergeRegisters(ours, theirs),

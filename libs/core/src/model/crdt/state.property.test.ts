@@ -115,7 +115,8 @@ describe('on states that nodes reach', () => {
   });
 
   test('a state shows what the model makes of all the events it has seen', () => {
-    let [folds, shared] = [0, 0];
+    let folds = 0;
+    let shared = 0;
     fc.assert(
       fc.property(triple, ({ played, a, b, c }) => {
         for (const state of [a, merge(a, b), merge(merge(a, b), c), played.current.reduce(merge)])

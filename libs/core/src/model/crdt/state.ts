@@ -60,7 +60,8 @@ export const newIncarnation = (insert: Dot): CrdtState => ({ [dotText(insert)]: 
  */
 export function mergeCrdt(a: SeenCrdt, b: SeenCrdt): CrdtState {
   if (a.crdt === b.crdt) return a.crdt;
-  const [ours, theirs] = [incarnationsOf(a.crdt), incarnationsOf(b.crdt)];
+  const ours = incarnationsOf(a.crdt);
+  const theirs = incarnationsOf(b.crdt);
   const seen = { a: a.seen, b: b.seen };
   const incarnations = mergeAll(ours, theirs, seen);
   if (incarnations === ours) return a.crdt;
@@ -103,7 +104,8 @@ export function dotOf(text: string): Dot {
  */
 export function currentIncarnation(incarnations: Incarnations): string {
   return Object.keys(incarnations).reduce((best, text) => {
-    const [a, b] = [dotOf(best), dotOf(text)];
+    const a = dotOf(best);
+    const b = dotOf(text);
     return b.counter > a.counter || (b.counter === a.counter && b.origin > a.origin) ? text : best;
   });
 }

@@ -75,7 +75,8 @@ describe('GCounter', () => {
     fc.assert(
       fc.property(played, fc.nat(), fc.nat(), ({ states, done, all }, x, y) => {
         expect(all.value).toBe(sum(done));
-        const [a, b] = [states[x % states.length]!, states[y % states.length]!];
+        const a = states[x % states.length]!;
+        const b = states[y % states.length]!;
         expect(a.merge(b).value).toBeGreaterThanOrEqual(Math.max(a.value, b.value));
       }),
     );
@@ -145,10 +146,8 @@ describe('LwwRegister', () => {
   });
 
   test('of two that were set at one time without knowing of each other shows that of the greater node', () => {
-    const [a, b] = [
-      new LwwRegister<string>(1).set('of 1', 1000),
-      new LwwRegister<string>(2).set('of 2', 1000),
-    ];
+    const a = new LwwRegister<string>(1).set('of 1', 1000);
+    const b = new LwwRegister<string>(2).set('of 2', 1000);
     expect([a.merge(b).value, b.merge(a).value]).toEqual(['of 2', 'of 2']);
     expect(a.set('later', 1001).merge(b).value).toBe('later');
     expect(JSON.stringify(a)).toBe('["of 1","65536000",1,1]');

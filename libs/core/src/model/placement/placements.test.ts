@@ -118,7 +118,8 @@ describe('jump', () => {
         fc.bigInt({ min: 0n, max: 2n ** 64n - 1n }),
         fc.integer({ min: 1, max: 500 }),
         (key, count) => {
-          const [before, after] = [jump(key, count), jump(key, count + 1)];
+          const before = jump(key, count);
+          const after = jump(key, count + 1);
           expect(before).toBeLessThan(count);
           expect([before, count]).toContain(after);
         },

@@ -75,7 +75,8 @@ describe.each([2, 3, 5, 9])('with %i equal nodes', (count) => {
     const before = ringOf(equal(names(count)));
     const after = ringOf(equal(names(count + 1)));
     for (const shard of shardKeys.slice(0, 500)) {
-      const [old, now] = [before.preference(shard, 3), after.preference(shard, 3)];
+      const old = before.preference(shard, 3);
+      const now = after.preference(shard, 3);
       expect(now.filter((name) => !old.includes(name)).every((name) => name === `node-${count + 1}`)).toBe(
         true,
       );

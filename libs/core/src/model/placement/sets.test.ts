@@ -54,7 +54,8 @@ test('after any history, each node is in one set, and arranging again changes no
   fc.assert(
     fc.property(fc.integer({ min: 1, max: 4 }), zones, absences, (factor, all, absent) => {
       const steps = absent.map((gone) => all.map((zone, at) => (gone[at] ? '.' : zone)).join(''));
-      const [sets, nodes] = [after(factor, ...steps, all.join('')), nodesIn(all.join(''))];
+      const sets = after(factor, ...steps, all.join(''));
+      const nodes = nodesIn(all.join(''));
       expect(sets.flatMap((set) => set.nodes).toSorted()).toEqual(nodes.map(({ name }) => name).toSorted());
       expect(arrangeSets(sets, nodes, factor)).toEqual(sets);
     }),

@@ -114,7 +114,8 @@ function fillFromOthers(set: Draft, all: readonly Draft[], vacancies: Vacancies)
         const own = [...set.nodes.filter((node) => node !== given), taken];
         const theirs = [...other.nodes.filter((node) => node !== taken), ...(given ? [given] : [])];
         if (vacancies(own) >= vacancies(set.nodes) || vacancies(theirs) > vacancies(other.nodes)) continue;
-        [set.nodes, other.nodes] = [own, theirs];
+        set.nodes = own;
+        other.nodes = theirs;
         return true;
       }
   return false;

@@ -12,7 +12,8 @@ const entry = (more: Partial<ShardEntry> = {}): ShardEntry => ({
 });
 
 test('of entries of one shard the greatest epoch counts, in whatever order they come', () => {
-  const [old, now] = [entry(), entry({ epoch: 131_072, replicas: ['c'] })];
+  const old = entry();
+  const now = entry({ epoch: 131_072, replicas: ['c'] });
   expect(newest([[old], [now]])).toEqual([now]);
   expect(newest([[now], [old]])).toEqual([now]);
 });

@@ -122,7 +122,8 @@ class Player {
         return this.#write(step);
       case 'deliver':
       case 'whole': {
-        const [from, to] = [step.from % this.#world.length, step.to % this.#world.length];
+        const from = step.from % this.#world.length;
+        const to = step.to % this.#world.length;
         if (from === to) return;
         if (step.kind === 'whole') return this.#merge(this.#world[to]!, this.#world[from]!.state);
         const position = this.#world[to]!.position.get(from) ?? 0;

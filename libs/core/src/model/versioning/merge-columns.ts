@@ -124,7 +124,8 @@ function newsOf(side: Side, clock: Clock): Dot[] {
 }
 
 function compareStamps(first: Stamp, second: Stamp): number {
-  const [a, b] = [parseStamp(first), parseStamp(second)];
+  const a = parseStamp(first);
+  const b = parseStamp(second);
   return Number(a.hlc - b.hlc) || a.origin - b.origin || a.counter - b.counter;
 }
 

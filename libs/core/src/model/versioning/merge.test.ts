@@ -100,8 +100,10 @@ describe('a request that was repeated on another node', () => {
   });
 
   test('crosswise with another one keeps both: each has seen the other', () => {
-    const [r1, r2] = [write([1, 1], 10, {}, 'r'), write([2, 2], 21, { 2: 1 }, 'r')];
-    const [s1, s2] = [write([1, 2], 20, { 1: 1 }, 's'), write([2, 1], 11, {}, 's')];
+    const r1 = write([1, 1], 10, {}, 'r');
+    const r2 = write([2, 2], 21, { 2: 1 }, 'r');
+    const s1 = write([1, 2], 20, { 1: 1 }, 's');
+    const s2 = write([2, 1], 11, {}, 's');
     expect(expectOneOutcome([r1, s1, s2, r2])).toMatchObject({ winner: '2.2', losers: ['1.2'] });
   });
 
@@ -160,7 +162,8 @@ test('two states of which each says that the other one is gone stop the node', (
 });
 
 test('the kind of a conflict names the winner first', () => {
-  const [row, gone] = [write([1, 1], 2, { 3: 1 }).version, write([2, 1], 1, { 3: 1 }, null, true).version];
+  const row = write([1, 1], 2, { 3: 1 }).version;
+  const gone = write([2, 1], 1, { 3: 1 }, null, true).version;
   expect(conflictKind(row, gone)).toBe('update-delete');
   expect(conflictKind(gone, row)).toBe('delete-update');
   expect(conflictKind(gone, gone)).toBe('delete-delete');
@@ -174,7 +177,8 @@ test('rows with incarnations were both inserted if neither insert had seen the o
     ...one.version,
     crdt: { [incarnation]: {} },
   });
-  const [ours, theirs] = [write([1, 9], 2, purged), write([2, 9], 1, purged)];
+  const ours = write([1, 9], 2, purged);
+  const theirs = write([2, 9], 1, purged);
   expect(conflictKind({ ...ours.version, crdt: { '1.9': {}, '2.9': {} } }, alive(theirs, '2.9'))).toBe(
     'insert-insert',
   );

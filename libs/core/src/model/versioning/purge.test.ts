@@ -134,7 +134,8 @@ function play(list: readonly Step[]) {
         write(step);
         break;
       case 'deliver': {
-        const [from, to] = [places[step.from]!, places[step.to]!];
+        const from = places[step.from]!;
+        const to = places[step.to]!;
         if (from === to) break;
         const at = to.position[step.from]!;
         // Sometimes an earlier change is delivered again.

@@ -24,7 +24,8 @@ const inOrder = (one: Version) => [Number(one.epoch), Number(one.hlc), one.dot.o
 test('versions are ordered by epoch, hlc, node and counter, in that order', () => {
   fc.assert(
     fc.property(version, version, (a, b) => {
-      const [left, right] = [inOrder(a), inOrder(b)];
+      const left = inOrder(a);
+      const right = inOrder(b);
       const at = left.findIndex((value, index) => value !== right[index]);
       expect(Math.sign(compareVersions(a, b))).toBe(at < 0 ? 0 : Math.sign(left[at]! - right[at]!));
     }),

@@ -53,7 +53,9 @@ test('a limit that is changed holds for what is owed, and none lets go at once',
 test('an edge waits for its own limit and for that of its node, and says how long it was held', () => {
   let now = 0;
   const limiters = new Limiters({ bytesPerSecond: 1000, totalBytesPerSecond: 1500 }, () => now);
-  const [one, two, elsewhere] = [limiters.of(1, 9), limiters.of(2, 9), limiters.of(1, 8)];
+  const one = limiters.of(1, 9);
+  const two = limiters.of(2, 9);
+  const elsewhere = limiters.of(1, 8);
   expect(limiters.of(1, 9)).toBe(one);
   one.spend(1000);
   expect(one.waitMs()).toBe(1000);

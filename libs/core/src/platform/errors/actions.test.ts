@@ -19,7 +19,8 @@ test('advice has the actions that its text names, also through other advice', ()
 });
 
 test('an action that destroys is never the first, and none is offered twice', () => {
-  const [lost, lag] = [actions.declareLost('n2'), actions.lag()];
+  const lost = actions.declareLost('n2');
+  const lag = actions.lag();
   expect(offered([lost, lag, actions.lag()])).toEqual([lag, lost]);
   expect(offered([lost])).toEqual([actions.status(), lost]);
 });

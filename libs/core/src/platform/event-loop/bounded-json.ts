@@ -88,8 +88,15 @@ const weights = new Map([
   ['values', sparseWeight],
 ]);
 
-const [quote, comma, colon, backslash, letterU] = [0x22, 0x2c, 0x3a, 0x5c, 0x75];
-const [openList, closeList, openObject, closeObject] = [0x5b, 0x5d, 0x7b, 0x7d];
+const quote = 0x22;
+const comma = 0x2c;
+const colon = 0x3a;
+const backslash = 0x5c;
+const letterU = 0x75;
+const openList = 0x5b;
+const closeList = 0x5d;
+const openObject = 0x7b;
+const closeObject = 0x7d;
 /** Refuses bytes that are not UTF-8 instead of replacing them. */
 const utf8 = new TextDecoder('utf-8', { fatal: true, ignoreBOM: true });
 const inNumbers = new Uint8Array(256);
@@ -247,7 +254,8 @@ class Scan {
   #embeddingEnd(start: number, weight: number): number | null {
     const bytes = this.#bytes;
     const end = Math.min(bytes.length, start + 64 * embeddingLengthMax);
-    let [at, commas] = [start + 1, 0];
+    let at = start + 1;
+    let commas = 0;
     for (; at < end && inNumbers[bytes[at]!] === 1; at += 1) commas += Number(bytes[at] === comma);
     if (bytes[at] !== closeList || commas >= embeddingLengthMax) return null;
     this.#options.budget.take(weight * commas);

@@ -36,7 +36,8 @@ test('as many as there are places go in, the others in the order in which they c
 test('one caller gets half of the places, also of those to wait in, and others pass it', async () => {
   const queue = new AdmissionQueue({ runningMax: 4, waitingMax: 4, waitMs: 60_000 });
   const greedy = () => queue.enter(here(), { principal: 'greedy', tenant: null });
-  const [first] = [await greedy(), await greedy()];
+  const first = await greedy();
+  await greedy();
   const waiting = [greedy(), greedy()];
   await expect(greedy()).rejects.toMatchObject({ code: 'overloaded' });
   const other = await queue.enter(here(), { principal: 'other', tenant: null });

@@ -46,11 +46,15 @@ export class Shares {
   /** Returns the waiter whose caller has the fewest places and may take another. Among equals, the first wins. */
   next<T>(waiting: Iterable<T>, callerOf: (one: T) => Claimant | undefined, max: number): T | undefined {
     if (this.#taken >= max) return undefined;
-    let [next, fewest] = [undefined as T | undefined, Infinity];
+    let next = undefined as T | undefined;
+    let fewest = Infinity;
     for (const one of waiting) {
       const caller = callerOf(one);
       const held = this.#heldBy(caller);
-      if (held < fewest && this.admits(caller, max)) [next, fewest] = [one, held];
+      if (held < fewest && this.admits(caller, max)) {
+        next = one;
+        fewest = held;
+      }
       if (fewest === 0) break;
     }
     return next;

@@ -75,10 +75,13 @@ export function selectBinary(
   let used = 0;
   const take = (message: Buffer): void => {
     // Copies the message, because the driver reuses its buffer.
-    if (used + message.length > block.length)
-      [block, used] = [Buffer.allocUnsafe(Math.max(blockBytes, message.length)), 0];
+    if (used + message.length > block.length) {
+      block = Buffer.allocUnsafe(Math.max(blockBytes, message.length));
+      used = 0;
+    }
     const row = block.subarray(used + skipped, used + message.copy(block, used));
-    [used, skipped] = [used + message.length, 0];
+    used = used + message.length;
+    skipped = 0;
     if (row.readInt16BE(0) >= 0) rows.push(valuesOf(row));
   };
   return new Promise((resolve, reject) => {

@@ -363,7 +363,8 @@ async function waitForWrites(
   keys: readonly AwaitedKey[],
   { expected, withinMs, untilMs }: WaitLimits & { readonly expected: ExpectedTopology },
 ): Promise<Arrived> {
-  const [found, check] = [foundStatement(table), topologyCheck(expected)];
+  const found = foundStatement(table);
+  const check = topologyCheck(expected);
   const prepared = preparedFor.get(client) ?? new Set();
   const isNew = !prepared.has(found.name);
   const values = [...check.values, ...valuesOf(keys), Math.ceil(withinMs), untilMs && Math.ceil(untilMs)];

@@ -172,7 +172,8 @@ export class PostgresReplica implements Replica {
   }
 
   readRows(keys: AskedKeys, { token, siblings }: RowOptions): Promise<ReadonlyMap<string, StoredRow> | null> {
-    const [{ collection, items }, ids] = [keys, idsOf(keys)];
+    const { collection, items } = keys;
+    const ids = idsOf(keys);
     const shards = items.map(({ shard }) => shard);
     return this.#read(keys, 'read', async (client) => {
       const [reached, found] = await inOneAnswer(client, () =>
@@ -187,7 +188,8 @@ export class PostgresReplica implements Replica {
   }
 
   readDurableRows(keys: ExpectedKeys, { token, siblings }: RowOptions): Promise<DurableRows> {
-    const [{ collection, expected }, ids] = [keys, idsOf(keys)];
+    const { collection, expected } = keys;
+    const ids = idsOf(keys);
     const writes = token === null ? [] : writesOf(token, ids);
     return this.#read(keys, 'read', async (client) => {
       const [[reached, purged, rows]] = await awaitAll([
@@ -206,7 +208,8 @@ export class PostgresReplica implements Replica {
   }
 
   readVersions(keys: VersionKeys, beforeFlush?: (digests: Digests) => void): Promise<Digests> {
-    const [{ collection, expected }, ids] = [keys, idsOf(keys)];
+    const { collection, expected } = keys;
+    const ids = idsOf(keys);
     return this.#read(keys, 'read versions', async (client) => {
       const reading = readExpecting(client, expected, () => [
         readConfirmedDigests(client, this.node, collection, ids),

@@ -148,7 +148,8 @@ export class NodeCopy implements AsyncDisposable {
       if (place === null || lacked === 0) continue;
       vainFills += 1;
       for await (const step of this.#fill(range, place, lacked)) {
-        [place, vainFills] = [step.next, 0];
+        place = step.next;
+        vainFills = 0;
         yield step;
       }
     }
@@ -166,7 +167,8 @@ export class NodeCopy implements AsyncDisposable {
       copied,
     };
     const startedMs = monotonicMs();
-    let [done, spentBytes] = [0, bytesReadBy(this.client)];
+    let done = 0;
+    let spentBytes = bytesReadBy(this.client);
     for await (const { loaded, left, next } of fill(options, place)) {
       this.#limiter?.spend(bytesReadBy(this.client) - spentBytes);
       countRowByRow(target.name, 'copy', loaded);
@@ -174,7 +176,8 @@ export class NodeCopy implements AsyncDisposable {
       if (left.length > 0)
         for await (const merged of this.keys(collection, left)) step = addSteps(step, merged);
       yield step;
-      [done, spentBytes] = [done + loaded + left.length, bytesReadBy(this.client)];
+      done = done + loaded + left.length;
+      spentBytes = bytesReadBy(this.client);
       if (perSecond < Infinity) await keepRate({ done, startedMs, perSecond }, signal);
       signal.throwIfAborted();
       if (this.#isLinkTheLimit) return;
@@ -194,7 +197,8 @@ export class NodeCopy implements AsyncDisposable {
   }
 
   #open(collection: string, more: Pick<NodeSourceOptions, 'lackedBy' | 'stops'> = {}): Promise<NodeSource> {
-    const [{ signal, limit, keysPerSecond }, limiter] = [this.#options, this.#limiter];
+    const { signal, limit, keysPerSecond } = this.#options;
+    const limiter = this.#limiter;
     return NodeSource.open(this.client, collection, {
       limit,
       keysPerSecond,

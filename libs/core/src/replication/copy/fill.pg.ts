@@ -82,7 +82,8 @@ export async function* fill(options: FillOptions, start: StatePlace): AsyncGener
       continue;
     }
     yield page;
-    [place, refusals] = [page.next, 0];
+    place = page.next;
+    refusals = 0;
   }
 }
 
@@ -104,7 +105,9 @@ class Pages {
   readonly #order: string;
 
   constructor(options: FillOptions, source: PublishedCollection, table: TargetTable) {
-    [this.#options, this.#source, this.#table] = [options, source, table];
+    this.#options = options;
+    this.#source = source;
+    this.#table = table;
     this.#versions = versionTable(table);
     this.#order = `v.shard, ${keyColumnsSql(inVersions(table), 'v.')}`;
   }

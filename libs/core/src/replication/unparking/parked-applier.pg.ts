@@ -66,11 +66,9 @@ export class ParkedApplier implements AsyncDisposable {
     const peers = nodes.filter(({ name }) => name !== target.name);
     const { states, absent } = await this.#fetcher.fetch(wanted, peers);
     for (const change of wanted) this.#states.set(change, states.get(change) ?? null);
-    const [asked, nowhere, lastMs] = [
-      new Set<DataChange>(wanted),
-      new Set<DataChange>(absent),
-      monotonicMs(),
-    ];
+    const asked = new Set<DataChange>(wanted);
+    const nowhere = new Set<DataChange>(absent);
+    const lastMs = monotonicMs();
     for (const { id, change } of parked)
       if (nowhere.has(change))
         this.#absent.set(id, { firstMs: this.#absent.get(id)?.firstMs ?? lastMs, lastMs });

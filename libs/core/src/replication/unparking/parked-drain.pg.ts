@@ -241,7 +241,9 @@ class ParkedDrain {
       const further: typeof open = [];
       for (const { flow, after } of open) {
         const parked = await readParked(this.session!, flow, after, parkedLimit);
-        [this.moved, this.waits, this.willAct] = [false, false, false];
+        this.moved = false;
+        this.waits = false;
+        this.willAct = false;
         if (parked.length === 0) await this.endPause(flow);
         else if (await this.tryAll(flow, parked, signal)) further.push({ flow, after: parked.at(-1)!.id });
         this.backOff(flow);

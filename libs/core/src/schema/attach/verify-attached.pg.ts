@@ -139,7 +139,8 @@ async function arrived(
   { node, other }: { readonly node: number; readonly other: number },
   versions: readonly VersionRef[],
 ): Promise<void> {
-  const [from, to] = [nodes[node]!.name, nodes[other]!.name];
+  const from = nodes[node]!.name;
+  const to = nodes[other]!.name;
   let wanted = versions;
   let deadline = monotonicMs() + stallMs;
   const haveArrived = async (): Promise<boolean> => {

@@ -299,7 +299,8 @@ export async function linkBatch(
   { keyLength }: Indexed,
   { number, watermark }: State,
 ): Promise<boolean> {
-  const [tail, entry] = [tailTable(number), entryColumnsSql(keyLength)];
+  const tail = tailTable(number);
+  const entry = entryColumnsSql(keyLength);
   const { rowCount } = await locally(client, () =>
     client.query(
       `with moved as (delete from ${tail} t where t.number = any(array(

@@ -387,7 +387,8 @@ class Indexer implements AsyncDisposable {
    * so it assumes an infinite rate if entries wait in the tail.
    */
   #useOf({ number, appended, linked, searches }: State): Use {
-    const [before, atMs] = [this.#uses.get(number), monotonicMs()];
+    const before = this.#uses.get(number);
+    const atMs = monotonicMs();
     if (before !== undefined && atMs - before.atMs < 900) return before;
     const first = appended > linked ? Infinity : 0;
     const rowsPerS =

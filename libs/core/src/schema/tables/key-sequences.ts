@@ -65,7 +65,8 @@ export function keySequences(
     if (sequences.every(isUpwards) && takesRanges(all, isKnown || looksStepped(all[0]!))) {
       const ranges = rangesFor(all, { highest: highest(sequences) + margin, nodesEver });
       for (const [place, { node, sequence }] of drawn.entries()) {
-        const [name, range] = [quoteTable(sequence), ranges[place]];
+        const name = quoteTable(sequence);
+        const range = ranges[place];
         if (!range) continue;
         const statement = `alter sequence ${name} ${boundsSql(range)} start with ${range.start} restart`;
         statements.set(`${node} ${name}`, { node, statement });
@@ -83,7 +84,8 @@ export function keySequences(
     const isReady = sequences.every((one, place) => hasPlace(one, step, remainders[place]!));
     for (const [place, { node, sequence }] of drawn.entries()) {
       if (hasPlace(sequence, step, remainders[place]!)) continue;
-      const [name, first] = [quoteTable(sequence), base + remainders[place]!];
+      const name = quoteTable(sequence);
+      const first = base + remainders[place]!;
       const steps = `increment by ${step} start with ${first} restart with ${first}`;
       const cycle = sequence.cycle ? ' no cycle' : '';
       // The key of the map avoids a second statement if two columns use the same sequence.

@@ -224,7 +224,8 @@ function rolesPart(
   for (const role of source.roles) {
     const isOwner = makers.has(role.name) || (isBlind && role.ownsTables && !role.isSuper);
     if (role.name === target.role || !(isOwner || isNamed(role) || (isBlind && role.isUsed))) continue;
-    const [name, there] = [quoteName(role.name), target.roles.find((one) => one.name === role.name)];
+    const name = quoteName(role.name);
+    const there = target.roles.find((one) => one.name === role.name);
     if (there === undefined) script.push(`create role ${name}${role.canLogIn ? ' login' : ''}`);
     if (isOwner && there?.isSuper === true)
       refusals.push({

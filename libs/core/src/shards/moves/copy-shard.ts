@@ -135,7 +135,8 @@ async function usableSource(options: ShardCopyOptions, begun: CopyPlace | null):
  */
 export async function verifyShard(options: ShardCopyOptions): Promise<void> {
   const { copier, entry, target } = options;
-  const [sources, which] = [sourcesOf(options), `shard ${entry.shard} of ${entry.collection}`];
+  const sources = sourcesOf(options);
+  const which = `shard ${entry.shard} of ${entry.collection}`;
   for (let passes = 0; passes < verifyPassesMax; passes += 1) {
     const { compared, isEqual } = await copier.compare(entry, { sources, target });
     if (compared * 2 < sources.length)

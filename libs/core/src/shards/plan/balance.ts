@@ -161,7 +161,8 @@ class Balancer {
             this.#inZone(replicas, b) - this.#inZone(replicas, a) || this.#over.get(b)! - this.#over.get(a)!,
         );
       if (from === undefined || to === undefined) return;
-      const [many, few] = [this.#inZone(replicas, from), this.#inZone(replicas, to)];
+      const many = this.#inZone(replicas, from);
+      const few = this.#inZone(replicas, to);
       if (many - few < 2) return;
       const reason = `zone ${this.#zoneOf(from)} has ${many} of its replicas, and zone ${this.#zoneOf(to)} has ${few}`;
       this.#add(shard, { kind: 'move', from, to }, 'zones', reason);
@@ -240,7 +241,8 @@ class Balancer {
     { least, most }: { readonly least: number; readonly most: number },
   ): Placed | undefined {
     const { kind, from, to } = pair;
-    const [excess, lack] = [this.#over.get(from)!, -this.#over.get(to)!];
+    const excess = this.#over.get(from)!;
+    const lack = -this.#over.get(to)!;
     const slack = kind === 'prefer' ? Infinity : this.#input.by === 'count' ? 1 : movedMax;
     const limit = Math.min(most + tiny, slack * Math.max(excess, lack) + tiny, excess + lack - tiny);
     const lead = new Map<string, number>();
@@ -263,7 +265,8 @@ class Balancer {
   }
 
   #isAllowed(shard: Placed, pair: Pair): boolean {
-    const [{ replicas, used }, { kind, from, to }] = [shard, pair];
+    const { replicas, used } = shard;
+    const { kind, from, to } = pair;
     if (kind === 'prefer') return used.size === 0 && replicas[0] === from && replicas.includes(to);
     if (used.has(from) || used.has(to) || replicas.includes(to)) return false;
     return distance(shard, to) <= distance(shard, from) && this.#keepsZones(shard, pair);

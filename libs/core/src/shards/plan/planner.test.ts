@@ -47,8 +47,10 @@ describe.each(placementKinds)('%s', (kind) => {
     goal: Goal,
     before: Topology,
   ): { topology: Topology; moves: ShardChange[]; zonesMin: number } {
-    const [done, { live, ...decided }] = [[] as ShardChange[], before.collections.get('docs')!];
-    let [topology, zonesMin] = [before, Infinity];
+    const done: ShardChange[] = [];
+    const { live, ...decided } = before.collections.get('docs')!;
+    let topology = before;
+    let zonesMin = Infinity;
     for (;;) {
       const { moves } = planRound(goal, { topology, placement, reachable: [], nowMs: 0 });
       if (moves.length === 0) return { topology, moves: done, zonesMin };

@@ -229,10 +229,8 @@ function nextStep(
     isInPlace && wanted.every((name) => replicas.includes(name))
       ? replicas
       : placed.replicasOf(entry, set, wanted, staying);
-  const [added, dropped] = [
-    addedBy(entry) ?? null,
-    replicas.find((name) => next?.includes(name) === false) ?? null,
-  ];
+  const added = addedBy(entry) ?? null;
+  const dropped = replicas.find((name) => next?.includes(name) === false) ?? null;
   const continues = joined.some((name) => name === added) || leaving.some((name) => name === dropped);
   const move = continues ? changeOf(entry, dropped, added) : stepTowards(entry, target, { placed, leaving });
   const source = placed.sets.find(({ nodes }) => nodes.some((name) => name === move?.from));

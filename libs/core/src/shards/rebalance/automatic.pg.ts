@@ -58,7 +58,8 @@ export async function runAutomaticRebalance(options: AutomaticOptions, schedule:
     const newer = await client.query('select from pgquorum.topology t where t.index > $1', [topology.index]);
     if (newer.rowCount === 1) topology = await readTopology(client);
     // An edge is closed only if it was unneeded in two rounds in a row, because the next move may need it again.
-    const [before, unneeded] = [surplus, surplusEdges(topology, wallClockMs())];
+    const before = surplus;
+    const unneeded = surplusEdges(topology, wallClockMs());
     surplus = new Set(unneeded.map(({ nodes }) => nodes.join()));
     const due = unneeded.filter(
       ({ nodes }) => before.has(nodes.join()) && nodes.every((name) => isUp(topology, name)),

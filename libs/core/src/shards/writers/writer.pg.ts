@@ -333,7 +333,8 @@ class NodeWriter implements AsyncDisposable {
   #heldShards(group: LeaseGroup): (HeldShard & { readonly claim: Claim })[] {
     return Array.from({ length: group.shards }, (_, shard) => shard).flatMap((shard) => {
       const resource = shardLease(group, shard);
-      const [claim, lease] = [this.#claims.get(resource), this.#leases.get(resource)];
+      const claim = this.#claims.get(resource);
+      const lease = this.#leases.get(resource);
       const own = claim?.own;
       return own?.isHeld === true && own.epoch === String(lease?.epoch)
         ? { shard, lease: lease!, own, claim: claim! }
@@ -349,7 +350,8 @@ class NodeWriter implements AsyncDisposable {
     const { name } = group;
     const key = `${kind} ${name}`;
     if (monotonicMs() < (this.#failures.get(key)?.retryAtMs ?? 0)) return;
-    const [stop, yields] = [new AbortController(), new AbortController()];
+    const stop = new AbortController();
+    const yields = new AbortController();
     const signals = { signal: stop.signal, yields: AbortSignal.any([stop.signal, yields.signal]) };
     const logger = this.#options.logger.child({ collection: name });
     const topology = this.#topology;

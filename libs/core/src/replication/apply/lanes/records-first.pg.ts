@@ -49,7 +49,8 @@ export class RecordsFirst {
   async #store(): Promise<void> {
     while (this.#held.length > 0) {
       const batches = this.#held;
-      [this.#held, this.#bytes] = [[], 0];
+      this.#held = [];
+      this.#bytes = 0;
       const records = batches.flatMap(({ changes }) =>
         changes.flatMap((change) => (change.kind === 'request' ? [change.record] : [])),
       );

@@ -147,7 +147,8 @@ export class TransactionQueue {
     else push(changes, bytes, true);
     this.#changes += changes.length;
     this.#bytes += bytes;
-    [open.changes, open.bytes] = [[], 0];
+    open.changes = [];
+    open.bytes = 0;
   }
 
   #watermark(reached: Reached): void {
@@ -159,7 +160,8 @@ export class TransactionQueue {
 
   /** The next transactions that fit into the limit. The first one always fits. */
   *#next(limit: Amount): Generator<SourceTransaction> {
-    let [changes, bytes] = [0, 0];
+    let changes = 0;
+    let bytes = 0;
     for (let at = this.#head; at < this.#entries.length; at += 1) {
       const entry = this.#entries[at]!;
       if (entry.kind === 'watermark') continue;
@@ -207,8 +209,10 @@ export class TransactionQueue {
       }
     }
     this.#changes -= changes;
-    if (this.#head >= 1024 && this.#head * 2 >= this.#entries.length)
-      [this.#entries, this.#head] = [this.#entries.slice(this.#head), 0];
+    if (this.#head >= 1024 && this.#head * 2 >= this.#entries.length) {
+      this.#entries = this.#entries.slice(this.#head);
+      this.#head = 0;
+    }
     return { transactions, changes, reached };
   }
 }

@@ -16,11 +16,9 @@ test('a paused collection holds its later transactions, and those of other colle
   const waits = new Waits();
   waits.tie(new Map([['paused', ['paused']]]));
   waits.hold(writing('paused a'));
-  const [same, other, both, behindBoth] = [
-    writing('paused b'),
-    writing('steady a'),
-    writing('paused c', 'steady b'),
-    writing('steady b'),
-  ];
+  const same = writing('paused b');
+  const other = writing('steady a');
+  const both = writing('paused c', 'steady b');
+  const behindBoth = writing('steady b');
   expect(waits.passing([same, other, both, behindBoth])).toEqual([other]);
 });

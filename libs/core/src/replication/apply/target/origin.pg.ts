@@ -97,7 +97,8 @@ export class ReplicationOrigin {
           .catch(giveUp)
           .finally(() => clearTimer(timer));
       }
-      [this.#origins, this.#isSet] = [null, false];
+      this.#origins = null;
+      this.#isSet = false;
     }
   }
 

@@ -103,8 +103,10 @@ function followBases(
       delta &&
       (step === 'fetch' || step === 'wait') &&
       hasLeftOut(winner!, version, delta, merging)
-    )
-      [step, row] = ['keep', delta];
+    ) {
+      step = 'keep';
+      row = delta;
+    }
     if (step !== 'skip') {
       if (base?.seen === undefined) places.set(dotText(version.dot), at);
       if (base?.seen === undefined || step === 'keep') seen = join(seen, write.seen ?? version.clock);
@@ -122,7 +124,8 @@ function hasLeftOut(
   { table, values }: RowDelta,
   { derived = [] }: Merging,
 ): boolean {
-  const [ours, theirs] = [columnsOf(local), columnsOf(incoming)];
+  const ours = columnsOf(local);
+  const theirs = columnsOf(incoming);
   return table.columns.every(
     ({ name }, at) =>
       values[at] !== undefined || (stampIn(ours, name) === stampIn(theirs, name) && !derived.includes(name)),
