@@ -60,7 +60,9 @@ test('in an edge runtime it imports, searches, exports and follows changes', asy
       await client.collections.put('edge', { embedder: { field: 'text' } });
       const from = await client.position('edge');
       const rows = [{ id: 'a', metadata: { text: 'apples' } }, { id: 'b', embedding: Float32Array.of(1, 0, 0, 0) }];
-      let [token, exported, changed] = [undefined, [], []];
+      let token;
+      let exported = [];
+      let changed = [];
       for await (const report of client.vectors.import('edge', rows)) token = report.token;
       const { matches } = await client.vectors.search('edge', { text: 'apples', k: 1, token });
       for await (const { id } of client.vectors.export('edge', { token })) exported.push(id);

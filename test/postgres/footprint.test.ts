@@ -43,7 +43,8 @@ test('with a replication factor, the peers of a node do not grow with the cluste
 });
 
 test('the page has the names of all slots and origins', () => {
-  const [n, m] = ['<n>', '<m>'] as unknown as [NodeNumber, NodeNumber];
+  const n = '<n>' as unknown as NodeNumber;
+  const m = '<m>' as unknown as NodeNumber;
   expect(namesOnPage('Slots and origins')).toEqual([
     edgeSlot('<cluster>', n, m),
     logSlot('<cluster>', n),

@@ -150,7 +150,9 @@ describe('with replication', () => {
 
 describe('while nothing is replicated', () => {
   let cluster: RegionalCluster;
-  let [first, second, third] = [] as Site[] as [Site, Site, Site];
+  let first: Site;
+  let second: Site;
+  let third: Site;
   beforeAll(async () => {
     cluster = await startRegions({ env, collections: { docs: {}, counted }, replicators: 'none' });
     [first, second, third] = cluster.sites;

@@ -52,7 +52,8 @@ class Doc(Base):
     id: Mapped[str] = mapped_column(primary_key=True)
 `;
 const nodePostgres = `import pg from 'pg';
-const [pool, id] = [new pg.Pool({ connectionString: process.argv[1], allowExitOnIdle: true }), process.argv[2]];
+const pool = new pg.Pool({ connectionString: process.argv[1], allowExitOnIdle: true });
+const id = process.argv[2];
 `;
 
 /** For each example of the guide: the interpreter, its options, and the code to run. */
