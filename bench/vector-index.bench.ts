@@ -131,13 +131,13 @@ const insert = (collection: Collection, count: number): Promise<unknown> =>
   });
 
 async function indexMiB({ kind, name }: Collection): Promise<number> {
-  const { rows: generations } = await database.query<{ number: number }>(
-    'select number from pgquorum.index_generation where collection = $1',
+  const { rows: editions } = await database.query<{ number: number }>(
+    'select number from pgquorum.index_edition where collection = $1',
     [name],
   );
   const relations =
     kind === 'async'
-      ? generations.flatMap(({ number }) => [graphTable(number), tailTable(number)])
+      ? editions.flatMap(({ number }) => [graphTable(number), tailTable(number)])
       : [`public.${name}_embedding`];
   const found = await database.query<{ bytes: number }>(
     'select sum(pg_total_relation_size(r))::float8 as bytes from unnest($1::regclass[]) r',

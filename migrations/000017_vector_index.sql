@@ -1,12 +1,12 @@
 -- The asynchronous vector index (docs/internals/vector-index.md).
 --
--- Each node has its own. A generation of it has two tables of keys and codes, index_tail_<number> and
+-- Each node has its own. An edition of it has two tables of keys and codes, index_tail_<number> and
 -- index_graph_<number>, and three functions. The replicator makes them (libs/core/src/collections/vector-index.ts).
 
 create sequence pgquorum.index_number as integer;
-comment on sequence pgquorum.index_number is 'The numbers of the generations of vector indexes.';
+comment on sequence pgquorum.index_number is 'The numbers of the editions of vector indexes.';
 
-create table pgquorum.index_generation (
+create table pgquorum.index_edition (
   number integer not null,
   collection text collate "C",
   relation regclass not null,
@@ -20,41 +20,41 @@ create table pgquorum.index_generation (
   rows bigint not null,
   entries bigint not null default 0,
   writes bigint not null,
-  constraint index_generation_pkey primary key (number),
-  constraint index_generation_collection foreign key (collection) references pgquorum.collection (name)
+  constraint index_edition_pkey primary key (number),
+  constraint index_edition_collection foreign key (collection) references pgquorum.collection (name)
     on delete set null,
-  constraint index_generation_state check (state in ('filling', 'building', 'ready', 'abandoned'))
+  constraint index_edition_state check (state in ('filling', 'building', 'ready', 'abandoned'))
 );
-comment on table pgquorum.index_generation is
-  'The generations of the asynchronous vector indexes of this node. The triggers of a collection write to each of its'
-  ' generations.';
-comment on column pgquorum.index_generation.collection is
-  'Null if the generation is retired. Its tables are dropped when no older transaction can write to them.';
-comment on column pgquorum.index_generation.vectors is 'The result of indexed_vectors when the generation began.';
-comment on column pgquorum.index_generation.source is 'The result of index_source when the generation began.';
-comment on column pgquorum.index_generation.candidates is
+comment on table pgquorum.index_edition is
+  'The editions of the asynchronous vector indexes of this node. The triggers of a collection write to each of its'
+  ' editions.';
+comment on column pgquorum.index_edition.collection is
+  'Null if the edition is retired. Its tables are dropped when no older transaction can write to them.';
+comment on column pgquorum.index_edition.vectors is 'The result of indexed_vectors when the edition began.';
+comment on column pgquorum.index_edition.source is 'The result of index_source when the edition began.';
+comment on column pgquorum.index_edition.candidates is
   'How many binary codes a search for ten rows needs. It was measured when the table had measured_rows vectors.';
-comment on column pgquorum.index_generation.state is
+comment on column pgquorum.index_edition.state is
   'filling: older rows still lack an entry. building: every row has one, but there is no graph yet.'
   ' abandoned: see abandon_if_outdated.';
-comment on column pgquorum.index_generation.filled_to is 'The last key that filling has reached, as texts.';
-comment on column pgquorum.index_generation.rows is 'The vectors in the table at the last count.';
-comment on column pgquorum.index_generation.entries is 'The entries at the last count, with the outdated ones.';
-comment on column pgquorum.index_generation.writes is 'The result of table_activity at the last count.';
+comment on column pgquorum.index_edition.filled_to is 'The last key that filling has reached, as texts.';
+comment on column pgquorum.index_edition.rows is 'The vectors in the table at the last count.';
+comment on column pgquorum.index_edition.entries is 'The entries at the last count, with the outdated ones.';
+comment on column pgquorum.index_edition.writes is 'The result of table_activity at the last count.';
 
 -- A new row replaces the last one. So readers find it first, however many old rows a long snapshot keeps.
 create table pgquorum.index_progress (
-  generation integer not null,
+  edition integer not null,
   round bigint not null,
   watermark bigint not null,
   linked bigint not null,
   waiting_max bigint not null,
-  constraint index_progress_pkey primary key (generation, round),
-  constraint index_progress_generation foreign key (generation) references pgquorum.index_generation (number)
+  constraint index_progress_pkey primary key (edition, round),
+  constraint index_progress_edition foreign key (edition) references pgquorum.index_edition (number)
     on delete cascade
 );
 comment on table pgquorum.index_progress is
-  'How far the entries of a generation have moved from its tail to its graph.';
+  'How far the entries of an edition have moved from its tail to its graph.';
 comment on column pgquorum.index_progress.watermark is
   'The tail has no entry up to this number, and no running transaction can add one.';
 comment on column pgquorum.index_progress.linked is 'How many of the numbers drawn so far are not in the tail.';
@@ -67,7 +67,7 @@ create function pgquorum.indexed_vectors(definition jsonb) returns jsonb
     'column', coalesce(definition #> '{attached,embedding}', definition -> 'embeddingColumn', '"embedding"'),
     'vectorType', definition -> 'vectorType', 'dimension', definition -> 'dimension', 'metric', definition -> 'metric');
 comment on function pgquorum.indexed_vectors(jsonb) is
-  'The part of a collection''s definition that a generation must have in order to serve its searches.';
+  'The part of a collection''s definition that an edition must have in order to serve its searches.';
 
 create function pgquorum.wanted_vectors(definition jsonb) returns jsonb
   language sql immutable
@@ -75,7 +75,7 @@ create function pgquorum.wanted_vectors(definition jsonb) returns jsonb
     jsonb_build_object('column', definition #> '{nextEmbedder,into}',
       'dimension', definition #> '{nextEmbedder,dimension}') else '{}' end;
 comment on function pgquorum.wanted_vectors(jsonb) is
-  'Like indexed_vectors, for the next generation. Before a collection switches to a new model, it names the column of'
+  'Like indexed_vectors, for the next edition. Before a collection switches to a new model, it names the column of'
   ' the new model.';
 
 create function pgquorum.index_source(c pgquorum.collection) returns text
@@ -85,7 +85,7 @@ create function pgquorum.index_source(c pgquorum.collection) returns text
       select a.xmin::text from pg_attribute a
       where a.attrelid = c.relation and a.attname = (pgquorum.wanted_vectors(c.definition) ->> 'column')::name)));
 comment on function pgquorum.index_source(pgquorum.collection) is
-  'A text that changes when the index needs a new generation: its options have changed, or vectors may have changed'
+  'A text that changes when the index needs a new edition: its options have changed, or vectors may have changed'
   ' without a trigger.';
 
 -- Declared immutable for the same reason as has_its_key.
@@ -114,22 +114,22 @@ end;
 comment on function pgquorum.table_activity(pgquorum.collection) is
   'From the statistics of a collection''s table: a number that changes with each write, and its rows. Takes no lock.';
 
-create function pgquorum.abandon_if_outdated(generation integer) returns boolean
+create function pgquorum.abandon_if_outdated(edition integer) returns boolean
   language plpgsql set search_path = pg_catalog, pg_temp as $$
 declare
   found_state text;
   rows_max bigint;
-  in_graph bigint := pg_stat_get_live_tuples(to_regclass('pgquorum.index_graph_' || generation));
+  in_graph bigint := pg_stat_get_live_tuples(to_regclass('pgquorum.index_graph_' || edition));
 begin
-  select g.state, g.rows into found_state, rows_max from pgquorum.index_generation g where g.number = generation;
+  select g.state, g.rows into found_state, rows_max from pgquorum.index_edition g where g.number = edition;
   if found_state = 'abandoned' or (in_graph > 10 * rows_max + 1000) is not true then
     return found_state is not distinct from 'abandoned';
   end if;
   begin
     -- Writers must not wait for each other here. Until this commits, the others go on adding entries.
-    update pgquorum.index_generation u set state = 'abandoned' where u.number = (
-      select g.number from pgquorum.index_generation g join pgquorum.collection c on c.name = g.collection
-      where g.number = generation and in_graph > 10 * (select a.rows from pgquorum.table_activity(c) a) + 1000
+    update pgquorum.index_edition u set state = 'abandoned' where u.number = (
+      select g.number from pgquorum.index_edition g join pgquorum.collection c on c.name = g.collection
+      where g.number = edition and in_graph > 10 * (select a.rows from pgquorum.table_activity(c) a) + 1000
       for no key update of g skip locked);
     return found;
   exception when serialization_failure then
@@ -138,7 +138,7 @@ begin
 end
 $$;
 comment on function pgquorum.abandon_if_outdated(integer) is
-  'For a trigger that would insert into a graph. With ten entries for each row, the generation is abandoned: it gets no'
+  'For a trigger that would insert into a graph. With ten entries for each row, the edition is abandoned: it gets no'
   ' more entries, and searches compare all rows until a replicator has replaced it. Returns whether it is abandoned.';
 
 create function pgquorum.clamped(value real[]) returns real[]
@@ -163,26 +163,26 @@ create view pgquorum.index_state as
 select g.*, p.round, p.watermark, p.linked, p.waiting_max,
   coalesce(pg_sequence_last_value(to_regclass('pgquorum.index_tail_' || g.number || '_number')), 0) as appended,
   b.phase, b.blocks_done::float8 / nullif(b.blocks_total, 0) as phase_progress
-from pgquorum.index_generation g
+from pgquorum.index_edition g
 cross join lateral (
-  select * from pgquorum.index_progress p where p.generation = g.number order by p.round desc limit 1
+  select * from pgquorum.index_progress p where p.edition = g.number order by p.round desc limit 1
 ) p
 left join lateral (
   select * from pg_stat_progress_create_index b where g.state = 'building' and b.datname = current_database()
     and b.relid = to_regclass('pgquorum.index_graph_' || g.number) limit 1
 ) b on true
 where g.collection is not null;
-comment on view pgquorum.index_state is 'The generations that are not retired, with their tails and their builds.';
+comment on view pgquorum.index_state is 'The editions that are not retired, with their tails and their builds.';
 
-create function pgquorum.serving_generation(of_collection text) returns setof pgquorum.index_generation
+create function pgquorum.serving_edition(of_collection text) returns setof pgquorum.index_edition
   language sql stable
 begin atomic
-  select g.* from pgquorum.index_generation g join pgquorum.collection c on c.name = g.collection
+  select g.* from pgquorum.index_edition g join pgquorum.collection c on c.name = g.collection
   where g.collection = of_collection and g.state in ('building', 'ready')
     and g.vectors = pgquorum.indexed_vectors(c.definition) and pgquorum.has_vectors(c.relation, g.vectors)
   order by g.state = 'ready' desc limit 1;
 end;
-comment on function pgquorum.serving_generation(text) is 'The generation that searches read. No row if there is none.';
+comment on function pgquorum.serving_edition(text) is 'The edition that searches read. No row if there is none.';
 
 create view pgquorum.vector_index as
 select c.name as collection, s.quantization,
@@ -195,9 +195,9 @@ select c.name as collection, s.quantization,
     when n.state = 'building' then 0.1 end as build_progress,
   coalesce(n.phase like 'waiting%', false) as build_waits,
   coalesce(c.index_problem, (select 'most of its entries are outdated, so searches compare all rows'
-    from pgquorum.index_generation g where g.collection = c.name and g.state = 'abandoned' limit 1)) as problem
+    from pgquorum.index_edition g where g.collection = c.name and g.state = 'abandoned' limit 1)) as problem
 from pgquorum.collection c cross join lateral pgquorum.table_activity(c) a
-left join pgquorum.index_state s on s.number = (select g.number from pgquorum.serving_generation(c.name) g)
+left join pgquorum.index_state s on s.number = (select g.number from pgquorum.serving_edition(c.name) g)
 left join pgquorum.index_state n on n.collection = c.name and n.state in ('filling', 'building')
 where c.definition #>> '{index,type}' = 'async';
 comment on view pgquorum.vector_index is 'The asynchronous vector index of each collection that has one, on this node.';
@@ -220,7 +220,7 @@ create function pgquorum.search_near(collection text, near text, k integer)
   set extra_float_digits = 1 as $$
 declare
   c pgquorum.collection;
-  g pgquorum.index_generation;
+  g pgquorum.index_edition;
   vectors jsonb;
   rows text;
   target text;
@@ -267,8 +267,8 @@ begin
     string_agg(format('t.%I = e.key%s', n.name, n.place - 1), ' and ')
     into shown, has_key from unnest(c.key_columns) with ordinality n(name, place)
     join pg_attribute a on a.attrelid = c.relation and a.attname = n.name;
-  -- An old snapshot may name a generation that was retired since. That lacks the caller's own rows, or is dropped.
-  select * into g from pgquorum.serving_generation(c.name) s
+  -- An old snapshot may name an edition that was retired since. That lacks the caller's own rows, or is dropped.
+  select * into g from pgquorum.serving_edition(c.name) s
     where strpos(pg_get_functiondef(to_regproc(format('pgquorum.%I', 'bump_insert_' || c.name))),
       format('index_graph_%s ', s.number)) > 0;
   if found then

@@ -26,24 +26,24 @@ CREATE SCHEMA pgquorum;
 -- Name: abandon_if_outdated(integer); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
-CREATE FUNCTION pgquorum.abandon_if_outdated(generation integer) RETURNS boolean
+CREATE FUNCTION pgquorum.abandon_if_outdated(edition integer) RETURNS boolean
     LANGUAGE plpgsql
     SET search_path TO 'pg_catalog', 'pg_temp'
     AS $$
 declare
   found_state text;
   rows_max bigint;
-  in_graph bigint := pg_stat_get_live_tuples(to_regclass('pgquorum.index_graph_' || generation));
+  in_graph bigint := pg_stat_get_live_tuples(to_regclass('pgquorum.index_graph_' || edition));
 begin
-  select g.state, g.rows into found_state, rows_max from pgquorum.index_generation g where g.number = generation;
+  select g.state, g.rows into found_state, rows_max from pgquorum.index_edition g where g.number = edition;
   if found_state = 'abandoned' or (in_graph > 10 * rows_max + 1000) is not true then
     return found_state is not distinct from 'abandoned';
   end if;
   begin
     -- Writers must not wait for each other here. Until this commits, the others go on adding entries.
-    update pgquorum.index_generation u set state = 'abandoned' where u.number = (
-      select g.number from pgquorum.index_generation g join pgquorum.collection c on c.name = g.collection
-      where g.number = generation and in_graph > 10 * (select a.rows from pgquorum.table_activity(c) a) + 1000
+    update pgquorum.index_edition u set state = 'abandoned' where u.number = (
+      select g.number from pgquorum.index_edition g join pgquorum.collection c on c.name = g.collection
+      where g.number = edition and in_graph > 10 * (select a.rows from pgquorum.table_activity(c) a) + 1000
       for no key update of g skip locked);
     return found;
   exception when serialization_failure then
@@ -53,10 +53,10 @@ end
 $$;
 
 --
--- Name: FUNCTION abandon_if_outdated(generation integer); Type: COMMENT; Schema: pgquorum; Owner: -
+-- Name: FUNCTION abandon_if_outdated(edition integer); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.abandon_if_outdated(generation integer) IS 'For a trigger that would insert into a graph. With ten entries for each row, the generation is abandoned: it gets no more entries, and searches compare all rows until a replicator has replaced it. Returns whether it is abandoned.';
+COMMENT ON FUNCTION pgquorum.abandon_if_outdated(edition integer) IS 'For a trigger that would insert into a graph. With ten entries for each row, the edition is abandoned: it gets no more entries, and searches compare all rows until a replicator has replaced it. Returns whether it is abandoned.';
 
 --
 -- Name: advance_dot(bigint); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -2160,7 +2160,7 @@ CREATE FUNCTION pgquorum.indexed_vectors(definition jsonb) RETURNS jsonb
 -- Name: FUNCTION indexed_vectors(definition jsonb); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.indexed_vectors(definition jsonb) IS 'The part of a collection''s definition that a generation must have in order to serve its searches.';
+COMMENT ON FUNCTION pgquorum.indexed_vectors(definition jsonb) IS 'The part of a collection''s definition that an edition must have in order to serve its searches.';
 
 --
 -- Name: embedded_columns(jsonb); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -2963,7 +2963,7 @@ CREATE FUNCTION pgquorum.wanted_vectors(definition jsonb) RETURNS jsonb
 -- Name: FUNCTION wanted_vectors(definition jsonb); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.wanted_vectors(definition jsonb) IS 'Like indexed_vectors, for the next generation. Before a collection switches to a new model, it names the column of the new model.';
+COMMENT ON FUNCTION pgquorum.wanted_vectors(definition jsonb) IS 'Like indexed_vectors, for the next edition. Before a collection switches to a new model, it names the column of the new model.';
 
 --
 -- Name: index_source(pgquorum.collection); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -2977,7 +2977,7 @@ CREATE FUNCTION pgquorum.index_source(c pgquorum.collection) RETURNS text
 -- Name: FUNCTION index_source(c pgquorum.collection); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.index_source(c pgquorum.collection) IS 'A text that changes when the index needs a new generation: its options have changed, or vectors may have changed without a trigger.';
+COMMENT ON FUNCTION pgquorum.index_source(c pgquorum.collection) IS 'A text that changes when the index needs a new edition: its options have changed, or vectors may have changed without a trigger.';
 
 --
 -- Name: is_joining(); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -4980,7 +4980,7 @@ CREATE FUNCTION pgquorum.search_near(collection text, near text, k integer) RETU
     AS $_$
 declare
   c pgquorum.collection;
-  g pgquorum.index_generation;
+  g pgquorum.index_edition;
   vectors jsonb;
   rows text;
   target text;
@@ -5027,8 +5027,8 @@ begin
     string_agg(format('t.%I = e.key%s', n.name, n.place - 1), ' and ')
     into shown, has_key from unnest(c.key_columns) with ordinality n(name, place)
     join pg_attribute a on a.attrelid = c.relation and a.attname = n.name;
-  -- An old snapshot may name a generation that was retired since. That lacks the caller's own rows, or is dropped.
-  select * into g from pgquorum.serving_generation(c.name) s
+  -- An old snapshot may name an edition that was retired since. That lacks the caller's own rows, or is dropped.
+  select * into g from pgquorum.serving_edition(c.name) s
     where strpos(pg_get_functiondef(to_regproc(format('pgquorum.%I', 'bump_insert_' || c.name))),
       format('index_graph_%s ', s.number)) > 0;
   if found then
@@ -5266,10 +5266,10 @@ CREATE FUNCTION pgquorum.server_start_us() RETURNS bigint
 COMMENT ON FUNCTION pgquorum.server_start_us() IS 'When this server was started, in microseconds since 1970.';
 
 --
--- Name: index_generation; Type: TABLE; Schema: pgquorum; Owner: -
+-- Name: index_edition; Type: TABLE; Schema: pgquorum; Owner: -
 --
 
-CREATE TABLE pgquorum.index_generation (
+CREATE TABLE pgquorum.index_edition (
     number integer NOT NULL,
     collection text COLLATE pg_catalog."C",
     relation regclass NOT NULL,
@@ -5283,74 +5283,74 @@ CREATE TABLE pgquorum.index_generation (
     rows bigint NOT NULL,
     entries bigint DEFAULT 0 NOT NULL,
     writes bigint NOT NULL,
-    CONSTRAINT index_generation_state CHECK ((state = ANY (ARRAY['filling'::text, 'building'::text, 'ready'::text, 'abandoned'::text])))
+    CONSTRAINT index_edition_state CHECK ((state = ANY (ARRAY['filling'::text, 'building'::text, 'ready'::text, 'abandoned'::text])))
 );
 
 --
--- Name: TABLE index_generation; Type: COMMENT; Schema: pgquorum; Owner: -
+-- Name: TABLE index_edition; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON TABLE pgquorum.index_generation IS 'The generations of the asynchronous vector indexes of this node. The triggers of a collection write to each of its generations.';
+COMMENT ON TABLE pgquorum.index_edition IS 'The editions of the asynchronous vector indexes of this node. The triggers of a collection write to each of its editions.';
 
 --
--- Name: COLUMN index_generation.collection; Type: COMMENT; Schema: pgquorum; Owner: -
+-- Name: COLUMN index_edition.collection; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON COLUMN pgquorum.index_generation.collection IS 'Null if the generation is retired. Its tables are dropped when no older transaction can write to them.';
+COMMENT ON COLUMN pgquorum.index_edition.collection IS 'Null if the edition is retired. Its tables are dropped when no older transaction can write to them.';
 
 --
--- Name: COLUMN index_generation.vectors; Type: COMMENT; Schema: pgquorum; Owner: -
+-- Name: COLUMN index_edition.vectors; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON COLUMN pgquorum.index_generation.vectors IS 'The result of indexed_vectors when the generation began.';
+COMMENT ON COLUMN pgquorum.index_edition.vectors IS 'The result of indexed_vectors when the edition began.';
 
 --
--- Name: COLUMN index_generation.source; Type: COMMENT; Schema: pgquorum; Owner: -
+-- Name: COLUMN index_edition.source; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON COLUMN pgquorum.index_generation.source IS 'The result of index_source when the generation began.';
+COMMENT ON COLUMN pgquorum.index_edition.source IS 'The result of index_source when the edition began.';
 
 --
--- Name: COLUMN index_generation.candidates; Type: COMMENT; Schema: pgquorum; Owner: -
+-- Name: COLUMN index_edition.candidates; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON COLUMN pgquorum.index_generation.candidates IS 'How many binary codes a search for ten rows needs. It was measured when the table had measured_rows vectors.';
+COMMENT ON COLUMN pgquorum.index_edition.candidates IS 'How many binary codes a search for ten rows needs. It was measured when the table had measured_rows vectors.';
 
 --
--- Name: COLUMN index_generation.state; Type: COMMENT; Schema: pgquorum; Owner: -
+-- Name: COLUMN index_edition.state; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON COLUMN pgquorum.index_generation.state IS 'filling: older rows still lack an entry. building: every row has one, but there is no graph yet. abandoned: see abandon_if_outdated.';
+COMMENT ON COLUMN pgquorum.index_edition.state IS 'filling: older rows still lack an entry. building: every row has one, but there is no graph yet. abandoned: see abandon_if_outdated.';
 
 --
--- Name: COLUMN index_generation.filled_to; Type: COMMENT; Schema: pgquorum; Owner: -
+-- Name: COLUMN index_edition.filled_to; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON COLUMN pgquorum.index_generation.filled_to IS 'The last key that filling has reached, as texts.';
+COMMENT ON COLUMN pgquorum.index_edition.filled_to IS 'The last key that filling has reached, as texts.';
 
 --
--- Name: COLUMN index_generation.rows; Type: COMMENT; Schema: pgquorum; Owner: -
+-- Name: COLUMN index_edition.rows; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON COLUMN pgquorum.index_generation.rows IS 'The vectors in the table at the last count.';
+COMMENT ON COLUMN pgquorum.index_edition.rows IS 'The vectors in the table at the last count.';
 
 --
--- Name: COLUMN index_generation.entries; Type: COMMENT; Schema: pgquorum; Owner: -
+-- Name: COLUMN index_edition.entries; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON COLUMN pgquorum.index_generation.entries IS 'The entries at the last count, with the outdated ones.';
+COMMENT ON COLUMN pgquorum.index_edition.entries IS 'The entries at the last count, with the outdated ones.';
 
 --
--- Name: COLUMN index_generation.writes; Type: COMMENT; Schema: pgquorum; Owner: -
+-- Name: COLUMN index_edition.writes; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON COLUMN pgquorum.index_generation.writes IS 'The result of table_activity at the last count.';
+COMMENT ON COLUMN pgquorum.index_edition.writes IS 'The result of table_activity at the last count.';
 
 --
--- Name: serving_generation(text); Type: FUNCTION; Schema: pgquorum; Owner: -
+-- Name: serving_edition(text); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
-CREATE FUNCTION pgquorum.serving_generation(of_collection text) RETURNS SETOF pgquorum.index_generation
+CREATE FUNCTION pgquorum.serving_edition(of_collection text) RETURNS SETOF pgquorum.index_edition
     LANGUAGE sql STABLE
     BEGIN ATOMIC
  SELECT g.number,
@@ -5366,18 +5366,18 @@ CREATE FUNCTION pgquorum.serving_generation(of_collection text) RETURNS SETOF pg
      g.rows,
      g.entries,
      g.writes
-    FROM (pgquorum.index_generation g
+    FROM (pgquorum.index_edition g
       JOIN pgquorum.collection c ON ((c.name = g.collection)))
-   WHERE ((g.collection = serving_generation.of_collection) AND (g.state = ANY (ARRAY['building'::text, 'ready'::text])) AND (g.vectors = pgquorum.indexed_vectors(c.definition)) AND pgquorum.has_vectors(c.relation, g.vectors))
+   WHERE ((g.collection = serving_edition.of_collection) AND (g.state = ANY (ARRAY['building'::text, 'ready'::text])) AND (g.vectors = pgquorum.indexed_vectors(c.definition)) AND pgquorum.has_vectors(c.relation, g.vectors))
    ORDER BY (g.state = 'ready'::text) DESC
   LIMIT 1;
 END;
 
 --
--- Name: FUNCTION serving_generation(of_collection text); Type: COMMENT; Schema: pgquorum; Owner: -
+-- Name: FUNCTION serving_edition(of_collection text); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.serving_generation(of_collection text) IS 'The generation that searches read. No row if there is none.';
+COMMENT ON FUNCTION pgquorum.serving_edition(of_collection text) IS 'The edition that searches read. No row if there is none.';
 
 --
 -- Name: set_add(text, text, text, text); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -7727,14 +7727,14 @@ CREATE SEQUENCE pgquorum.index_number
 -- Name: SEQUENCE index_number; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON SEQUENCE pgquorum.index_number IS 'The numbers of the generations of vector indexes.';
+COMMENT ON SEQUENCE pgquorum.index_number IS 'The numbers of the editions of vector indexes.';
 
 --
 -- Name: index_progress; Type: TABLE; Schema: pgquorum; Owner: -
 --
 
 CREATE TABLE pgquorum.index_progress (
-    generation integer NOT NULL,
+    edition integer NOT NULL,
     round bigint NOT NULL,
     watermark bigint NOT NULL,
     linked bigint NOT NULL,
@@ -7745,7 +7745,7 @@ CREATE TABLE pgquorum.index_progress (
 -- Name: TABLE index_progress; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON TABLE pgquorum.index_progress IS 'How far the entries of a generation have moved from its tail to its graph.';
+COMMENT ON TABLE pgquorum.index_progress IS 'How far the entries of an edition have moved from its tail to its graph.';
 
 --
 -- Name: COLUMN index_progress.watermark; Type: COMMENT; Schema: pgquorum; Owner: -
@@ -7790,14 +7790,14 @@ CREATE VIEW pgquorum.index_state AS
     COALESCE(pg_sequence_last_value(to_regclass((('pgquorum.index_tail_'::text || g.number) || '_number'::text))), (0)::bigint) AS appended,
     b.phase,
     ((b.blocks_done)::double precision / (NULLIF(b.blocks_total, 0))::double precision) AS phase_progress
-   FROM ((pgquorum.index_generation g
-     CROSS JOIN LATERAL ( SELECT p_1.generation,
+   FROM ((pgquorum.index_edition g
+     CROSS JOIN LATERAL ( SELECT p_1.edition,
             p_1.round,
             p_1.watermark,
             p_1.linked,
             p_1.waiting_max
            FROM pgquorum.index_progress p_1
-          WHERE (p_1.generation = g.number)
+          WHERE (p_1.edition = g.number)
           ORDER BY p_1.round DESC
          LIMIT 1) p)
      LEFT JOIN LATERAL ( SELECT b_1.pid,
@@ -7825,7 +7825,7 @@ CREATE VIEW pgquorum.index_state AS
 -- Name: VIEW index_state; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON VIEW pgquorum.index_state IS 'The generations that are not retired, with their tails and their builds.';
+COMMENT ON VIEW pgquorum.index_state IS 'The editions that are not retired, with their tails and their builds.';
 
 --
 -- Name: just_made; Type: TABLE; Schema: pgquorum; Owner: -
@@ -9517,13 +9517,13 @@ CREATE VIEW pgquorum.vector_index AS
         END AS build_progress,
     COALESCE((n.phase ~~ 'waiting%'::text), false) AS build_waits,
     COALESCE(c.index_problem, ( SELECT 'most of its entries are outdated, so searches compare all rows'::text
-           FROM pgquorum.index_generation g
+           FROM pgquorum.index_edition g
           WHERE ((g.collection = c.name) AND (g.state = 'abandoned'::text))
          LIMIT 1)) AS problem
    FROM (((pgquorum.collection c
      CROSS JOIN LATERAL pgquorum.table_activity(c.*) a(writes, rows))
      LEFT JOIN pgquorum.index_state s ON ((s.number = ( SELECT g.number
-           FROM pgquorum.serving_generation(c.name) g(number, collection, relation, vectors, source, quantization, candidates, measured_rows, state, filled_to, rows, entries, writes)))))
+           FROM pgquorum.serving_edition(c.name) g(number, collection, relation, vectors, source, quantization, candidates, measured_rows, state, filled_to, rows, entries, writes)))))
      LEFT JOIN pgquorum.index_state n ON (((n.collection = c.name) AND (n.state = ANY (ARRAY['filling'::text, 'building'::text])))))
   WHERE ((c.definition #>> '{index,type}'::text[]) = 'async'::text);
 
@@ -9851,18 +9851,18 @@ ALTER TABLE ONLY pgquorum.index_check
     ADD CONSTRAINT index_check_pkey PRIMARY KEY (index);
 
 --
--- Name: index_generation index_generation_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -
+-- Name: index_edition index_edition_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -
 --
 
-ALTER TABLE ONLY pgquorum.index_generation
-    ADD CONSTRAINT index_generation_pkey PRIMARY KEY (number);
+ALTER TABLE ONLY pgquorum.index_edition
+    ADD CONSTRAINT index_edition_pkey PRIMARY KEY (number);
 
 --
 -- Name: index_progress index_progress_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -
 --
 
 ALTER TABLE ONLY pgquorum.index_progress
-    ADD CONSTRAINT index_progress_pkey PRIMARY KEY (generation, round);
+    ADD CONSTRAINT index_progress_pkey PRIMARY KEY (edition, round);
 
 --
 -- Name: install_template install_template_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -
@@ -10559,18 +10559,18 @@ ALTER TABLE ONLY pgquorum.index_check
     ADD CONSTRAINT index_check_collection FOREIGN KEY (collection) REFERENCES pgquorum.collection(name) ON DELETE CASCADE;
 
 --
--- Name: index_generation index_generation_collection; Type: FK CONSTRAINT; Schema: pgquorum; Owner: -
+-- Name: index_edition index_edition_collection; Type: FK CONSTRAINT; Schema: pgquorum; Owner: -
 --
 
-ALTER TABLE ONLY pgquorum.index_generation
-    ADD CONSTRAINT index_generation_collection FOREIGN KEY (collection) REFERENCES pgquorum.collection(name) ON DELETE SET NULL;
+ALTER TABLE ONLY pgquorum.index_edition
+    ADD CONSTRAINT index_edition_collection FOREIGN KEY (collection) REFERENCES pgquorum.collection(name) ON DELETE SET NULL;
 
 --
--- Name: index_progress index_progress_generation; Type: FK CONSTRAINT; Schema: pgquorum; Owner: -
+-- Name: index_progress index_progress_edition; Type: FK CONSTRAINT; Schema: pgquorum; Owner: -
 --
 
 ALTER TABLE ONLY pgquorum.index_progress
-    ADD CONSTRAINT index_progress_generation FOREIGN KEY (generation) REFERENCES pgquorum.index_generation(number) ON DELETE CASCADE;
+    ADD CONSTRAINT index_progress_edition FOREIGN KEY (edition) REFERENCES pgquorum.index_edition(number) ON DELETE CASCADE;
 
 --
 -- Name: reference_check reference_check_collection; Type: FK CONSTRAINT; Schema: pgquorum; Owner: -

@@ -1987,7 +1987,7 @@ export interface HealthProblem {
     | 'too_few_voters'
     | 'no_leader'
     | 'member_waiting'
-    | 'new_generation'
+    | 'new_era'
     | 'topology_behind'
     | 'node_suspected'
     | 'node_declared_down'

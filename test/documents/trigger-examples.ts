@@ -25,7 +25,7 @@ const exampleFile = (about: string, options: Required<Pick<TriggerOptions, 'rule
 -- /* v */ marks a key column of the version table, for pgquorum.follow_rename. pgquorum logs in as the role pgquorum.
 -- The shard of a key is the first four bytes of its SHA-256, modulo ${table.shards}. For that, the fourth is enough.
 
-${triggerFunctions(table, { ...options, ownRole: 'pgquorum', generations: [] }).join(';\n\n')};
+${triggerFunctions(table, { ...options, ownRole: 'pgquorum', editions: [] }).join(';\n\n')};
 `;
 
 export const plainTriggers = (): string =>

@@ -159,7 +159,7 @@ describe('voters that are missing', () => {
       expect({ status: status < 300, body }).toMatchObject({ status: true });
       return Number((body as { epoch: string }).epoch);
     });
-  const generationOf = (epoch: number): number => Math.floor(epoch / 1_000_000);
+  const eraOf = (epoch: number): number => Math.floor(epoch / 1_000_000);
   const neverByItself = { PGQUORUM_RESUME_AFTER_MS: '0' };
   const soon = { PGQUORUM_RESUME_AFTER_MS: '500' };
 
@@ -184,14 +184,14 @@ describe('voters that are missing', () => {
     await cluster.servers[2]!.stop();
     await lease('before-the-restart');
     await cluster.servers[1]!.restart();
-    expect(generationOf(await lease('remembered'))).toBe(0);
+    expect(eraOf(await lease('remembered'))).toBe(0);
   });
 
-  test('without that memory it resumes by itself, in a generation that health names until all have it', async () => {
+  test('without that memory it resumes by itself, in an era that health names until all have it', async () => {
     await restartN2(soon);
-    expect(generationOf(await lease('resumed'))).toBe(1);
+    expect(eraOf(await lease('resumed'))).toBe(1);
     expect((await gateway.send('GET', '/v1/leases/remembered')).body).toMatchObject({ holder: null });
-    await followAdvice(gateway, { code: 'new_generation' }, async ({ says }) => {
+    await followAdvice(gateway, { code: 'new_era' }, async ({ says }) => {
       says(/start the database and a replicator for n3/);
       await cluster.servers[2]!.start();
       await start('n3');
@@ -199,7 +199,7 @@ describe('voters that are missing', () => {
     await untilHealthy(gateway);
   });
 
-  test('a setting keeps the member waiting, and the missing voter ends that without a new generation', async () => {
+  test('a setting keeps the member waiting, and the missing voter ends that without a new era', async () => {
     await stop('n3');
     await restartN2(neverByItself);
     const why = expect.stringContaining('PGQUORUM_RESUME_AFTER_MS is 0') as unknown as string;
@@ -214,7 +214,7 @@ describe('voters that are missing', () => {
       expect(since).toBe(server!.started.toISOString());
       await start(says(/^start the database and a replicator for (n3)/));
     });
-    expect(generationOf(await lease('confirmed'))).toBe(1);
+    expect(eraOf(await lease('confirmed'))).toBe(1);
     await untilHealthy(gateway);
   });
 
@@ -233,7 +233,7 @@ describe('voters that are missing', () => {
     await followAdvice(gateway, { code: 'member_waiting', node: 'n2' }, async ({ call }) => {
       expect((await call()).body).toEqual({ resumed: ['n2'] });
     });
-    expect(generationOf(await lease('forgotten'))).toBeGreaterThan(generationOf(epoch));
+    expect(eraOf(await lease('forgotten'))).toBeGreaterThan(eraOf(epoch));
     await cluster.servers[2]!.start();
     await start('n3');
     await untilHealthy(gateway);

@@ -167,7 +167,7 @@ test('a collection changes between the two kinds of index, and has one of them a
   await cluster.query(0, `insert into changed select n, ${dense('1')} from generate_series(1, 600) n`);
   await cluster.caughtUp();
   const sql = `select to_regclass('changed_embedding') is not null as "onTable",
-    exists (select from pgquorum.serving_generation('changed') where state = 'ready') as beside`;
+    exists (select from pgquorum.serving_edition('changed') where state = 'ready') as beside`;
   const indexes = async () => (await cluster.everywhere<{ onTable: boolean; beside: boolean }>(sql)).flat();
   const changeWatched = async (body: CollectionChange, wanted: object): Promise<void> => {
     const changing = change('changed', body);
@@ -199,11 +199,8 @@ test('an attached table with partitions and two key columns asks for it, and its
   await cluster.query(0, `insert into paper select n % 9, n, ${dense('1')} from generate_series(1, 2500) n`);
   await cluster.caughtUp();
   await change('paper', { index: { type: 'async' } });
-  const [{ generation }] = (await linked('paper')) as [IndexOnNode];
-  const entries = await cluster.query(
-    0,
-    `select distinct key0, key1 from pgquorum.index_graph_${generation}`,
-  );
+  const [{ edition }] = (await linked('paper')) as [IndexOnNode];
+  const entries = await cluster.query(0, `select distinct key0, key1 from pgquorum.index_graph_${edition}`);
   expect(entries).toHaveLength(2500);
 
   const [{ shelf }] = (await cluster.query(0, 'select shelf from paper_0 limit 1')) as [{ shelf: number }];
@@ -225,25 +222,25 @@ test('an attached table with partitions and two key columns asks for it, and its
      insert into paper select 1, 'newer', ${dense('1')} from (values (1)) v(n);
      alter table paper rename other to "vec$"`,
   );
-  await linkedOn(cluster, 0, 'paper', generation!);
+  await linkedOn(cluster, 0, 'paper', edition!);
   expect(await cluster.query(0, notFoundSql('paper', rows))).toEqual([]);
 
   await change('paper', { index: { type: 'none' } });
-  const left = `select from pgquorum.index_generation where relation = 'paper'::regclass`;
+  const left = `select from pgquorum.index_edition where relation = 'paper'::regclass`;
   await eventually('the index is gone', async () => (await cluster.everywhere(left)).flat().length === 0);
 });
 
-test('rows that were written behind the triggers get into a new generation', async () => {
+test('rows that were written behind the triggers get into a new edition', async () => {
   await cluster.client().collections.put('loaded', { dimension: 8 });
   await cluster.query(0, `insert into loaded select n, ${dense('1')} from generate_series(1, 600) n`);
-  const { generation } = await linkedOn(cluster, 0, 'loaded');
+  const { edition } = await linkedOn(cluster, 0, 'loaded');
   await cluster.query(
     0,
     `alter table loaded disable trigger pgquorum_insert;
      insert into loaded select 'hidden', ${dense('1')} from (values (1)) v(n);
      alter table loaded enable always trigger pgquorum_insert`,
   );
-  await linkedOn(cluster, 0, 'loaded', generation!);
+  await linkedOn(cluster, 0, 'loaded', edition!);
   expect(await cluster.query(0, notFoundSql('loaded', `select * from loaded where id = 'hidden'`))).toEqual(
     [],
   );
@@ -278,17 +275,17 @@ test('far rows in the tail do not stand in for nearer ones in the graph that pas
 test('writes go on when the column gets another dimension, and a damaged index is replaced', async () => {
   await cluster.client().collections.put('hurt', { dimension: 8 });
   await cluster.query(0, `insert into hurt select n, ${dense('1')} from generate_series(1, 600) n`);
-  const [{ generation }] = (await linked('hurt')) as [IndexOnNode];
-  await cluster.query(0, `alter table pgquorum.index_graph_${generation} add check (false) not valid`);
+  const [{ edition }] = (await linked('hurt')) as [IndexOnNode];
+  await cluster.query(0, `alter table pgquorum.index_graph_${edition} add check (false) not valid`);
   await cluster.query(0, `insert into hurt select 'new', ${dense('1')} from (values (1)) v(n)`);
   await eventually('the failure is shown', async () => (await indexOn(cluster, 0, 'hurt')).problem);
-  await linkedOn(cluster, 0, 'hurt', generation!);
+  await linkedOn(cluster, 0, 'hurt', edition!);
 
   await cluster.caughtUp();
   await cluster.everywhere('alter table hurt alter embedding type vector(3) using null');
   await eventually('the change is shown', async () => {
     const problem = 'the table has no column embedding of type vector(8) any more';
-    expect(await indexOn(cluster, 0, 'hurt')).toMatchObject({ generation: null, problem });
+    expect(await indexOn(cluster, 0, 'hurt')).toMatchObject({ edition: null, problem });
     return true;
   });
   await cluster.query(0, `insert into hurt values ('short', '[1,2,3]')`);
@@ -303,9 +300,9 @@ test('an update of large vectors gets entries, also if it only copies them, and 
   const indexes = await linked('wide');
   await cluster.replicator.stop();
   try {
-    for (const [place, { generation }] of indexes.entries()) {
+    for (const [place, { edition }] of indexes.entries()) {
       const entries = () =>
-        cluster.query(place, `select key0 from pgquorum.index_tail_${generation} order by 1`);
+        cluster.query(place, `select key0 from pgquorum.index_tail_${edition} order by 1`);
       await cluster.query(place, `update wide set metadata = '{"page": 2}' where id like '1%'`);
       expect(await entries()).toEqual([]);
       await cluster.query(
@@ -339,8 +336,8 @@ test('many equal vectors hide no other row, and each of them is found', async ()
 
   // The entries of these deleted rows stay in the graph, and represent the later rows with the same vector.
   await cluster.query(0, `delete from equal where id::int % 5 < 3 and id::int < 100`);
-  for (const [place, { generation }] of (await linked('equal')).entries()) {
-    const copies = `select distinct key0 from pgquorum.index_nearest_${generation}(array_fill(1, '{128}')::vector, 2100)
+  for (const [place, { edition }] of (await linked('equal')).entries()) {
+    const copies = `select distinct key0 from pgquorum.index_nearest_${edition}(array_fill(1, '{128}')::vector, 2100)
       join equal on id = key0 where id::int % 5 < 3`;
     expect(await cluster.query(place, copies)).toHaveLength((3 * (3400 - 100)) / 5 + 1);
   }

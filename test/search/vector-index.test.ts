@@ -19,7 +19,7 @@ const insertSql = (table: string, prefix: string, count: number): string =>
 async function create(name: string, rows = 600): Promise<number> {
   await cluster.client().collections.put(name, { dimension, metric: 'l2' });
   await cluster.query(0, insertSql(name, 'k', rows));
-  return (await linkedOn(cluster, 0, name)).generation!;
+  return (await linkedOn(cluster, 0, name)).edition!;
 }
 
 const notFound = (place: number, name: string, where: string) =>
@@ -65,7 +65,7 @@ test('a small collection is searched exactly, and each node builds an index when
 
   await cluster.client().collections.drop('grown');
   const left = `select from pg_class where relname ~ '^index_(graph|tail)_'
-    union all select from pgquorum.index_generation`;
+    union all select from pgquorum.index_edition`;
   await eventually(
     'its tables are dropped',
     async () => (await cluster.everywhere(left)).flat().length === 0,
@@ -73,10 +73,10 @@ test('a small collection is searched exactly, and each node builds an index when
 });
 
 test('without a replicator each write is found, and the tail stops growing at its bound', async () => {
-  const generation = await create('alone');
+  const edition = await create('alone');
   await cluster.replicator.stop();
   try {
-    const tail = `pgquorum.index_tail_${generation}`;
+    const tail = `pgquorum.index_tail_${edition}`;
     await cluster.query(0, `update alone set metadata = '{"n": 7}'; update alone set embedding = embedding`);
     expect(await countOf(tail)).toBe(0);
     await cluster.query(
@@ -95,7 +95,7 @@ test('without a replicator each write is found, and the tail stops growing at it
     await cluster.query(
       0,
       `select setval('${tail}_number',
-        (select linked + ${waitingMax} from pgquorum.index_state where number = ${generation}) - 1)`,
+        (select linked + ${waitingMax} from pgquorum.index_state where number = ${edition}) - 1)`,
     );
     for (const prefix of ['last', 'beyond', 'further']) await cluster.query(0, insertSql('alone', prefix, 5));
     expect(await countOf(tail)).toBe(8);
@@ -113,34 +113,32 @@ test('without a replicator the graph stops growing at ten entries for each row, 
     .client()
     .collections.put('worn', { dimension, metric: 'l2', index: { m: 4, efConstruction: 8 } });
   await cluster.query(0, insertSql('worn', 'k', 500));
-  const { generation } = await linkedOn(cluster, 0, 'worn');
+  const { edition } = await linkedOn(cluster, 0, 'worn');
   await cluster.replicator.stop();
   const rewrite = `update worn set embedding = ${randomVectorSql(dimension, 'id')}; select pg_stat_force_next_flush()`;
   try {
     await cluster.query(0, 'update pgquorum.index_progress set waiting_max = 0');
     await using user = await cluster.session(0);
     for (let times = 0; times < 10; times++) await user.query(rewrite);
-    expect(await indexOn(cluster, 0, 'worn')).toMatchObject({ generation, problem: null });
+    expect(await indexOn(cluster, 0, 'worn')).toMatchObject({ edition, problem: null });
     for (let times = 0; times < 10; times++) await user.query(rewrite);
-    expect(await countOf(`pgquorum.index_graph_${generation}`)).toBeLessThanOrEqual(14 * 500);
+    expect(await countOf(`pgquorum.index_graph_${edition}`)).toBeLessThanOrEqual(14 * 500);
     expect(await indexOn(cluster, 0, 'worn')).toMatchObject({
-      generation: null,
+      edition: null,
       problem: expect.stringContaining('outdated'),
     });
     expect(
-      await cluster.query(0, `select from pgquorum.index_nearest_${generation}($1, 10)`, [
-        JSON.stringify(near),
-      ]),
+      await cluster.query(0, `select from pgquorum.index_nearest_${edition}($1, 10)`, [JSON.stringify(near)]),
     ).toEqual([]);
     expect(await notFound(0, 'worn', `id < 'k15'`)).toEqual([]);
   } finally {
     await cluster.replicator.start();
   }
-  await linkedOn(cluster, 0, 'worn', generation!);
+  await linkedOn(cluster, 0, 'worn', edition!);
   await cluster.caughtUp();
 });
 
-test('a writer that began before the generation, or has drawn a low number, loses no row', async () => {
+test('a writer that began before the edition, or has drawn a low number, loses no row', async () => {
   await cluster.client().collections.put('late', { dimension, metric: 'l2' });
   await using user = await cluster.session(0);
   await user.query(`begin; ${insertSql('late', 'early', 1)}`);
@@ -148,7 +146,7 @@ test('a writer that began before the generation, or has drawn a low number, lose
   // Nothing blocks the build on the other node. Waiting for it gives this node enough time for a build too.
   await linkedOn(cluster, 1, 'late');
   await eventually(
-    'the generation has begun',
+    'the edition has begun',
     async () => (await indexOn(cluster, 0, 'late')).buildProgress !== null,
   );
   await user.query(`${insertSql('late', 'earlier', 1)}; commit`);
@@ -164,14 +162,14 @@ test('a writer that began before the generation, or has drawn a low number, lose
 });
 
 test('outdated entries are passed over, and an old snapshot delays only their removal', async () => {
-  const generation = await create('churned');
+  const edition = await create('churned');
   await using reader = await cluster.session(0);
   await reader.query('begin isolation level repeatable read; select from churned');
   for (let times = 0; times < 3; times++)
     await cluster.query(0, `update churned set embedding = ${randomVectorSql(dimension, 'id')}`);
   await cluster.query(0, `delete from churned where metadata ->> 'n' = '0'`);
   await eventually('the rows are linked while the build waits', async () => {
-    expect(await indexOn(cluster, 0, 'churned')).toMatchObject({ generation, waiting: 0, buildWaits: true });
+    expect(await indexOn(cluster, 0, 'churned')).toMatchObject({ edition, waiting: 0, buildWaits: true });
     return true;
   });
   const some = notFoundSql('churned', 'select * from churned order by id limit 30');
@@ -182,11 +180,11 @@ test('outdated entries are passed over, and an old snapshot delays only their re
 
   await reader.query('commit');
   await eventually('a graph has each row once', async () => {
-    const next = await linkedOn(cluster, 0, 'churned', generation);
-    return (await countOf(`pgquorum.index_graph_${next.generation}`)) <= 500;
+    const next = await linkedOn(cluster, 0, 'churned', edition);
+    return (await countOf(`pgquorum.index_graph_${next.edition}`)) <= 500;
   });
-  // The gateway's cache still has the old generation of the index, which is now dropped.
-  const old = `select from pg_class where relname = 'index_graph_${generation}'`;
+  // The gateway's cache still has the old edition of the index, which is now dropped.
+  const old = `select from pg_class where relname = 'index_graph_${edition}'`;
   await eventually('the old one is dropped', async () => (await cluster.query(0, old)).length === 0);
   for (let times = 0; times < 4; times++) await expectExact('churned');
 });

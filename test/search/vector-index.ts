@@ -4,7 +4,7 @@ import { eventually, longWait } from '#testing/wait.ts';
 import type { Cluster } from '../harness/cluster.ts';
 
 export interface IndexOnNode {
-  readonly generation: number | null;
+  readonly edition: number | null;
   readonly quantization: string | null;
   readonly waiting: number;
   readonly waitingMax: number | null;
@@ -16,7 +16,7 @@ export interface IndexOnNode {
 export async function indexOn(cluster: Cluster, place: number, collection: string): Promise<IndexOnNode> {
   const rows = await cluster.query<IndexOnNode>(
     place,
-    `select (select number from pgquorum.serving_generation($1)) as generation, quantization, waiting::int,
+    `select (select number from pgquorum.serving_edition($1)) as edition, quantization, waiting::int,
        waiting_max::int as "waitingMax", build_progress as "buildProgress", build_waits as "buildWaits", problem
      from pgquorum.vector_index where collection = $1`,
     [collection],
@@ -24,7 +24,7 @@ export async function indexOn(cluster: Cluster, place: number, collection: strin
   return rows[0]!;
 }
 
-/** Waits until all rows are in a graph that is newer than the generation `after`. */
+/** Waits until all rows are in a graph that is newer than the edition `after`. */
 export const linkedOn = (
   cluster: Cluster,
   place: number,
@@ -41,7 +41,7 @@ export const linkedOn = (
         buildProgress: null,
         problem: null,
       });
-      return index.generation! > after && index;
+      return index.edition! > after && index;
     },
     longWait,
   );

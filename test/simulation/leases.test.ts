@@ -57,7 +57,7 @@ test(`fenced: no write of an earlier holder is acknowledged, and all other laws 
     'join',
     'removal',
     'lost node',
-    'new generation',
+    'new era',
   ];
   expect(events.filter((event) => (counts.get(event) ?? 0) < count / 20)).toEqual([]);
 });
@@ -132,9 +132,9 @@ test('a way out: leases go on when one of three nodes is gone and the server of 
     world.startServer(restarted);
     world.startMember(restarted);
     await world.time.run(29_000);
-    expect(world.counts.get('new generation')).toBeUndefined();
+    expect(world.counts.get('new era')).toBeUndefined();
     await expectGrants(world, 30_000);
-    expect(world.counts.get('new generation')).toBe(1);
+    expect(world.counts.get('new era')).toBe(1);
   }));
 
 test('leases go on without one of three voters and all learners', () =>

@@ -84,8 +84,8 @@ export const searches: Workload = async (run) => {
       const large = cluster.places.filter((_, at) => counts[at]![0]!.count >= 550);
       expect(large).not.toEqual([]);
       for (const place of large) {
-        const { generation } = await linkedOn(cluster, place, name);
-        run.say(`${cluster.nodes[place]!.name} has the generation ${generation} of ${name}`);
+        const { edition } = await linkedOn(cluster, place, name);
+        run.say(`${cluster.nodes[place]!.name} has the edition ${edition} of ${name}`);
         expect(await cluster.query(place, notFoundSql(name, `table ${name}`))).toEqual([]);
       }
     },

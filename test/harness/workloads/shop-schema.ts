@@ -12,7 +12,7 @@ export const tables = ['accounts', 'transfers', 'orders', 'lines'] as const;
 
 export const createTables = `
   create table accounts (
-    id int primary key, home int not null, balance int not null, generation int not null,
+    id int primary key, home int not null, balance int not null, embed_count int not null,
     embedding vector(${dimension}) not null);
   create table transfers (
     writer int, turn int, payer int not null, payee int not null, amount int not null, primary key (writer, turn));
@@ -41,7 +41,7 @@ export const createFunctions = `
   create function transfer(who int, source int, target int, sum int, embeds boolean) returns void language sql as $$
     select from accounts where id in (source, target) order by id for update;
     update accounts set balance = balance - sum where id = source;
-    update accounts set generation = generation + 1, embedding = marked(generation + 1) where id = source and embeds;
+    update accounts set embed_count = embed_count + 1, embedding = marked(embed_count + 1) where id = source and embeds;
     update accounts set balance = balance + sum where id = target;
     insert into transfers select who, coalesce(max(turn), 0) + 1, source, target, sum from transfers where writer = who
   $$;
@@ -82,7 +82,7 @@ export const readSnapshot = `
         group by id) t using (id)
       where balance is distinct from ${opening} + coalesce(moved, 0)
     union all
-    select format('wrong vector: account %s', id) from accounts where (embedding::real[])[1] <> generation
+    select format('wrong vector: account %s', id) from accounts where (embedding::real[])[1] <> embed_count
     union all
     select format('wrong vector: order %s.%s', writer, turn) from orders where (embedding::real[])[1] <> turn
     union all

@@ -129,7 +129,7 @@ export class Laws {
     this.decided = { index, topology, leases };
     this.#haveNodesChanged ||=
       before.index > 0 && leaseVoters(before.topology).length !== leaseVoters(topology).length;
-    if (endsAll) return this.#world.note('new generation', String(index));
+    if (endsAll) return this.#world.note('new era', String(index));
     for (const lease of leases.leases.values()) {
       const { resource, epoch, holder, session } = lease;
       const old = before.leases.leases.get(resource);

@@ -3,11 +3,11 @@
  * of leases/own.pg.ts. The tables may lag further behind the log than they do in Postgres.
  */
 import { membersOf } from '#core/raft/core/membership.ts';
-import { generationOf, placeOf, type Entry, type Snapshot } from '#core/raft/core/message.ts';
+import { eraOf, placeOf, type Entry, type Snapshot } from '#core/raft/core/message.ts';
 import { Raft } from '#core/raft/core/raft.ts';
 import { Recovery, type Envelope } from '#core/raft/core/recovery.ts';
 import { raftDefaults } from '#core/raft/core/settings.ts';
-import { inNewGeneration, nextMachineState, type Proposal } from '#core/cluster/topology/machine-state.ts';
+import { inNewEra, nextMachineState, type Proposal } from '#core/cluster/topology/machine-state.ts';
 import { fromSnapshot, snapshotOf } from '#core/cluster/topology/snapshot.ts';
 import { isKnownWidely, leaseVoters, noTopology } from '#core/cluster/topology/topology.ts';
 import { nextVoteNote, nextVoterStep } from '#core/cluster/topology/voters.ts';
@@ -191,10 +191,10 @@ export class Member {
     const { index, term } = entry;
     const membership =
       entry.kind === 'membership' ? this.#raft.applyMembership(entry.change) : this.#applied.membership;
-    const leaps = generationOf(term) - generationOf(this.#applied.term);
+    const leaps = eraOf(term) - eraOf(this.#applied.term);
     this.#applied = { index, term, membership };
     if (leaps > 0) {
-      this.#state = inNewGeneration(this.#state, placeOf(entry), leaps);
+      this.#state = inNewEra(this.#state, placeOf(entry), leaps);
       this.#world.laws.applied(placeOf(entry), this.#state, { endsAll: true });
       this.#store();
     }

@@ -3,7 +3,7 @@ import type pg from 'pg';
 import { PgquorumError } from '../platform/errors/error.ts';
 import { hasCondition } from '../postgres/sqlstate.ts';
 import { quoteName } from '../postgres/identifier.ts';
-import { generationBytesSql } from './index-state.ts';
+import { editionBytesSql } from './index-state.ts';
 import { locks } from '../postgres/locks.ts';
 import { readWhole } from '../postgres/connect.pg.ts';
 import { type ShardMap } from '../model/shards/entry.ts';
@@ -126,7 +126,7 @@ export async function measureCollection(
     client,
     `select (select count(*) from pgquorum.${quoteName(`version_${table.collection}`)} v where not v.deleted
       and ($3::int[] is null or v.shard = any($3)))::text as rows,
-      (select sum(pg_total_relation_size(t)) + ${generationBytesSql('$4')}
+      (select sum(pg_total_relation_size(t)) + ${editionBytesSql('$4')}
         from unnest(pgquorum.tree_of(to_regclass(format('%I.%I', $1::text, $2::text)))) t)::text as bytes`,
     [table.schema, table.table, shards, table.collection],
   );

@@ -19,10 +19,10 @@ export interface NodeIndexState extends IndexState {
 export const indexStateColumns = `i.quantization, i.waiting::float8, i.waiting_max::float8 as "waitingMax",
   round(i.build_progress::numeric, 3)::float8 as "buildProgress", i.build_waits as "buildWaits", i.problem`;
 
-/** SQL: the size in bytes of all generations of a collection's asynchronous index. `collection` is its name, as SQL. */
-export const generationBytesSql = (collection: string): string =>
+/** SQL: the size in bytes of all editions of a collection's asynchronous index. `collection` is its name, as SQL. */
+export const editionBytesSql = (collection: string): string =>
   `(select coalesce(sum(pg_total_relation_size(to_regclass(format('pgquorum.index_%s_%s', part, g.number)))), 0)
-    from pgquorum.index_generation g, unnest('{graph, tail}'::text[]) part where g.collection = ${collection})`;
+    from pgquorum.index_edition g, unnest('{graph, tail}'::text[]) part where g.collection = ${collection})`;
 
 /** A row of the view pgquorum.embedding_state. libs/api/features/collections.ts explains the fields. */
 export interface EmbeddingState {

@@ -25,7 +25,7 @@ import {
   isKeyedSql,
 } from './trigger.ts';
 import { tenantConstraintSql, tenantFieldOf } from './tenants.ts';
-import { retireGenerationsSql } from './vector-index.ts';
+import { retireEditionsSql } from './vector-index.ts';
 import { quoteName, quoteTable, quoteText } from '../postgres/identifier.ts';
 import { textFunctionName, textTriggerStatements } from './embedder-sql.ts';
 
@@ -126,7 +126,7 @@ export const reinstallStatements = (
   // The clocks of the new versions cover what this node wrote before, so their hlc must be greater than the old ones.
   `update pgquorum.collection set lowest_hlc = (select coalesce(max(v.hlc), 0) + 1 from ${versionTable(table)} v)
     where name = ${quoteText(table.collection)}`,
-  retireGenerationsSql(table.collection),
+  retireEditionsSql(table.collection),
   ...unwatchStatements(table),
   createVersionsSql(table, epoch),
   ...versionIndexStatements(table),

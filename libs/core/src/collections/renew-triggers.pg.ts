@@ -14,7 +14,7 @@ import {
   shapeLine,
   type TriggerOptions,
 } from './trigger.ts';
-import { generationsSql } from './vector-index.ts';
+import { editionsSql } from './vector-index.ts';
 import { mergesSql } from '../model/changes/conflict-record.ts';
 import { columnsFingerprintSql } from '../postgres/expressions.ts';
 import { columnsFrom } from '../postgres/columns.pg.ts';
@@ -40,7 +40,7 @@ export const hasOldShapeSql = `exists (select from pgquorum.collection c
     from pg_proc p where p.oid = to_regproc(format('pgquorum.%I', 'bump_update_' || c.name))
       and pg_get_userbyid(p.proowner) = session_user) end)`;
 
-type NodeOptions = Required<Pick<TriggerOptions, 'generations' | 'shape'>>;
+type NodeOptions = Required<Pick<TriggerOptions, 'editions' | 'shape'>>;
 
 /** Postgres stores the function body exactly as it was sent between these quotes. */
 const quote = '$body$';
@@ -66,14 +66,14 @@ export async function renewTriggers(client: pg.Client, { waits = true } = {}): P
 }
 
 /**
- * Replaces the trigger functions of a collection after its definition or the generations of its vector index have
+ * Replaces the trigger functions of a collection after its definition or the editions of its vector index have
  * changed. The caller has made that change in the same transaction, and holds the collections lock.
  */
 export async function replaceTriggerFunctions(client: pg.Client, name: string): Promise<void> {
   const [collection, { rows }] = await awaitAll([
     readCollection(client, name),
     client.query<NodeOptions & { ownRole: string }>(
-      `select session_user::text as "ownRole", ${generationsSql('$1')} as generations,
+      `select session_user::text as "ownRole", ${editionsSql('$1')} as editions,
         (select ${shapeSql} from pgquorum.collection c where c.name = $1) as shape`,
       [name],
     ),
@@ -93,7 +93,7 @@ async function outdated(client: pg.Client): Promise<{ collection: string; statem
     [collections.flatMap(({ table }) => triggerEvents.map((event) => triggerFunctionName(table, event)))],
   );
   const indexed = await client.query<NodeOptions & { name: string }>(
-    `select c.name, ${generationsSql('c.name')} as generations, ${shapeSql} as shape from pgquorum.collection c`,
+    `select c.name, ${editionsSql('c.name')} as editions, ${shapeSql} as shape from pgquorum.collection c`,
   );
   const found = new Map(indexed.rows.map((one) => [one.name, one]));
   const bodies = new Map(rows.map(({ name, body }) => [name, body]));
@@ -101,7 +101,7 @@ async function outdated(client: pg.Client): Promise<{ collection: string; statem
     triggerFunctions(table, {
       rules: definition.conflicts,
       ownRole: rows[0]?.role ?? '',
-      generations: found.get(collection)?.generations ?? [],
+      editions: found.get(collection)?.editions ?? [],
       shape: found.get(collection)?.shape ?? null,
     }).flatMap((statement, at) => {
       const body = bodies.get(triggerFunctionName(table, triggerEvents[at]!));

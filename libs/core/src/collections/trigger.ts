@@ -60,14 +60,14 @@ import {
 } from './key-sql.ts';
 import { keyFormats, keyPartTextSql } from './key-types.ts';
 import { block, onlyIf } from './sql-block.ts';
-import { appendStatements, type Generation } from './vector-index.ts';
+import { appendStatements, type Edition } from './vector-index.ts';
 
 export interface TriggerOptions {
   readonly rules: ConflictRules;
   /** The role as which pgquorum's own sessions log in. */
   readonly ownRole: string;
-  /** The generations of the asynchronous vector index on this node. A new collection has none. */
-  readonly generations?: readonly Generation[];
+  /** The editions of the asynchronous vector index on this node. A new collection has none. */
+  readonly editions?: readonly Edition[];
   /** The columns of a table with counters or merged columns. Null until renew-triggers.pg.ts has read them. */
   readonly shape?: TableShape | null;
 }
@@ -717,10 +717,10 @@ function rememberRequests(trigger: Trigger): string {
 export const isKeyedSql = (id: string): string => `(get_byte(uuid_send(${id}), 6) >> 4) = 8`;
 
 /** Updates the vector index and the queue for embeddings. This also runs for the writes of replication. */
-function feedIndexAndEmbedder({ table, event, generations = [] }: Trigger): string {
+function feedIndexAndEmbedder({ table, event, editions = [] }: Trigger): string {
   if (event === 'truncate') return '';
   const statements =
-    event === 'delete' ? [] : generations.map((generation) => appendStatements(table, generation, event));
+    event === 'delete' ? [] : editions.map((edition) => appendStatements(table, edition, event));
   if (table.embedded !== undefined)
     statements.push(
       queueStatements(table, event, { text: keyTextSql(table, 'k.'), shard: shardSql(table, 'k.') }),

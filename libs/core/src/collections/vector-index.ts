@@ -3,10 +3,10 @@
  *
  * An entry is the key of a row and a code. The code is the row's vector, possibly quantized. The triggers append
  * entries to a table called the tail. The replicator moves them into the graph, a table with an HNSW index. No entry of
- * the graph is ever updated or deleted: a new generation replaces the whole index. So vacuum has nothing to do in a
+ * the graph is ever updated or deleted: a new edition replaces the whole index. So vacuum has nothing to do in a
  * graph.
  *
- * Invariant: in every snapshot in which a generation is building or ready, each row that has a vector has an entry with
+ * Invariant: in every snapshot in which an edition is building or ready, each row that has a vector has an entry with
  * its present code, either in the graph's table or in the tail beyond the watermark, the position up to which the tail
  * has been moved into the graph.
  */
@@ -31,16 +31,16 @@ import { keyColumnsSql } from './key-sql.ts';
 
 export type Vectors = Pick<CollectionDefinition, 'vectorType' | 'dimension' | 'metric'>;
 
-/** A row of pgquorum.index_generation, as the triggers need it. */
-export interface Generation {
+/** A row of pgquorum.index_edition, as the triggers need it. */
+export interface Edition {
   readonly number: number;
   readonly vectors: Vectors & { readonly column: string };
 }
 
-/** SQL: the generations of the collection with this name, as one JSON value. */
-export const generationsSql = (collection: string): string =>
+/** SQL: the editions of the collection with this name, as one JSON value. */
+export const editionsSql = (collection: string): string =>
   `(select coalesce(json_agg(json_build_object('number', g.number, 'vectors', g.vectors)
-    order by g.number), '[]') from pgquorum.index_generation g where g.collection = ${collection})`;
+    order by g.number), '[]') from pgquorum.index_edition g where g.collection = ${collection})`;
 
 export const graphTableName = (number: number): TableName => ({
   schema: 'pgquorum',
@@ -52,8 +52,8 @@ export const tailTable = (number: number): string => `pgquorum.index_tail_${numb
 export const codeFunction = (number: number): string => `pgquorum.index_code_${number}`;
 const digestFunction = (number: number): string => `pgquorum.index_digest_${number}`;
 export const nearestFunction = (number: number): string => `pgquorum.index_nearest_${number}`;
-/** Matches the names of the tables of all generations. */
-export const generationTablePattern = '^index_(graph|tail)_[0-9]+$';
+/** Matches the names of the tables of all editions. */
+export const editionTablePattern = '^index_(graph|tail)_[0-9]+$';
 
 /** The columns of an entry, for a key of `keyLength` columns. */
 export const entryColumnsSql = (keyLength: number): string =>
@@ -123,12 +123,12 @@ export function intoGraphSql(number: number, keyLength: number, entries: string)
 }
 
 const progressSql = (number: number, value: string): string =>
-  `(select ${value} from pgquorum.index_progress p where p.generation = ${number} order by p.round desc limit 1)`;
+  `(select ${value} from pgquorum.index_progress p where p.edition = ${number} order by p.round desc limit 1)`;
 
-/** Creates the tables and the functions of a generation. The graph gets its index later. Needs the collections lock. */
-export function createGenerationSql(
+/** Creates the tables and the functions of an edition. The graph gets its index later. Needs the collections lock. */
+export function createEditionSql(
   table: CollectionTable,
-  { number, vectors }: Generation,
+  { number, vectors }: Edition,
   quantization: Quantization,
 ): string {
   const graph = graphTable(number);
@@ -172,7 +172,7 @@ export function createGenerationSql(
         `select ${entry} from (${ofGraph}
           union all ${nearestOf(`${tail} where number > ${progressSql(number, 'p.watermark')}`)}
           order by distance limit wanted) e
-        where exists (select from pgquorum.index_generation g
+        where exists (select from pgquorum.index_edition g
           where g.number = ${number} and g.collection is not null and g.state in ('building', 'ready'))`,
       )}`,
     `revoke execute on function ${code}, ${digestFunction(number)}, ${nearestFunction(number)} from public`,
@@ -180,21 +180,17 @@ export function createGenerationSql(
   ].join(';\n');
 }
 
-export const dropGenerationSql = (number: number): string =>
+export const dropEditionSql = (number: number): string =>
   `drop function if exists ${nearestFunction(number)}, ${digestFunction(number)}, ${codeFunction(number)};
    drop table if exists ${graphTable(number)}, ${tailTable(number)};
-   delete from pgquorum.index_generation where number = ${number}`;
+   delete from pgquorum.index_edition where number = ${number}`;
 
-/** Marks a collection's generations as unused. The transaction must also replace or drop the trigger functions. */
-export const retireGenerationsSql = (collection: string): string =>
-  `update pgquorum.index_generation set collection = null where collection = ${quoteText(collection)}`;
+/** Marks a collection's editions as unused. The transaction must also replace or drop the trigger functions. */
+export const retireEditionsSql = (collection: string): string =>
+  `update pgquorum.index_edition set collection = null where collection = ${quoteText(collection)}`;
 
 /** SQL: the entries for the rows of a relation. */
-export function entriesOfSql(
-  table: CollectionTable,
-  { number, vectors }: Generation,
-  relation: string,
-): string {
+export function entriesOfSql(table: CollectionTable, { number, vectors }: Edition, relation: string): string {
   const vector = `n.${quoteNameInBody(vectors.column)}`;
   return `select ${keyColumnsSql(table, 'n.')}, ${codeFunction(number)}(${vector}) from ${relation} n
     where ${vector} is not null`;
@@ -206,13 +202,13 @@ export function entriesOfSql(
  */
 export function appendStatements(
   table: CollectionTable,
-  generation: Generation,
+  edition: Edition,
   event: 'insert' | 'update',
 ): string {
-  const { number, vectors } = generation;
+  const { number, vectors } = edition;
   const entries =
-    entriesOfSql(table, generation, 'new_rows') +
-    (event === 'update' ? ` except ${entriesOfSql(table, generation, 'old_rows')}` : '');
+    entriesOfSql(table, edition, 'new_rows') +
+    (event === 'update' ? ` except ${entriesOfSql(table, edition, 'old_rows')}` : '');
   const relation = `${quoteTextInBody(quoteTable(tableNameOf(table)))}::regclass`;
   const append = `if ${progressSql(number, 'p.linked + p.waiting_max')}
       > coalesce(pg_sequence_last_value('${tailTable(number)}_number'), 0) then
@@ -222,7 +218,7 @@ export function appendStatements(
     end if;`;
   const isToasted = event === 'update' && codeBytes(vectors, 'none') > toastedBytes;
   return `  if pgquorum.has_vectors(${relation}, ${quoteTextInBody(JSON.stringify(vectors))}) then
-    ${isToasted ? unlessSameToast(table, generation, append) : append}
+    ${isToasted ? unlessSameToast(table, edition, append) : append}
   end if;\n`;
 }
 
@@ -233,7 +229,7 @@ const toastedBytes = 2000;
  * Skips `statements` if an update has kept the TOAST pointer of each vector, which means that no vector has changed.
  * That avoids reading the old and the new vector. It needs Postgres 17.
  */
-function unlessSameToast(table: CollectionTable, { vectors }: Generation, statements: string): string {
+function unlessSameToast(table: CollectionTable, { vectors }: Edition, statements: string): string {
   const pointer = `pg_column_toast_chunk_id(n.${quoteNameInBody(vectors.column)})`;
   const of = (rows: string): string => `select ${keyColumnsSql(table, 'n.')}, ${pointer} from ${rows} n`;
   return `<<appending>> begin

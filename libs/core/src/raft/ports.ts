@@ -87,11 +87,11 @@ export interface StateMachine {
    */
   apply(command: Uint8Array, index: number): unknown;
   /**
-   * Called when the group has begun a new generation, before its first command. Earlier commands may have been lost.
-   * `index` is higher than the index of any of them. `leaps` is the number of generations by which the group has
+   * Called when the group has begun a new era, before its first command. Earlier commands may have been lost.
+   * `index` is higher than the index of any of them. `leaps` is the number of eras by which the group has
    * advanced.
    */
-  beginGeneration?(index: number, leaps: number): void | Promise<void>;
+  beginEra?(index: number, leaps: number): void | Promise<void>;
   /** Returns the state after all commands that were applied so far, as bytes. */
   snapshot(): Uint8Array | Promise<Uint8Array>;
   /** Replaces everything with a snapshot. Also called when the node starts. */

@@ -258,7 +258,7 @@ test('a node learns that it has lost entries from the node to which it had confi
 });
 
 test.each([1, 15])(
-  'a node that returns with %i committed entries which the new generation lacks takes a snapshot',
+  'a node that returns with %i committed entries which the new era lacks takes a snapshot',
   async (count) => {
     const group = new Group();
     const nodes = await group.startAll(3);

@@ -17,7 +17,7 @@ import {
   setTimer,
 } from '../platform/runtime.ts';
 import { membersOf, noMembers, type Membership, type MembershipStep } from './core/membership.ts';
-import { generationOf, placeOf, type Entry, type LogPosition, type Snapshot } from './core/message.ts';
+import { eraOf, placeOf, type Entry, type LogPosition, type Snapshot } from './core/message.ts';
 import type { NodeId } from './core/quorum.ts';
 import { Raft, type Outcome, type Ready } from './core/raft.ts';
 import { Recovery, type Starts } from './core/recovery.ts';
@@ -171,7 +171,7 @@ export class RaftNode<S extends StateMachine> implements AsyncDisposable {
 
   /**
    * Lets a waiting node take part without further answers, as soon as it and those who have answered are a majority.
-   * The group begins a new generation. Lost entries that only the missing voters have do not come back.
+   * The group begins a new era. Lost entries that only the missing voters have do not come back.
    */
   resume(): void {
     this.#do(() => (this.#resumes = true));
@@ -521,8 +521,8 @@ export class RaftNode<S extends StateMachine> implements AsyncDisposable {
   async #apply(raft: Raft, entry: Entry): Promise<void> {
     const { index, term } = entry;
     if (term > this.#applied.term) this.#proposeLostAgain(term);
-    const leaps = generationOf(term) - generationOf(this.#applied.term);
-    if (leaps > 0) await this.stateMachine.beginGeneration?.(placeOf(entry), leaps);
+    const leaps = eraOf(term) - eraOf(this.#applied.term);
+    if (leaps > 0) await this.stateMachine.beginEra?.(placeOf(entry), leaps);
     let { membership } = this.#applied;
     if (entry.kind === 'membership') {
       membership = raft.applyMembership(entry.change);
@@ -556,9 +556,8 @@ export class RaftNode<S extends StateMachine> implements AsyncDisposable {
     const { snapshotThreshold, snapshotBytes } = this.#settings;
     const { index } = this.#applied;
     const old = this.#snapshot?.index ?? 0;
-    // A node that returns from an earlier generation may need a snapshot of the present generation.
-    const isDue =
-      this.#needsSnapshot || generationOf(this.#applied.term) > generationOf(this.#snapshot?.term ?? 0);
+    // A node that returns from an earlier era may need a snapshot of the present era.
+    const isDue = this.#needsSnapshot || eraOf(this.#applied.term) > eraOf(this.#snapshot?.term ?? 0);
     const isLarge = this.#bytesSinceSnapshot >= snapshotBytes;
     if (index === old || (index - old < snapshotThreshold && !isDue && !isLarge)) return;
     const base = Math.max(index - snapshotThreshold, isLarge ? old : 0);

@@ -39,7 +39,7 @@ export { indexJob, indexWork, type IndexArguments } from './ddl/index-job.pg.ts'
 export { failedOn, waitForOthers, withCurrentNodes, withNodes, type OpenNode } from './ddl/nodes.pg.ts';
 
 export { deferredIndexes } from './indexes/deferred.pg.ts';
-export { hasNextGraph, readIndexProgress } from './indexes/generations.pg.ts';
+export { hasNextGraph, readIndexProgress } from './indexes/editions.pg.ts';
 export { runIndexer } from './indexes/indexer.pg.ts';
 export { reconcileIndexes, type ReconcileOptions } from './indexes/reconcile.pg.ts';
 

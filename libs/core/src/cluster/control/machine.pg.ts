@@ -8,7 +8,7 @@ import type pg from 'pg';
 import type { StateMachine } from '../../raft/ports.ts';
 import { noLeases } from '../topology/lease-state.ts';
 import { storeLeases } from './lease-tables.pg.ts';
-import { inNewGeneration, nextMachineState, type Proposal } from '../topology/machine-state.ts';
+import { inNewEra, nextMachineState, type Proposal } from '../topology/machine-state.ts';
 import { storeTopology } from './tables.pg.ts';
 import { storeDecisionChanges, storeDecisions } from './transaction-tables.pg.ts';
 import {
@@ -72,11 +72,11 @@ export class ControlMachine implements StateMachine {
   }
 
   /**
-   * Begins a new Raft generation (raft/core/recovery.ts). Rewrites the tables as a whole, because they may still have
+   * Begins a new Raft era (raft/core/recovery.ts). Rewrites the tables as a whole, because they may still have
    * the effects of commands that the log has lost.
    */
-  async beginGeneration(index: number, leaps: number): Promise<void> {
-    ({ topology: this.topology, leases: this.leases } = inNewGeneration(this, index, leaps));
+  async beginEra(index: number, leaps: number): Promise<void> {
+    ({ topology: this.topology, leases: this.leases } = inNewEra(this, index, leaps));
     this.transactions = new TransactionDecisions({ ...this.transactions.stored, index });
     await this.#storeAll();
   }

@@ -32,8 +32,8 @@ import { ControlMachine } from './machine.pg.ts';
 import type { Proposal } from '../topology/machine-state.ts';
 import type { WaitsFor } from '../topology/member-status.ts';
 import {
-  type Generation,
-  generationSetting,
+  type Era,
+  eraSetting,
   isKnownWidely,
   leaseVoters,
   type Topology,
@@ -366,7 +366,7 @@ export class ControlMember {
     if (majority === null || monotonicMs() < majority.sinceMs + afterMs) return;
     logger?.warn(
       { isAsked },
-      'too few voters have answered since the start: this node resumes in a new generation, and all leases end',
+      'too few voters have answered since the start: this node resumes in a new era, and all leases end',
     );
     this.raft.resume();
   }
@@ -419,7 +419,7 @@ export class ControlMember {
     await this.#noteVotes();
     await this.#stepVoters();
     await this.#noteVotes();
-    await this.#noteGeneration();
+    await this.#noteEra();
   }
 
   /**
@@ -457,17 +457,16 @@ export class ControlMember {
   }
 
   /**
-   * Records in the topology that all voters have reached the new Raft generation (raft/core/recovery.ts). Until then,
-   * the health check reports the generation.
+   * Records in the topology that all voters have reached the new Raft era (raft/core/recovery.ts). Until then,
+   * the health check reports the era.
    */
-  async #noteGeneration(): Promise<void> {
+  async #noteEra(): Promise<void> {
     const { raft } = this;
-    const setting = raft.stateMachine.topology.settings.get(generationSetting);
-    const generation = setting?.value as Generation | undefined;
-    if (generation?.isEverywhere !== false || !raft.membership.voters.every((id) => raft.isCaughtUp(id)))
-      return;
-    const value: Generation = { ...generation, isEverywhere: true };
-    await this.#proposeAsLeader({ kind: 'set', name: generationSetting, revision: setting!.revision, value });
+    const setting = raft.stateMachine.topology.settings.get(eraSetting);
+    const era = setting?.value as Era | undefined;
+    if (era?.isEverywhere !== false || !raft.membership.voters.every((id) => raft.isCaughtUp(id))) return;
+    const value: Era = { ...era, isEverywhere: true };
+    await this.#proposeAsLeader({ kind: 'set', name: eraSetting, revision: setting!.revision, value });
   }
 
   async #report(): Promise<void> {

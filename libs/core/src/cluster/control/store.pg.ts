@@ -26,7 +26,7 @@ import { withConnection, connectionProblem } from '../../postgres/connect.pg.ts'
 import { hasCondition } from '../../postgres/sqlstate.ts';
 import { awaitAll } from '../../postgres/await-all.ts';
 import { distanceOf, spreadTimeoutMs } from '../../postgres/timeouts.ts';
-import { indexLeap, termsPerGeneration } from '../../raft/core/message.ts';
+import { indexLeap, termsPerEra } from '../../raft/core/message.ts';
 import { generationsLeap } from '../topology/lease-state.ts';
 import { PostgresRaftStorage } from '../../raft/storage.pg.ts';
 import { beginLog, readMemberStatus, readTopology, sendProposal } from './tables.pg.ts';
@@ -311,7 +311,7 @@ export class TopologyStore implements AsyncDisposable {
     const members = reached.map(({ member }) => member).toSorted((a, b) => a - b);
     const wanted = members.filter((member) => wantedVoters(topology).includes(member));
     const group = {
-      term: Math.max(...reached.map(({ term }) => term)) + termsPerGeneration,
+      term: Math.max(...reached.map(({ term }) => term)) + termsPerEra,
       voters: wanted.length > 0 ? wanted : members,
       generations: Math.max(...leases.map(({ generations }) => generations)) + generationsLeap,
       decisions: await readAllDecisions(reached[decided.indexOf(Math.max(...decided))]!.client),

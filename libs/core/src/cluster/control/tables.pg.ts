@@ -19,7 +19,7 @@ import { snapshotOf } from '../topology/snapshot.ts';
 import {
   type Topology,
   type TopologyPart,
-  generationSetting,
+  eraSetting,
   noTopology,
   topologyOf,
   changedParts,
@@ -117,8 +117,8 @@ export const memberStatusSql = `(select json_build_object('cluster', t.cluster, 
     'reconciled', t.reconciled, 'nowMs', ${msSql('clock_timestamp()')}, 'waitsFor', r.waits_for,
     'restartedMs', case when r.server_started <> pg_postmaster_start_time()
       then ${msSql('pg_postmaster_start_time()')} end,
-    'generation', (select s.value -> 'value' from pgquorum.topology_part s
-      where s.kind = 'settings' and s.name = '${generationSetting}'),
+    'era', (select s.value -> 'value' from pgquorum.topology_part s
+      where s.kind = 'settings' and s.name = '${eraSetting}'),
     'isRunning', exists (select from pg_locks l where ${holdsLockSql(nodeLockKeySql(`'control'`))}))
   from pgquorum.topology t left join pgquorum.raft r on true)`;
 

@@ -8,7 +8,7 @@ import {
   type LeaseState,
 } from './lease-state.ts';
 import { decide, type TopologyProposal } from './decide.ts';
-import { generationSetting, lastNodeChange, withEntry, type Generation, type Topology } from './topology.ts';
+import { eraSetting, lastNodeChange, withEntry, type Era, type Topology } from './topology.ts';
 
 export type Proposal = TopologyProposal | LeaseCommand;
 
@@ -30,18 +30,14 @@ export function nextMachineState(
 }
 
 /**
- * The state with which a new Raft generation begins (raft/core/recovery.ts). The topology and the leases both get the
- * first log index of that generation, so that they replace the state of any node from the old generation. All leases
+ * The state with which a new Raft era begins (raft/core/recovery.ts). The topology and the leases both get the
+ * first log index of that era, so that they replace the state of any node from the old era. All leases
  * end, because lost commands may have given them to others.
  */
-export function inNewGeneration(
-  { topology, leases }: MachineState,
-  index: number,
-  leaps: number,
-): MachineState {
-  const value: Generation = { index, isEverywhere: false };
-  const revision = (topology.settings.get(generationSetting)?.revision ?? 0) + 1;
-  const settings = withEntry(topology.settings, generationSetting, { value, revision, by: 'pgquorum' });
+export function inNewEra({ topology, leases }: MachineState, index: number, leaps: number): MachineState {
+  const value: Era = { index, isEverywhere: false };
+  const revision = (topology.settings.get(eraSetting)?.revision ?? 0) + 1;
+  const settings = withEntry(topology.settings, eraSetting, { value, revision, by: 'pgquorum' });
   return {
     topology: { ...topology, index, settings },
     leases: { ...noLeases, index, generations: leases.generations + leaps * generationsLeap },

@@ -1,6 +1,6 @@
 /** The state of the Raft member of a node or a witness. Times are in ms since 1970, by its own clock. Pure. */
 import type { Unwritable } from '../../postgres/cluster-node.ts';
-import type { Generation } from './topology.ts';
+import type { Era } from './topology.ts';
 
 export interface MemberStatus {
   readonly cluster: string;
@@ -27,7 +27,7 @@ export interface MemberStatus {
   readonly restartedMs: number | null;
   /** The reason why the member has not resumed since its restart. Only meaningful if `restartedMs` is not null. */
   readonly waitsFor?: WaitsFor | null;
-  readonly generation?: Generation | null;
+  readonly era?: Era | null;
 }
 
 /** Returns the status with the most recent list of voters. */

@@ -113,15 +113,15 @@ export interface DecidedSetting {
 }
 
 /**
- * This setting records the last Raft generation. A new one begins when a member resumes without the answers of enough
+ * This setting records the last Raft era. A new one begins when a member resumes without the answers of enough
  * other voters (raft/core/recovery.ts).
  */
-export const generationSetting = 'generation';
+export const eraSetting = 'era';
 
-export interface Generation {
-  /** The log index at which the generation began. */
+export interface Era {
+  /** The log index at which the era began. */
   readonly index: number;
-  /** Whether all voters have entered this generation. The leader decides this. */
+  /** Whether all voters have entered this era. The leader decides this. */
   readonly isEverywhere: boolean;
 }
 

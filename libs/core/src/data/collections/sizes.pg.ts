@@ -7,7 +7,7 @@ import type pg from 'pg';
 import { onFirst, type Nodes } from '../../cluster/nodes/index.pg.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import {
-  generationBytesSql,
+  editionBytesSql,
   indexStateColumns,
   type IndexState,
   embeddingStateColumns,
@@ -36,7 +36,7 @@ const sizesSql = `with free as materialized (
     where not exists (select from pg_locks l where l.relation in (c.relation, v.oid) and l.mode = 'AccessExclusiveLock'
       and l.database = (select oid from pg_database where datname = current_database())))
   select f.name, pg_relation_size(f.versions) > ${countedBytesMax} as estimated, t.rows,
-    t.bytes + ${generationBytesSql('f.name')} as bytes
+    t.bytes + ${editionBytesSql('f.name')} as bytes
   from free f, lateral (
     select sum(coalesce(nullif(pg_stat_get_live_tuples(r.oid), 0), greatest(r.reltuples, 0)))::float8 as rows,
       sum(pg_total_relation_size(r.oid))::float8 as bytes

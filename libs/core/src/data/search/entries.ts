@@ -22,9 +22,9 @@ import { quoteName, quoteTable } from '../../postgres/identifier.ts';
 import type { Bind } from './filter.ts';
 import type { SearchRequest } from './request.ts';
 
-/** The generation of the asynchronous index that serves the searches of a node. */
+/** The edition of the asynchronous index that serves the searches of a node. */
 export interface Entries {
-  readonly generation: number;
+  readonly edition: number;
   readonly quantization: Quantization;
   /** With binary quantization: how many candidates a search for ten rows needs. */
   readonly candidates: number;
@@ -73,17 +73,17 @@ export function candidatesSql(
   { table, definition }: { readonly table: CollectionTable; readonly definition: CollectionDefinition },
   { entries, target, taken, conditions, distanceOf, read, wanted, least, bind }: EntryScan,
 ): string {
-  const { generation, quantization } = entries;
+  const { edition, quantization } = entries;
   const order = ['distance', ...table.key.map((_, at) => `key${at}`)].join(', ');
   const equals = quantization === 'binary' || definition.vectorType === 'bit' ? '=' : 'operator(public.=)';
   // `offset 0` forces this order: find the row by its primary key, test the filter, and only then fetch the vector.
   const passing = `select ${taken}, ${distanceOf('w.vector')} as distance
-    from ${nearestFunction(generation)}(${target}, ${bind(read)}::int) e,
+    from ${nearestFunction(edition)}(${target}, ${bind(read)}::int) e,
       lateral (select * from ${quoteTable(tableNameOf(table))} t
         where ${keyEqualsSql(table, 't', (at) => `e.key${at}`)} offset 0) t,
       lateral (select ${fetchedSql(definition, `t.${quoteName(embeddingColumn(table)!)}`)} as vector
         where ${['true', ...conditions].join(' and ')} offset 0) w
-    where ${codeFunction(generation)}(w.vector) ${equals} e.code limit ${bind(wanted)}::int`;
+    where ${codeFunction(edition)}(w.vector) ${equals} e.code limit ${bind(wanted)}::int`;
   return `select * from (select *, count(*) over () as found
     from (select distinct on (${order}) * from (${passing}) c order by ${order}) c) c
     where found >= ${bind(least)}::int`;

@@ -221,7 +221,7 @@ interface Finding {
   /** Sent after the last search: checks that the node still holds the shards. */
   readonly held: () => Promise<void>;
   readonly explain: (search: Search, how: Omit<Explanation, 'node'>) => void;
-  /** Set after an attempt has failed, perhaps because its index generation was dropped. A second failure is thrown. */
+  /** Set after an attempt has failed, perhaps because its index edition was dropped. A second failure is thrown. */
   readonly hasMissed?: true;
 }
 
@@ -245,8 +245,8 @@ async function findNearest(client: pg.PoolClient, searches: Searches, finding: F
   const { node, indexes } = finding;
   const index = indexes.of(node, searches.collection);
   const found = await findWith(client, searches, { ...finding, index }).catch((cause: unknown) => {
-    // The generation of the asynchronous index may have been dropped. Or the node was replaced, and the new node's
-    // generation with that number is for other vectors.
+    // The edition of the asynchronous index may have been dropped. Or the node was replaced, and the new node's
+    // edition with that number is for other vectors.
     const mayBeGone = typeof index !== 'string' && isStatementError(cause) && !isTemporary(cause);
     if (!mayBeGone || finding.hasMissed) throw cause;
     return { other: 'none', hasMissed: true } as const;
@@ -309,7 +309,7 @@ async function findWith(
     for (const [place, rows] of (await run(short)).entries()) found[short[place]!.at] = rows;
   };
   // If the asynchronous index gave too few rows, first retry with more candidates. Many index entries may be outdated
-  // or duplicates until the next generation of the index is ready.
+  // or duplicates until the next edition of the index is ready.
   await againIfShort(({ way }) =>
     way.kind === 'nearest' && typeof indexOf(way, index) !== 'string' ? { ...way, times: 4 } : null,
   );

@@ -3,7 +3,7 @@
  *
  * An index serves only statements that sort by its own expression. The definition does not say which index a node has:
  * the job `index` replaces indexes one after the other, the user manages those of attached tables, and each node has
- * its own generations of the asynchronous index. So each search first checks the node's catalog, in the same round
+ * its own editions of the asynchronous index. So each search first checks the node's catalog, in the same round
  * trip. If the search's statement was made for another index, the statement reads nothing, and node-searcher.pg.ts then
  * sends the right statement.
  */
@@ -30,7 +30,7 @@ const candidatesDefault = {
 } as const;
 
 /**
- * The vector index that a search reads: the quantization of pgvector's index on the table, or a generation of the
+ * The vector index that a search reads: the quantization of pgvector's index on the table, or an edition of the
  * asynchronous index.
  */
 export type NodeIndex = Quantization | Entries;
@@ -69,18 +69,18 @@ export function bestCandidatesSql(
 export const indexSetting = 'pgquorum.index';
 
 export const describeIndex = (index: NodeIndex): string =>
-  typeof index === 'string' ? index : `${index.quantization} ${index.generation} ${index.candidates}`;
+  typeof index === 'string' ? index : `${index.quantization} ${index.edition} ${index.candidates}`;
 
 export function parseIndex(text: string): NodeIndex {
-  const [quantization, generation, candidates] = text.split(' ') as [Quantization, string?, string?];
-  if (generation === undefined) return quantization;
-  return { quantization, generation: Number(generation), candidates: Number(candidates) };
+  const [quantization, edition, candidates] = text.split(' ') as [Quantization, string?, string?];
+  if (edition === undefined) return quantization;
+  return { quantization, edition: Number(edition), candidates: Number(candidates) };
 }
 
 /**
- * SQL: describes the node's index. A generation of the asynchronous index that has no graph yet is used only if there
- * is no other index. A search that expects a generation does not check the indexes of the table, because even an unused
- * subquery takes time. The generation must be for the expected vector column: at a switch to another model, the node
+ * SQL: describes the node's index. An edition of the asynchronous index that has no graph yet is used only if there
+ * is no other index. A search that expects an edition does not check the indexes of the table, because even an unused
+ * subquery takes time. The edition must be for the expected vector column: at a switch to another model, the node
  * and the gateway may use different columns for a moment.
  */
 export function indexOfNodeSql(
@@ -90,7 +90,7 @@ export function indexOfNodeSql(
 ): string {
   const ofTable = typeof expected === 'string' ? quantizationOfTableSql(table, definition) : 'null';
   return `(select case g.state when 'ready' then d.text else coalesce(${ofTable}, d.text, 'none') end
-    from (select) one left join pgquorum.serving_generation(${quoteText(table.collection)}) g
+    from (select) one left join pgquorum.serving_edition(${quoteText(table.collection)}) g
         on g.vectors ->> 'column' = ${quoteText(embeddingColumn(table) ?? '')},
       lateral (select g.quantization || ' ' || g.number || ' ' || g.candidates as text) d)`;
 }
@@ -125,7 +125,7 @@ function quantizationOfTableSql(table: CollectionTable, definition: CollectionDe
 
 /**
  * SQL: false if the node's vector index is not the `index` that the statement was built for. Postgres checks this
- * before it reads a row. A generation of the asynchronous index needs no such check: once it is retired, a search sees
+ * before it reads a row. An edition of the asynchronous index needs no such check: once it is retired, a search sees
  * none of its entries.
  */
 export const isIndexOfNodeSql = (index: NodeIndex): string =>

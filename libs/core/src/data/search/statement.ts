@@ -367,7 +367,7 @@ export function tableStatement({ table, definition }: Collection): {
 } {
   const relation = `${quoteText(tableSql(table))}::regclass`;
   const ranges = (definition.rangeFields ?? []).map((field) => [rangeIndexName(table, field), field]);
-  const hasVectorIndex = `(exists (select from pgquorum.serving_generation($1))
+  const hasVectorIndex = `(exists (select from pgquorum.serving_edition($1))
         or exists (select from pg_index i join pg_class c on c.oid = i.indexrelid
         join pg_am a on a.oid = c.relam
         where i.indrelid = ${relation} and i.indisvalid and a.amname in ('hnsw', 'ivfflat')))`;

@@ -99,7 +99,7 @@ export function controlFindings(evidence: Evidence, ofNodes: readonly Finding[])
   return [
     ...(areTooMany(missing, group) ? [tooFewVoters(missing, group, ofNodes)] : noLeader(evidence, group)),
     ...waitingMembers(evidence, group),
-    ...newGeneration(evidence, group),
+    ...newEra(evidence, group),
     ...behind(evidence, group),
     ...judgedByLeader(evidence, group, ofNodes),
   ];
@@ -238,11 +238,11 @@ function whyWaiting({ name, waitsFor }: MemberStatus, group: Group): Explanation
   }
 }
 
-function newGeneration({ nodes }: Evidence, group: Group): Finding[] {
-  const generation = newestMember(nodes)?.generation;
-  if (generation?.isEverywhere !== false) return [];
+function newEra({ nodes }: Evidence, group: Group): Finding[] {
+  const era = newestMember(nodes)?.era;
+  if (era?.isEverywhere !== false) return [];
   // Health seldom queries witnesses. So below, a witness counts as silent only if the leader does not see it as up.
-  const having = group.running.filter(({ index }) => index >= generation.index);
+  const having = group.running.filter(({ index }) => index >= era.index);
   const topology = reportedTopology(nodes);
   const down = presentNodes(topology).filter((node) => livenessOf(topology, node) !== 'up');
   const lacking = missingFrom(having, group.voters);
@@ -255,8 +255,8 @@ function newGeneration({ nodes }: Evidence, group: Group): Finding[] {
     'nothing. If it was restored, decisions may be lost, and a lease may have had two holders';
   return [
     {
-      code: 'new_generation',
-      what: `decisions go on in a new generation since index ${generation.index}, and all earlier leases have ended`,
+      code: 'new_era',
+      what: `decisions go on in a new era since index ${era.index}, and all earlier leases have ended`,
       ...otherwise(
         why,
         missing.length === 0

@@ -1,6 +1,6 @@
 /** The checks of a node before pgquorum is uninstalled. Each throws `uninstall_refused` with a remedy. */
 import type pg from 'pg';
-import { generationTablePattern } from '../../collections/vector-index.ts';
+import { editionTablePattern } from '../../collections/vector-index.ts';
 import { isOwnTriggerSql } from '../../collections/guard-trigger.ts';
 import type { Session } from '../../postgres/sessions.pg.ts';
 import { loadMigrations } from '../../postgres/migrate.pg.ts';
@@ -71,7 +71,7 @@ const dependentsSql = String.raw`with own as (
   union
   select pg_describe_object('pg_class'::regclass, r.oid, 0) from pg_class r
   where r.relnamespace = 'pgquorum'::regnamespace and r.relkind in ('r', 'p', 'm') and r.relname <> all($1)
-    and r.relname !~ '${generationTablePattern}'
+    and r.relname !~ '${editionTablePattern}'
     and not exists (select from pgquorum.collection c where r.relname = ('version_' || c.name)::name)
   order by 1`;
 

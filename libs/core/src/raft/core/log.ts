@@ -202,7 +202,7 @@ export class RaftLog {
     this.#base = { index: snapshot.index, term: snapshot.term };
     this.#entries = [];
     this.#committed = snapshot.index;
-    // After a recovery that lost entries (a new generation, see message.ts), the snapshot may end before `#applied`.
+    // After a recovery that lost entries (a new era, see message.ts), the snapshot may end before `#applied`.
     this.#applied = Math.min(this.#applied, snapshot.index);
     this.#handedOut = snapshot.index;
     this.#received = snapshot;

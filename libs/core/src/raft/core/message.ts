@@ -13,23 +13,23 @@ export const laterOf = (a: LogPosition, b: LogPosition): LogPosition =>
   a.term > b.term || (a.term === b.term && a.index >= b.index) ? a : b;
 
 /**
- * Terms are grouped into generations. A group begins a new generation when it goes on although committed entries may be
- * lost (recovery.ts). Within one generation, all nodes agree on what is committed.
+ * Terms are grouped into eras. A group begins a new era when it goes on although committed entries may be
+ * lost (recovery.ts). Within one era, all nodes agree on what is committed.
  */
-export const termsPerGeneration = 1_000_000;
-export const generationOf = (term: number): number => Math.floor(term / termsPerGeneration);
+export const termsPerEra = 1_000_000;
+export const eraOf = (term: number): number => Math.floor(term / termsPerEra);
 
 /**
- * Each new generation raises the indexes that the state machine sees by this number. The number is greater than the
+ * Each new era raises the indexes that the state machine sees by this number. The number is greater than the
  * count of entries that a group can have lost.
  */
 export const indexLeap = 1_000_000;
 
 /**
  * The index of an entry as the state machine sees it. It is higher than the index of any entry of an earlier
- * generation, including lost entries.
+ * era, including lost entries.
  */
-export const placeOf = ({ index, term }: LogPosition): number => index + generationOf(term) * indexLeap;
+export const placeOf = ({ index, term }: LogPosition): number => index + eraOf(term) * indexLeap;
 
 export type Proposal =
   /** A command for the state machine. A new leader begins its term with an entry that has no data. */

@@ -22,7 +22,7 @@ import {
   type MembershipChange,
 } from './membership.ts';
 import {
-  generationOf,
+  eraOf,
   isAnswer,
   isOfFuture,
   isOfLeader,
@@ -474,17 +474,17 @@ export class Raft {
   }
 
   /**
-   * Whether the last committed entry is of an earlier generation than this term. Then the leader of this term may lack
+   * Whether the last committed entry is of an earlier era than this term. Then the leader of this term may lack
    * entries that this node has committed.
    */
   #isBefore(term: number): boolean {
-    return generationOf(this.#state.log.lastCommitted.term) < generationOf(term);
+    return eraOf(this.#state.log.lastCommitted.term) < eraOf(term);
   }
 
   #append({ from, term, previous, entries, commit }: Extract<Message, { kind: 'append' }>): void {
     const { log } = this.#state;
     if (previous.index < log.committed) {
-      // A leader of a later generation may lack entries that this node has committed. Refusing with hint 0 makes the
+      // A leader of a later era may lack entries that this node has committed. Refusing with hint 0 makes the
       // leader send a snapshot.
       this.#state.send(
         from,

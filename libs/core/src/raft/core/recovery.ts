@@ -19,7 +19,7 @@
  *
  * If one of three voters is down, the answers never suffice. The node may then **resume** without the missing answers
  * if it and those who have answered are a majority. The program decides when. The node keeps to the answers that it
- * has, and takes a term of a new generation (message.ts). An ordinary election follows. So if the node has lost
+ * has, and takes a term of a new era (message.ts). An ordinary election follows. So if the node has lost
  * nothing, Raft is as safe as ever, also if several nodes resume at once. If it has lost something, then:
  * - it cannot vote twice in a term, because all its earlier terms are over;
  * - entries that only the missing voters have are lost, although they may be committed. From then on, the state machine
@@ -29,11 +29,11 @@
  * Pure.
  */
 import {
-  generationOf,
+  eraOf,
   isOfFuture,
   laterOf,
   placeOf,
-  termsPerGeneration,
+  termsPerEra,
   type HardState,
   type LogPosition,
   type Message,
@@ -180,10 +180,10 @@ export class Recovery {
     const all = [...new Set(voters.flat())].toSorted((a, b) => a - b);
     if (!all.includes(this.#id) || !this.#haveAnswered(voters)) return undefined;
     const { hardState, floor } = this.#promised(raft);
-    // This node may have begun a generation with the voters that are missing now, and have forgotten that too. The
-    // number of a generation depends on who has answered, so the new one differs from the forgotten one.
+    // This node may have begun an era with the voters that are missing now, and have forgotten that too. The
+    // number of an era depends on who has answered, so the new one differs from the forgotten one.
     const rank = all.filter((node) => node !== this.#id).findIndex((node) => this.#answers!.has(node));
-    const term = (generationOf(hardState.term) + 1 + Math.max(0, rank)) * termsPerGeneration;
+    const term = (eraOf(hardState.term) + 1 + Math.max(0, rank)) * termsPerEra;
     return { hardState: { ...hardState, term, vote: this.#id }, floor };
   }
 

@@ -18,7 +18,7 @@ import {
   codeOperator,
   codeSql,
   fetchedSql,
-  type Generation,
+  type Edition,
 } from '../../collections/vector-index.ts';
 import { quoteName, quoteTable } from '../../postgres/identifier.ts';
 import { transactionWith } from '../../postgres/transaction.pg.ts';
@@ -57,7 +57,7 @@ const binaryDimensionMin = 64;
 const halfRankMax = 14;
 
 export interface Measured extends Defined {
-  readonly vectors: Generation['vectors'];
+  readonly vectors: Edition['vectors'];
   /** About how many vectors the table has. */
   readonly rows: number;
 }

@@ -2,19 +2,19 @@
  * The loop `indexer` of a replicator. It maintains the asynchronous vector indexes of one node
  * (collections/vector-index.ts).
  *
- * A generation is one build of an index: an HNSW graph, and a tail of new entries that are not yet in the graph. It
+ * An edition is one build of an index: an HNSW graph, and a tail of new entries that are not yet in the graph. It
  * goes through the steps below. Each step is short and is stored, so the collections take turns, and a crash loses
  * little. Only the build of a graph is long. The build has a connection of its own, and only one build runs at a time.
- * 1. The generation is created, and the triggers begin to write to it.
+ * 1. The edition is created, and the triggers begin to write to it.
  * 2. When the writers that knew only the old triggers have ended, the rows are copied into its table.
- * 3. Its graph is built. Then it serves searches, and the previous generation is retired.
- * 4. Entries move from its tail into its graph, until a new generation is cheaper (tail-plan.ts).
+ * 3. Its graph is built. Then it serves searches, and the previous edition is retired.
+ * 4. Entries move from its tail into its graph, until a new edition is cheaper (tail-plan.ts).
  * 5. It is retired. When the writers whose triggers still wrote to it have ended, it is dropped.
  */
 import type pg from 'pg';
 import { readCollection } from '../../collections/catalog.pg.ts';
 import { tableNameOf } from '../../collections/definition.ts';
-import { codeBytes, dropGenerationSql, tailTable } from '../../collections/vector-index.ts';
+import { codeBytes, dropEditionSql, tailTable } from '../../collections/vector-index.ts';
 import { backoffMs } from '../../platform/backoff.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { every, until, type Schedule } from '../../platform/loops.ts';
@@ -28,7 +28,7 @@ import { NodeLock } from '../../postgres/node-lock.pg.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
 import { WorkChecks } from '../../postgres/work-checks.pg.ts';
 import {
-  beginGeneration,
+  beginEdition,
   buildGraph,
   fillBatch,
   hasIndexWorkSql,
@@ -39,11 +39,11 @@ import {
   readTail,
   recount,
   remeasure,
-  retireGenerations,
+  retireEditions,
   saveProgress,
   type Indexed,
   type State,
-} from './generations.pg.ts';
+} from './editions.pg.ts';
 import { indexedRowsMin, planTail, type Tail } from './tail-plan.ts';
 
 /** The lock timeout is short, because users queue behind a waiting lock request. It is also below deadlock_timeout. */
@@ -91,7 +91,7 @@ export function runIndexer(options: IndexerOptions, schedule: Schedule): Promise
   });
 }
 
-/** How a generation is written and searched, computed from two readings of its counters. */
+/** How an edition is written and searched, computed from two readings of its counters. */
 interface Use {
   readonly atMs: number;
   readonly appended: number;
@@ -111,14 +111,14 @@ class Indexer implements AsyncDisposable {
   readonly #options: IndexerOptions;
   readonly #lock: NodeLock;
   readonly #uses = new Map<number, Use>();
-  /** `<step> <generation>` -> the writers that the step waits for, and the last entry number drawn before the wait. */
+  /** `<step> <edition>` -> the writers that the step waits for, and the last entry number drawn before the wait. */
   readonly #awaited = new Map<string, { readonly writers: readonly string[]; readonly appended: number }>();
-  /** Collection -> how often it has failed since its last new graph, and when it may begin a generation again. */
+  /** Collection -> how often it has failed since its last new graph, and when it may begin an edition again. */
   readonly #failures = new Map<
     string,
     { readonly count: number; readonly retryAtMs: number; readonly source: string }
   >();
-  /** Retired generations that could not be dropped. The failure is logged only once for each. */
+  /** Retired editions that could not be dropped. The failure is logged only once for each. */
   readonly #undropped = new Set<number>();
   readonly #ended = new AbortController();
   #build: Build | null = null;
@@ -145,14 +145,11 @@ class Indexer implements AsyncDisposable {
     this.#client = client;
     const all = await listIndexed(client);
     const build = this.#build;
-    if (
-      build !== null &&
-      !all.some(({ generations }) => generations.some((one) => one.number === build.number))
-    ) {
+    if (build !== null && !all.some(({ editions }) => editions.some((one) => one.number === build.number))) {
       build.cancel.abort();
       if (build.outcome !== undefined) this.#build = null;
     }
-    // Drop retired generations first, because that frees disk space.
+    // Drop retired editions first, because that frees disk space.
     await this.#dropRetired();
     let goesOn = false;
     this.#metLock = false;
@@ -162,8 +159,8 @@ class Indexer implements AsyncDisposable {
   }
 
   async #turn(indexed: Indexed): Promise<boolean> {
-    const { name, generations, isWanted, isReplaced, hasVectors, vectors, wanted, problem } = indexed;
-    const obsolete = generations.filter(
+    const { name, editions, isWanted, isReplaced, hasVectors, vectors, wanted, problem } = indexed;
+    const obsolete = editions.filter(
       (one) =>
         isReplaced ||
         !hasVectors ||
@@ -172,9 +169,7 @@ class Indexer implements AsyncDisposable {
         !isFor(one, one.state === 'ready' ? vectors : wanted),
     );
     if (obsolete.length > 0)
-      return (
-        (await this.#guarded(indexed, [], () => retireGenerations(this.#client, name, obsolete))) ?? false
-      );
+      return (await this.#guarded(indexed, [], () => retireEditions(this.#client, name, obsolete))) ?? false;
     if (!hasVectors) {
       const { column, vectorType, dimension } = vectors;
       await this.#setProblem(
@@ -183,8 +178,8 @@ class Indexer implements AsyncDisposable {
       );
       return false;
     }
-    const serving = generations.find(({ state }) => state === 'ready');
-    const next = generations.find(({ state }) => state !== 'ready');
+    const serving = editions.find(({ state }) => state === 'ready');
+    const next = editions.find(({ state }) => state !== 'ready');
     const tended =
       serving === undefined
         ? { goesOn: false, rebuilds: false }
@@ -197,7 +192,7 @@ class Indexer implements AsyncDisposable {
         serving === undefined
           ? await this.#isLarge(indexed)
           : tended?.rebuilds === true || serving.source !== indexed.source;
-      if (isDue) return beginGeneration(this.#client, indexed);
+      if (isDue) return beginEdition(this.#client, indexed);
       if (problem !== null && tended !== null) await this.#setProblem(indexed, null);
       return false;
     });
@@ -206,11 +201,11 @@ class Indexer implements AsyncDisposable {
 
   /**
    * Runs `work`, and returns null after an error, so that one collection does not hold up the others. An unfinished
-   * generation is then retired, because it may be what fills the disk. The generations in `used` are retired too,
+   * edition is then retired, because it may be what fills the disk. The editions in `used` are retired too,
    * unless the error is temporary: writers would soon fail on them as well.
    */
   async #guarded<T>(indexed: Indexed, used: readonly State[], work: () => Promise<T>): Promise<T | null> {
-    const { name, problem, generations, source } = indexed;
+    const { name, problem, editions, source } = indexed;
     try {
       return await work();
     } catch (cause) {
@@ -231,8 +226,8 @@ class Indexer implements AsyncDisposable {
           this.#options.logger.error({ collection: name, err: cause }, 'a vector index cannot be maintained');
       }
       const passes = isTemporary(cause) || isKind(cause, 'unwritable');
-      const retired = [...generations.filter(({ state }) => state !== 'ready'), ...(passes ? [] : used)];
-      if (retired.length > 0) await retireGenerations(this.#client, name, retired).catch(unlessRefused);
+      const retired = [...editions.filter(({ state }) => state !== 'ready'), ...(passes ? [] : used)];
+      if (retired.length > 0) await retireEditions(this.#client, name, retired).catch(unlessRefused);
       await this.#setProblem(indexed, message);
       return null;
     }
@@ -277,24 +272,24 @@ class Indexer implements AsyncDisposable {
     const hasOlderWriters = async (): Promise<boolean> =>
       (await this.#afterWriters(`fill ${given.number}`, quoteTable(tableNameOf(table)))) === null;
     if (given.filledTo === null && (await hasOlderWriters())) return false;
-    let generation = given;
+    let edition = given;
     await until(
-      async () => (generation = await fillBatch(this.#client, table, generation)).state !== 'filling',
+      async () => (edition = await fillBatch(this.#client, table, edition)).state !== 'filling',
       turn,
     );
     return true;
   }
 
-  /** Starts the build, and lets the generation serve searches when the build has ended. */
-  async #finishBuild(indexed: Indexed, generation: State): Promise<boolean> {
-    const { name, generations } = indexed;
-    const { number, quantization, rows } = generation;
-    if (generation.hasGraph && !isFor(generation, indexed.vectors)) {
-      // This generation serves only after the switch to its embedding model. Until then, other collections may build.
+  /** Starts the build, and lets the edition serve searches when the build has ended. */
+  async #finishBuild(indexed: Indexed, edition: State): Promise<boolean> {
+    const { name, editions } = indexed;
+    const { number, quantization, rows } = edition;
+    if (edition.hasGraph && !isFor(edition, indexed.vectors)) {
+      // This edition serves only after the switch to its embedding model. Until then, other collections may build.
       if (this.#build?.number === number && this.#build.outcome !== undefined) this.#build = null;
       return false;
     }
-    this.#build ??= this.#startBuild(indexed, generation);
+    this.#build ??= this.#startBuild(indexed, edition);
     const { outcome } = this.#build;
     if (this.#build.number !== number || outcome === undefined) return false;
     if (outcome !== 'built') {
@@ -306,9 +301,9 @@ class Indexer implements AsyncDisposable {
       );
       return false;
     }
-    if (!isFor(generation, indexed.vectors)) return true;
-    const older = generations.filter((one) => one !== generation);
-    if (!(await retireGenerations(this.#client, name, older, generation))) return false;
+    if (!isFor(edition, indexed.vectors)) return true;
+    const older = editions.filter((one) => one !== edition);
+    if (!(await retireEditions(this.#client, name, older, edition))) return false;
     this.#build = null;
     this.#failures.delete(name);
     this.#options.logger.info({ collection: name, rows, quantization }, 'built a vector index');
@@ -316,23 +311,23 @@ class Indexer implements AsyncDisposable {
     return true;
   }
 
-  #startBuild({ definition }: Indexed, generation: State): Build {
+  #startBuild({ definition }: Indexed, edition: State): Build {
     const { node } = this.#options;
     const cancel = new AbortController();
     const connection = { application: 'pgquorum index build', signal: this.#ended.signal };
     const ended = withConnection(node, connection, async (client) => {
       await this.#lock.join(client);
-      await buildGraph(client, definition, generation, { node, cancelIfBlocking: cancel.signal });
+      await buildGraph(client, definition, edition, { node, cancelIfBlocking: cancel.signal });
     }).then(
       () => void (build.outcome = 'built'),
       (failure: unknown) => void (build.outcome = { failure }),
     );
-    const build: Build = { number: generation.number, cancel, ended };
+    const build: Build = { number: edition.number, cancel, ended };
     return build;
   }
 
   /**
-   * Moves waiting entries from the tail into the graph, advances the watermark, and finds out whether a new generation
+   * Moves waiting entries from the tail into the graph, advances the watermark, and finds out whether a new edition
    * is due.
    */
   async #maintain(
@@ -341,20 +336,20 @@ class Indexer implements AsyncDisposable {
     next: State | undefined,
   ): Promise<{ readonly goesOn: boolean; readonly rebuilds: boolean }> {
     const client = this.#client;
-    const generation = given.needsCount ? await recount(client, indexed, given) : given;
-    const { number, appended, watermark, rows, measuredRows } = generation;
-    const waiting = appended > watermark ? (await readTail(client, generation)).waiting : 0;
+    const edition = given.needsCount ? await recount(client, indexed, given) : given;
+    const { number, appended, watermark, rows, measuredRows } = edition;
+    const waiting = appended > watermark ? (await readTail(client, edition)).waiting : 0;
     const { links, rebuilds, isLoading, waitingMax } = planTail({
-      ...this.#describe(indexed, generation, next),
+      ...this.#describe(indexed, edition, next),
       waiting,
     });
-    const goesOn = links && !(await until(() => linkBatch(client, indexed, generation), turn));
-    if (appended > watermark || waitingMax !== generation.waitingMax) {
+    const goesOn = links && !(await until(() => linkBatch(client, indexed, edition), turn));
+    if (appended > watermark || waitingMax !== edition.waitingMax) {
       // Check the writers before reading the tail. A writer locks the tail before it draws an entry number, and unlocks
       // it after its commit. So when the writers have ended, all their entries are visible.
       const ended = (await this.#afterWriters(`link ${number}`, tailTable(number), appended)) ?? watermark;
-      const tail = await readTail(client, generation);
-      await saveProgress(client, generation, {
+      const tail = await readTail(client, edition);
+      await saveProgress(client, edition, {
         watermark: Math.max(watermark, Math.min(ended, tail.first - 1)),
         linked: tail.appended - tail.waiting,
         waitingMax,
@@ -362,18 +357,18 @@ class Indexer implements AsyncDisposable {
     }
     const hasDoubled = rows >= 2 * Math.max(measuredRows, indexedRowsMin);
     const measures = hasDoubled && next === undefined && !isLoading && !rebuilds;
-    return { goesOn, rebuilds: measures ? await remeasure(client, indexed, generation) : rebuilds };
+    return { goesOn, rebuilds: measures ? await remeasure(client, indexed, edition) : rebuilds };
   }
 
-  #describe(indexed: Indexed, generation: State, next: State | undefined): Omit<Tail, 'waiting'> {
+  #describe(indexed: Indexed, edition: State, next: State | undefined): Omit<Tail, 'waiting'> {
     const { definition, buildBytes, isWanted } = indexed;
-    const { rowsPerS, searchedAtMs } = this.#useOf(generation);
-    const bytes = codeBytes(generation.vectors, generation.quantization);
+    const { rowsPerS, searchedAtMs } = this.#useOf(edition);
+    const bytes = codeBytes(edition.vectors, edition.quantization);
     const links = 'm' in definition.index ? definition.index.m : 16;
     const isStalled = next === undefined ? !isWanted || !this.#mayBegin(indexed) : this.#isStalled(next);
     return {
-      rows: generation.rows,
-      entries: generation.entries,
+      rows: edition.rows,
+      entries: edition.entries,
       codeBytes: bytes,
       buildEntriesMax: buildBytes / (bytes + 200 + 32 * links),
       rowsPerS,
@@ -407,14 +402,11 @@ class Indexer implements AsyncDisposable {
   async #dropRetired(): Promise<void> {
     for (const { number, relation } of await listRetired(this.#client)) {
       if ((await this.#afterWriters(`drop ${number}`, relation)) === null) continue;
-      await this.#client.query(dropGenerationSql(number)).catch((cause: unknown) => {
+      await this.#client.query(dropEditionSql(number)).catch((cause: unknown) => {
         unlessRefused(cause);
         if (isLockConflict(cause) || this.#undropped.has(number)) return;
         this.#undropped.add(number);
-        this.#options.logger.warn(
-          { err: cause, generation: number },
-          'an old vector index cannot be dropped',
-        );
+        this.#options.logger.warn({ err: cause, edition: number }, 'an old vector index cannot be dropped');
       });
       this.#uses.delete(number);
       for (const step of ['fill', 'link']) this.#awaited.delete(`${step} ${number}`);

@@ -36,7 +36,7 @@ export interface Tail {
   readonly rowsPerS: number;
   /** A search has read the graph lately. */
   readonly isSearched: boolean;
-  /** The state of the next generation. `stalled`: its build waits for something, or cannot begin. */
+  /** The state of the next edition. `stalled`: its build waits for something, or cannot begin. */
   readonly next: 'none' | 'working' | 'stalled';
 }
 

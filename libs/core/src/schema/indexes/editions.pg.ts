@@ -1,5 +1,5 @@
 /**
- * The statements by which the indexer (indexer.pg.ts) reads and changes the generations of one node. A generation is
+ * The statements by which the indexer (indexer.pg.ts) reads and changes the editions of one node. An edition is
  * one build of an asynchronous vector index: an HNSW graph, and a tail of new entries that are not yet in the graph.
  * Each function is a short step, except for `buildGraph`.
  */
@@ -15,7 +15,7 @@ import { keyColumnsSql } from '../../collections/key-sql.ts';
 import { replaceTriggerFunctions } from '../../collections/renew-triggers.pg.ts';
 import {
   codeBytes,
-  createGenerationSql,
+  createEditionSql,
   entriesOfSql,
   entryColumnsSql,
   graphIndexName,
@@ -24,7 +24,7 @@ import {
   intoGraphSql,
   isLinkedSql,
   tailTable,
-  type Generation,
+  type Edition,
 } from '../../collections/vector-index.ts';
 import { quoteName, quoteTable } from '../../postgres/identifier.ts';
 import { transaction, transactionWith } from '../../postgres/transaction.pg.ts';
@@ -40,7 +40,7 @@ export interface Progress {
 }
 
 /** A row of pgquorum.index_state. */
-export interface State extends Generation, Code, Progress {
+export interface State extends Edition, Code, Progress {
   readonly state: 'filling' | 'building' | 'ready' | 'abandoned';
   readonly source: string;
   readonly filledTo: readonly string[] | null;
@@ -60,9 +60,9 @@ export interface Indexed {
   readonly name: string;
   readonly definition: CollectionDefinition;
   readonly keyLength: number;
-  readonly vectors: Generation['vectors'];
-  /** The vectors for the next generation. They differ from `vectors` only before a switch to another model. */
-  readonly wanted: Generation['vectors'];
+  readonly vectors: Edition['vectors'];
+  /** The vectors for the next edition. They differ from `vectors` only before a switch to another model. */
+  readonly wanted: Edition['vectors'];
   /** False if the owner of the table has changed the column. */
   readonly hasVectors: boolean;
   readonly source: string;
@@ -73,12 +73,12 @@ export interface Indexed {
   /** The asynchronous index is no longer wanted, and its replacement, if there is one, is ready for searches. */
   readonly isReplaced: boolean;
   readonly buildBytes: number;
-  readonly generations: readonly State[];
+  readonly editions: readonly State[];
 }
 
 const isWantedSql = `(c.definition #>> '{index,type}' = 'async' and c.definition -> 'dimension' <> '0')`;
 const indexedSql = `pgquorum.collection c cross join lateral pgquorum.table_activity(c) a
-  where (${isWantedSql} or c.name in (select g.collection from pgquorum.index_generation g))`;
+  where (${isWantedSql} or c.name in (select g.collection from pgquorum.index_edition g))`;
 /** SQL: whether to count rows and entries again, because 5% of the rows were written since the last count. */
 const needsCountSql = `abs(a.writes - s.writes) > s.rows / 20 + 50`;
 
@@ -87,7 +87,7 @@ const hasGraphSql = `exists (select from pg_index i
 
 /** A condition for WorkChecks: whether the indexer has work. */
 export const hasIndexWorkSql = `(exists (
-    select from pgquorum.index_generation g where g.collection is null or g.state <> 'ready')
+    select from pgquorum.index_edition g where g.collection is null or g.state <> 'ready')
   or exists (select from ${indexedSql} and (c.index_problem is not null or coalesce((
     select bool_or(s.appended > s.watermark or s.source <> pgquorum.index_source(c) or ${needsCountSql})
     from pgquorum.index_state s where s.collection = c.name), a.rows >= ${indexedRowsMin}))))`;
@@ -109,7 +109,7 @@ const listSql = `select c.name, c.definition, cardinality(c.key_columns) as "key
       'needsCount', ${needsCountSql}, 'buildWaits', coalesce(s.phase like 'waiting%', false),
       'hasGraph', ${hasGraphSql},
       'searches', pg_stat_get_numscans(to_regclass('pgquorum.index_graph_' || s.number || '_code')))), '[]')
-      from pgquorum.index_state s where s.collection = c.name) as generations
+      from pgquorum.index_state s where s.collection = c.name) as editions
   from ${indexedSql} and not exists (select from pgquorum.changed_table t where t.collection = c.name)
   order by c.name`;
 
@@ -118,12 +118,12 @@ export async function listIndexed(client: pg.Client): Promise<Indexed[]> {
 }
 
 /**
- * Returns the generations to drop. Returns none while pg_dump runs, because pg_dump fails if a table is dropped before
+ * Returns the editions to drop. Returns none while pg_dump runs, because pg_dump fails if a table is dropped before
  * pg_dump has locked it.
  */
 export async function listRetired(client: pg.Client): Promise<{ number: number; relation: string }[]> {
   const { rows } = await client.query<{ number: number; relation: string }>(
-    `select g.number, g.relation::oid::text as relation from pgquorum.index_generation g
+    `select g.number, g.relation::oid::text as relation from pgquorum.index_edition g
      where g.collection is null and not exists (
        select from pg_stat_activity a where a.datname = current_database() and a.application_name = 'pg_dump')`,
   );
@@ -143,10 +143,10 @@ const locally = <T>(client: pg.Client, work: () => Promise<T>): Promise<T> =>
   transactionWith(client, { settings: { synchronous_commit: 'off', enable_seqscan: 'off' } }, work);
 
 /**
- * Creates a new generation. While it is being filled, writers skip its tail and insert into its graph. That is cheap,
+ * Creates a new edition. While it is being filled, writers skip its tail and insert into its graph. That is cheap,
  * because the graph has no index yet.
  */
-export async function beginGeneration(
+export async function beginEdition(
   client: pg.Client,
   { name, wanted: vectors, source, writes }: Indexed,
 ): Promise<boolean> {
@@ -159,23 +159,23 @@ export async function beginGeneration(
   return withTriggers(client, name, async () => {
     const made = await client.query<{ number: number }>(
       `with made as (
-         insert into pgquorum.index_generation (number, collection, relation, vectors, source,
+         insert into pgquorum.index_edition (number, collection, relation, vectors, source,
            quantization, candidates, measured_rows, rows, writes)
          select nextval('pgquorum.index_number'), c.name, c.relation, $3, $2, $4, $5, $6, $6, $7
          from pgquorum.collection c where c.name = $1 and pgquorum.index_source(c) = $2 returning number)
-       insert into pgquorum.index_progress (generation, round, watermark, linked, waiting_max)
-       select number, 0, 0, 0, 0 from made returning generation as number`,
+       insert into pgquorum.index_progress (edition, round, watermark, linked, waiting_max)
+       select number, 0, 0, 0, 0 from made returning edition as number`,
       [name, source, JSON.stringify(vectors), quantization, candidates, rows, writes],
     );
     if (made.rows[0] === undefined) return false;
     const { table } = (await readCollection(client, name))!;
-    await client.query(createGenerationSql(table, { ...made.rows[0], vectors }, quantization));
+    await client.query(createEditionSql(table, { ...made.rows[0], vectors }, quantization));
     return true;
   });
 }
 
-/** Retires generations, and lets `ready` serve searches from now on. Returns false if the call has to be repeated. */
-export function retireGenerations(
+/** Retires editions, and lets `ready` serve searches from now on. Returns false if the call has to be repeated. */
+export function retireEditions(
   client: pg.Client,
   name: string,
   retired: readonly State[],
@@ -183,7 +183,7 @@ export function retireGenerations(
 ): Promise<boolean> {
   return withTriggers(client, name, async () => {
     const { rowCount } = await client.query(
-      `update pgquorum.index_generation g set collection = case when g.number = $3 then g.collection end,
+      `update pgquorum.index_edition g set collection = case when g.number = $3 then g.collection end,
         state = case when g.number = $3 and g.state = 'building' then 'ready' else g.state end
        where g.collection = $1 and (g.number = any($2) or g.number = $3)`,
       [name, retired.map(({ number }) => number), ready?.number ?? null],
@@ -195,15 +195,11 @@ export function retireGenerations(
 const fillRows = 2000;
 
 /**
- * Copies the next rows into the generation, in the order of their keys. A row that is written meanwhile gets its entry
- * from the trigger. Returns the generation as it is afterwards.
+ * Copies the next rows into the edition, in the order of their keys. A row that is written meanwhile gets its entry
+ * from the trigger. Returns the edition as it is afterwards.
  */
-export async function fillBatch(
-  client: pg.Client,
-  table: CollectionTable,
-  generation: State,
-): Promise<State> {
-  const { number, vectors, quantization, filledTo, rows } = generation;
+export async function fillBatch(client: pg.Client, table: CollectionTable, edition: State): Promise<State> {
+  const { number, vectors, quantization, filledTo, rows } = edition;
   const keys = table.key.map(({ name }) => `n.${quoteName(name)}`);
   const given = table.key.map(({ type }, at) => `($1::jsonb ->> ${at})::${type}`).join(', ');
   const isNext = filledTo === null ? `$1::jsonb = 'null'` : `(${keys.join(', ')}) > (${given})`;
@@ -213,8 +209,8 @@ export async function fillBatch(
          select ${keyColumnsSql(table, 'n.')}, n.${quoteName(vectors.column)} from ${quoteTable(tableNameOf(table))} n
          where ${isNext} order by ${keys.join(', ')} limit ${fillRows}
        ), added as (
-         ${intoGraphSql(number, keys.length, entriesOfSql(table, generation, 'batch'))} returning 1
-       ) update pgquorum.index_generation set entries = entries + (select count(*) from added),
+         ${intoGraphSql(number, keys.length, entriesOfSql(table, edition, 'batch'))} returning 1
+       ) update pgquorum.index_edition set entries = entries + (select count(*) from added),
          filled_to = (select jsonb_build_array(${keys.map((key) => `${key}::text`).join(', ')}) from batch n
            order by ${keys.map((key) => `${key} desc`).join(', ')} limit 1)
        where number = ${number}
@@ -222,20 +218,20 @@ export async function fillBatch(
       [JSON.stringify(filledTo)],
     );
     // Stop at the first batch that is not full. If users keep inserting higher keys, no batch is ever empty.
-    if (filled.rows[0]?.isFull === true) return { ...generation, filledTo: filled.rows[0].filledTo };
+    if (filled.rows[0]?.isFull === true) return { ...edition, filledTo: filled.rows[0].filledTo };
     const waitingMax = waitingMaxOf({ rows, codeBytes: codeBytes(vectors, quantization) });
     await client.query(
-      `update pgquorum.index_generation set state = 'building' where number = $1 and state = 'filling'`,
+      `update pgquorum.index_edition set state = 'building' where number = $1 and state = 'filling'`,
       [number],
     );
     await client.query(saveProgressSql, [number, 0, 0, waitingMax]);
-    return { ...generation, state: 'building' };
+    return { ...edition, state: 'building' };
   });
 }
 
-const saveProgressSql = `with last as (delete from pgquorum.index_progress p where p.generation = $1 and p.round =
-    (select max(l.round) from pgquorum.index_progress l where l.generation = $1) returning p.round)
-  insert into pgquorum.index_progress (generation, round, watermark, linked, waiting_max)
+const saveProgressSql = `with last as (delete from pgquorum.index_progress p where p.edition = $1 and p.round =
+    (select max(l.round) from pgquorum.index_progress l where l.edition = $1) returning p.round)
+  insert into pgquorum.index_progress (edition, round, watermark, linked, waiting_max)
   select $1, round + 1, $2, $3, $4 from last`;
 
 export async function saveProgress(
@@ -248,7 +244,7 @@ export async function saveProgress(
 }
 
 /**
- * Builds the HNSW index of a generation concurrently, because a concurrent build has no transaction id. A build with a
+ * Builds the HNSW index of an edition concurrently, because a concurrent build has no transaction id. A build with a
  * transaction id would hold back all replication slots for as long as it runs. The build uses no parallel workers: they
  * would take the cores from the users, and overflow a buffer in pgvector before 0.8.2.
  */
@@ -313,17 +309,13 @@ export async function linkBatch(
 }
 
 /**
- * Counts the rows and the entries. Returns the generation as it is afterwards. If entries are missing, rows were
- * written while the triggers were off. The generation's `source` is then cleared, which makes the indexer replace it.
+ * Counts the rows and the entries. Returns the edition as it is afterwards. If entries are missing, rows were
+ * written while the triggers were off. The edition's `source` is then cleared, which makes the indexer replace it.
  */
-export async function recount(
-  client: pg.Client,
-  { name, writes }: Indexed,
-  generation: State,
-): Promise<State> {
-  const { number, vectors } = generation;
+export async function recount(client: pg.Client, { name, writes }: Indexed, edition: State): Promise<State> {
+  const { number, vectors } = edition;
   const collection = await readCollection(client, name);
-  if (collection === null) return generation;
+  if (collection === null) return edition;
   // Count both in one snapshot. Otherwise the entries of rows that are inserted meanwhile would look outdated.
   const { rows, entries } = await transactionWith(client, { isolation: 'repeatable read' }, async () => ({
     rows: await countRows(client, collection.table, vectors),
@@ -332,11 +324,11 @@ export async function recount(
       (await countIn(client, tailTable(number), 'code')),
   }));
   await client.query(
-    `update pgquorum.index_generation set rows = $2, entries = $3, writes = $4,
+    `update pgquorum.index_edition set rows = $2, entries = $3, writes = $4,
        source = case when $3::bigint < 0.9 * $2::bigint then '' else source end where number = $1`,
     [number, rows, entries, writes],
   );
-  return { ...generation, rows, entries };
+  return { ...edition, rows, entries };
 }
 
 /**
@@ -352,9 +344,9 @@ export async function remeasure(
   if (collection === null) return false;
   const code = await chooseCode(client, { ...collection, vectors, rows });
   const isSame = code.quantization === quantization;
-  // If another quantization is better, clear `source`. That makes the indexer replace the generation.
+  // If another quantization is better, clear `source`. That makes the indexer replace the edition.
   await client.query(
-    `update pgquorum.index_generation set measured_rows = $2, candidates = greatest(candidates, $3),
+    `update pgquorum.index_edition set measured_rows = $2, candidates = greatest(candidates, $3),
        source = case when $4 then source else '' end where number = $1`,
     [number, rows, isSame ? code.candidates : 0, isSame],
   );
@@ -367,7 +359,7 @@ const countedPages = 10_000;
 const countRows = (
   client: pg.Client,
   table: CollectionTable,
-  { column }: Generation['vectors'],
+  { column }: Edition['vectors'],
 ): Promise<number> => countIn(client, quoteTable(tableNameOf(table)), quoteName(column));
 
 /** Counts the values in a column that are not null. For a large table the result is an estimate. */
@@ -383,7 +375,7 @@ async function countIn(client: pg.Client, table: string, column: string): Promis
 }
 
 /**
- * Whether the collection is large enough for a generation. The indexer relies on the statistics, which are lost in a
+ * Whether the collection is large enough for an edition. The indexer relies on the statistics, which are lost in a
  * crash. So this analyzes the table if its statistics show too few rows.
  */
 export async function checkLarge(client: pg.Client, name: string): Promise<boolean> {
@@ -412,7 +404,7 @@ export async function readIndexProgress(client: pg.Client, name: string): Promis
   const { rows } = await client.query<Omit<IndexProgress, 'isBuilt'> & { isBuilt: boolean | null }>(
     `select coalesce(i.build_progress, 0) as share, i.problem, (
        select g.state = 'ready' and g.source = pgquorum.index_source(c) and i.waiting <= g.rows / 4 + ${indexedRowsMin}
-       from pgquorum.serving_generation(c.name) g) as "isBuilt"
+       from pgquorum.serving_edition(c.name) g) as "isBuilt"
      from pgquorum.vector_index i join pgquorum.collection c on c.name = i.collection
      where c.name = $1 and ${isWantedSql}`,
     [name],
