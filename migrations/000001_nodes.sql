@@ -147,26 +147,26 @@ create trigger member_lock before insert or update or delete on pgquorum.member
 -- other nodes first, and only then confirms the start (libs/core/src/membership/identity/identity.ts).
 -- ---------------------------------------------------------------------------------------------------------------------
 
-create table pgquorum.token (
-  token uuid not null,
+create table pgquorum.nonce (
+  nonce uuid not null,
   at timestamptz not null default clock_timestamp(),
   mirrored boolean not null default false,
-  constraint token_pkey primary key (token)
+  constraint nonce_pkey primary key (nonce)
 );
-comment on table pgquorum.token is
+comment on table pgquorum.nonce is
   'Random values that this node gave to the others. A database that lacks the latest one is an older copy of the node.';
-comment on column pgquorum.token.mirrored is
+comment on column pgquorum.nonce.mirrored is
   'At that time, commits and the readers of failover slots waited for a standby.';
 
 create table pgquorum.remembered (
   name text collate "C" not null,
   number smallint not null,
-  token uuid not null,
+  nonce uuid not null,
   lsn bigint not null,
   at timestamptz not null default clock_timestamp(),
   constraint remembered_pkey primary key (name)
 ) with (fillfactor = 50);
-comment on table pgquorum.remembered is 'For each other node: its latest token, and the end of its WAL at that time.';
+comment on table pgquorum.remembered is 'For each other node: its latest nonce, and the end of its WAL at that time.';
 
 -- These are sequences, because all sessions see a new value of a sequence at once, and a rollback does not undo it.
 create sequence pgquorum.unconfirmed_us as bigint minvalue 0 start 0 cache 1;

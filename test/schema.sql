@@ -8066,6 +8066,28 @@ CREATE TABLE pgquorum.new_sequence (
 COMMENT ON TABLE pgquorum.new_sequence IS 'The sequences that CREATE SEQUENCE has made on this node as the schema node, until they are first set or used.';
 
 --
+-- Name: nonce; Type: TABLE; Schema: pgquorum; Owner: -
+--
+
+CREATE TABLE pgquorum.nonce (
+    nonce uuid NOT NULL,
+    at timestamp with time zone DEFAULT clock_timestamp() NOT NULL,
+    mirrored boolean DEFAULT false NOT NULL
+);
+
+--
+-- Name: TABLE nonce; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON TABLE pgquorum.nonce IS 'Random values that this node gave to the others. A database that lacks the latest one is an older copy of the node.';
+
+--
+-- Name: COLUMN nonce.mirrored; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.nonce.mirrored IS 'At that time, commits and the readers of failover slots waited for a standby.';
+
+--
 -- Name: open_gate; Type: TABLE; Schema: pgquorum; Owner: -
 --
 
@@ -8568,7 +8590,7 @@ COMMENT ON COLUMN pgquorum.reference_check.missing IS 'Hashes of some of the mis
 CREATE TABLE pgquorum.remembered (
     name text NOT NULL COLLATE pg_catalog."C",
     number smallint NOT NULL,
-    token uuid NOT NULL,
+    nonce uuid NOT NULL,
     lsn bigint NOT NULL,
     at timestamp with time zone DEFAULT clock_timestamp() NOT NULL
 )
@@ -8578,7 +8600,7 @@ WITH (fillfactor='50');
 -- Name: TABLE remembered; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON TABLE pgquorum.remembered IS 'For each other node: its latest token, and the end of its WAL at that time.';
+COMMENT ON TABLE pgquorum.remembered IS 'For each other node: its latest nonce, and the end of its WAL at that time.';
 
 --
 -- Name: replaced_statement; Type: TABLE; Schema: pgquorum; Owner: -
@@ -8961,28 +8983,6 @@ COMMENT ON COLUMN pgquorum.source.kind IS 'The kind that the topology has decide
 --
 
 COMMENT ON COLUMN pgquorum.source.read_kind IS 'The kind with which the log is read now. The edge reconciles it with the decided kind.';
-
---
--- Name: token; Type: TABLE; Schema: pgquorum; Owner: -
---
-
-CREATE TABLE pgquorum.token (
-    token uuid NOT NULL,
-    at timestamp with time zone DEFAULT clock_timestamp() NOT NULL,
-    mirrored boolean DEFAULT false NOT NULL
-);
-
---
--- Name: TABLE token; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON TABLE pgquorum.token IS 'Random values that this node gave to the others. A database that lacks the latest one is an older copy of the node.';
-
---
--- Name: COLUMN token.mirrored; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.token.mirrored IS 'At that time, commits and the readers of failover slots waited for a standby.';
 
 --
 -- Name: topology; Type: TABLE; Schema: pgquorum; Owner: -
@@ -9963,6 +9963,13 @@ ALTER TABLE ONLY pgquorum.node
     ADD CONSTRAINT node_pkey PRIMARY KEY (only_row);
 
 --
+-- Name: nonce nonce_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -
+--
+
+ALTER TABLE ONLY pgquorum.nonce
+    ADD CONSTRAINT nonce_pkey PRIMARY KEY (nonce);
+
+--
 -- Name: parked parked_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -
 --
 
@@ -10157,13 +10164,6 @@ ALTER TABLE ONLY pgquorum.signing_key
 
 ALTER TABLE ONLY pgquorum.source
     ADD CONSTRAINT source_pkey PRIMARY KEY (origin, log);
-
---
--- Name: token token_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -
---
-
-ALTER TABLE ONLY pgquorum.token
-    ADD CONSTRAINT token_pkey PRIMARY KEY (token);
 
 --
 -- Name: topology_part topology_part_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -

@@ -35,7 +35,7 @@ volumeMounts: []
 
 gateway:
   replicas: 2
-  # Required. A Secret with the key PGQUORUM_API_KEYS, or with the settings for tokens.
+  # Required. A Secret with the key PGQUORUM_API_KEYS, or with the settings for JWTs.
   accessSecret: ''
   # A Secret of the type kubernetes.io/tls. With it, HTTP and gRPC accept only TLS.
   tlsSecret: ''

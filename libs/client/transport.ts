@@ -20,7 +20,7 @@ export interface TransportOptions extends CallOptions {
    */
   readonly url: string;
   readonly apiKey?: string;
-  /** Acts as this tenant. Not needed if the key or token is bound to a tenant. */
+  /** Acts as this tenant. Not needed if the key or JWT is bound to a tenant. */
   readonly tenant?: string;
   /** Sent with each request, for example for a proxy. */
   readonly headers?: Readonly<Record<string, string>>;

@@ -2285,9 +2285,9 @@ export interface Ready {
 }
 
 export interface Access {
-  /** Whether this gateway asks for API keys or tokens. */
+  /** Whether this gateway asks for API keys or JWTs. */
   readonly needsKey: boolean;
-  /** The name of the caller in the audit log. Null if the request has no valid key or token. */
+  /** The name of the caller in the audit log. Null if the request has no valid key or JWT. */
   readonly principal: string | null;
   /** The tenant as which the caller acts. */
   readonly tenant?: string;

@@ -66,7 +66,7 @@ shuffled = sorted(rows.values(), key=lambda row: hashlib.sha256(row['id'].encode
 pathlib.Path(sys.argv[1]).write_text(json.dumps(shuffled))
 `;
 
-/** An embedding is the mean over the tokens, as the model card says. Texts are embedded singly, without padding. */
+/** An embedding is the mean over the model tokens, as the model card says. Texts are embedded singly, unpadded. */
 const embedProgram = `
 import json, sys
 import numpy, onnxruntime, tokenizers

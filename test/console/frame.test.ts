@@ -23,8 +23,8 @@ const grants = {
 const keyOf = (name: keyof typeof grants): string => `the-secret-of-${name}-is-long-enough`;
 const keysOf = (names: readonly (keyof typeof grants)[]): string =>
   names.map((name) => `${name}=sha256:${digestOf(keyOf(name)).toString('hex')}:${grants[name]}`).join();
-const jwtSecret = 'a-secret-for-tokens-that-is-long-enough-for-hs256';
-const tokenOf = (pgquorum: string): Promise<string> =>
+const jwtSecret = 'a-secret-for-jwts-that-is-long-enough-for-hs256';
+const jwtOf = (pgquorum: string): Promise<string> =>
   new SignJWT({ sub: 'ada', pgquorum })
     .setProtectedHeader({ alg: 'HS256' })
     .setExpirationTime('1h')
@@ -159,7 +159,7 @@ describeInBrowser('the console', (open) => {
       await using first = await cluster.startGateway({ PGQUORUM_API_KEYS: keysOf(['admin', 'reader']) });
       const { page, checkAppearance, allowErrors } = await open(`${urlOf(first)}/#/conflicts`);
       const signIn = async (key: string) => {
-        await page.getByLabel('API key or token').fill(key);
+        await page.getByLabel('API key or JWT').fill(key);
         await page.keyboard.press('Enter');
       };
       await signIn('wrong');
@@ -192,8 +192,8 @@ describeInBrowser('the console', (open) => {
     test.each([
       ['a key for one collection', () => keyOf('reader'), ['Collections', 'Conflicts']],
       [
-        'a token without topology:read',
-        () => tokenOf('cluster:read+vectors:read'),
+        'a JWT without topology:read',
+        () => jwtOf('cluster:read+vectors:read'),
         ['Overview', 'Collections', 'Conflicts', 'Jobs'],
       ],
     ] as const)('%s gets its views, and no request of them fails', async (_name, secret, titles) => {

@@ -91,7 +91,9 @@ describe('the API', () => {
       { id: 'q', distance: expect.closeTo(0) },
     ]);
     expect(timesSent('passage: dates')).toBe(1);
-    expect(await client.metrics()).toMatch(/^pgquorum_embedder_tokens_total\{endpoint="test".*\} [1-9]/m);
+    expect(await client.metrics()).toMatch(
+      /^pgquorum_embedder_model_tokens_total\{endpoint="test".*\} [1-9]/m,
+    );
   });
 
   test('no transaction is open while the endpoint is asked', async () => {

@@ -21,13 +21,13 @@ async function cloneBeside({ cluster, servers }: WrittenCluster): Promise<void> 
   const [first] = servers as [TestServer];
   const before = await identityOf(first);
   const clone = await cloneOf(cluster, first);
-  // Each node regularly sends its peers a random token, which it also stores. Until the original has sent a token that
+  // Each node regularly sends its peers a random nonce, which it also stores. Until the original has sent a nonce that
   // the clone lacks, the peers cannot distinguish the two.
   await eventually('the original has identified itself again', async () => {
-    const sql = 'select token from pgquorum.remembered where name = $1';
-    const [remembered] = await query<{ token: string }>(servers[1]!, sql, [first.name]);
+    const sql = 'select nonce from pgquorum.remembered where name = $1';
+    const [remembered] = await query<{ nonce: string }>(servers[1]!, sql, [first.name]);
     return (
-      (await query(clone, 'select from pgquorum.token where token = $1', [remembered!.token])).length === 0
+      (await query(clone, 'select from pgquorum.nonce where nonce = $1', [remembered!.nonce])).length === 0
     );
   });
   const node = (server: TestServer, number: number) => ({

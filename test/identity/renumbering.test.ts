@@ -192,17 +192,17 @@ test('a node that is put back to one copy again and again takes a number that no
   }
 });
 
-test('a token that reaches another node late does not take the place of a newer one', async () => {
+test('a nonce that reaches another node late does not take the place of a newer one', async () => {
   await using cluster = await startCluster({ count: 2, started: 'nodes' });
   const [first, second] = cluster.numbered as [ClusterNode, ClusterNode];
   const remembered = async () =>
-    (await cluster.query<{ token: string }>(1, 'select token from pgquorum.remembered'))[0];
+    (await cluster.query<{ nonce: string }>(1, 'select nonce from pgquorum.remembered'))[0];
   await using _ = confirming(first, [second], { aliveMs: 1 });
   const before = await eventually('it is remembered', remembered);
   const late = randomUUID();
   await cluster.query(1, rememberSql, [first.name, first.number, late, '1']);
-  expect((await remembered())!.token).not.toBe(late);
-  await eventually('it is remembered anew', async () => (await remembered())!.token !== before.token);
+  expect((await remembered())!.nonce).not.toBe(late);
+  await eventually('it is remembered anew', async () => (await remembered())!.nonce !== before.nonce);
   expect(await cluster.query(0, 'select number from pgquorum.node')).toEqual([{ number: first.number }]);
 });
 

@@ -87,12 +87,12 @@ async function putBack(log: LogName): Promise<void> {
     async () => (await rows('pgquorum.version_thinned')).every((count) => count === 100),
     longWait,
   );
-  // Nodes forget their identity tokens after a minute. Deleting the tokens makes the copy seem older than that.
+  // Nodes forget their identity nonces after a minute. Deleting the nonces makes the copy seem older than that.
   const before = await Promise.all([first, third].map(identityOf));
   for (const server of [first, third])
     await query(
       server,
-      `delete from pgquorum.token t where t.at < (select max(at) from pgquorum.token) - interval '1 second'`,
+      `delete from pgquorum.nonce t where t.at < (select max(at) from pgquorum.nonce) - interval '1 second'`,
     );
 
   await second.stop();

@@ -78,9 +78,9 @@ describeWithKafka('with Kafka as the change log', () => {
     const { spare } = await identityOf(server);
     await server.stop();
     await copyFolder(server.dataDir, copy);
-    const tokenSql = `select token, lsn from pgquorum.remembered where name = 'n2'`;
-    const tokens = await Promise.all(
-      peers.map((peer) => query<{ token: string; lsn: string }>(peer, tokenSql)),
+    const nonceSql = `select nonce, lsn from pgquorum.remembered where name = 'n2'`;
+    const nonces = await Promise.all(
+      peers.map((peer) => query<{ nonce: string; lsn: string }>(peer, nonceSql)),
     );
     await server.start();
     const lost = await written(writers[1]!);
@@ -89,10 +89,10 @@ describeWithKafka('with Kafka as the change log', () => {
     for (const peer of peers) await arrives(peer, lost);
     await replicators[1]!.stop();
     await server.kill9();
-    // As if no token had reached the peers since the copy was made.
-    const resetSql = `update pgquorum.remembered set token = $1, lsn = $2 where name = 'n2'`;
+    // As if no nonce had reached the peers since the copy was made.
+    const resetSql = `update pgquorum.remembered set nonce = $1, lsn = $2 where name = 'n2'`;
     for (const [at, peer] of peers.entries())
-      await query(peer, resetSql, [tokens[at]![0]!.token, tokens[at]![0]!.lsn]);
+      await query(peer, resetSql, [nonces[at]![0]!.nonce, nonces[at]![0]!.lsn]);
     await copyFolder(copy, server.dataDir);
     await server.start();
     await query(server, `select pg_logical_emit_message(false, 'filler', repeat('x', 8000000))`);

@@ -219,7 +219,7 @@ describe('on servers of their own', () => {
     await cluster.query(0, 'update account set balance = 0');
     await convergedRows(cluster, 'account');
     await cluster.query(2, add(5, 'true'));
-    // Without its replicator the node sends no token. So only the WAL positions show that it has lost writes.
+    // Without its replicator the node sends no nonce. So only the WAL positions show that it has lost writes.
     await cluster.replicators[2]!.stop();
     await baseBackup(server, backup, []);
     await cluster.query(2, `${add(40, 'true')}; update account set name = 'lost here'`);

@@ -180,7 +180,7 @@ test('no silent gap: a reader that rests notices that a table of pgquorum has le
   await eventually('a reader reports it', () => problem.test(cluster.log), longWait);
 });
 
-test('a peer that has the token of another database is noticed, although the rounds are short', async () => {
+test('a peer that has the nonce of another database is noticed, although the rounds are short', async () => {
   await eventually(
     'peers keep no sessions for it',
     async () => (await sessionsOn(1, 'identity')).length === 1,
@@ -192,7 +192,7 @@ test('a peer that has the token of another database is noticed, although the rou
     async () => {
       await cluster.query(
         1,
-        `update pgquorum.remembered set token = gen_random_uuid(), at = clock_timestamp() where name = 'n1'`,
+        `update pgquorum.remembered set nonce = gen_random_uuid(), at = clock_timestamp() where name = 'n1'`,
       );
       return problem.test(cluster.replicator.log);
     },

@@ -46,7 +46,7 @@ export const article = d.pgTable('article', {
   embedding: d.vector({ dimensions: 3 }),
   ${
     isLater
-      ? `price: d.bigint({ mode: 'number' }).notNull(), token: d.uuid().defaultRandom().unique()`
+      ? `price: d.bigint({ mode: 'number' }).notNull(), nonce: d.uuid().defaultRandom().unique()`
       : 'price: d.integer()'
   },
 }, (t) => [d.index('article_near').using('hnsw', t.embedding.op('vector_cosine_ops'))]);`;

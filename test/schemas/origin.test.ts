@@ -213,7 +213,7 @@ test('under migrate readers go on, writers wait, and our objects follow renames 
       `drop view cheap; alter table item rename to thing; alter table thing rename id to number;
       alter table thing drop about;
       update thing set price = price * 100; alter table thing alter number type bigint using number::bigint;
-      alter table thing add token uuid default gen_random_uuid(); drop table "Day Book"`,
+      alter table thing add nonce uuid default gen_random_uuid(); drop table "Day Book"`,
     );
   });
   const closedSql = `select where pg_sequence_last_value('pgquorum.closed') = 1`;

@@ -112,7 +112,7 @@ describe.each(await changeLogs())('schema changes through %s', (log) => {
           `alter table stock add new int; update stock set new = old * 2;
           alter table stock drop old, alter new set not null;
           alter table stock alter price type bigint using price * 100;
-          alter table stock add token uuid default gen_random_uuid(), add at timestamptz default now()`,
+          alter table stock add nonce uuid default gen_random_uuid(), add at timestamptz default now()`,
         ),
       ),
     );

@@ -17,7 +17,7 @@ const jwtSecret = planted('jwt-secret-of-more-than-32-characters');
 const url = `postgres://${planted('user')}:${planted('password')}@127.0.0.1:1/${planted('database')}`;
 
 let gateway: TestGateway;
-let token: string;
+let jwt: string;
 /** All responses. */
 const said: string[] = [];
 
@@ -29,7 +29,7 @@ beforeAll(async () => {
       PGQUORUM_JWT_SECRET: jwtSecret,
     },
   });
-  token = await new SignJWT({ sub: 'alice', pgquorum: '*' })
+  jwt = await new SignJWT({ sub: 'alice', pgquorum: '*' })
     .setProtectedHeader({ alg: 'HS256' })
     .setExpirationTime('1h')
     .sign(new TextEncoder().encode(jwtSecret));
@@ -63,19 +63,19 @@ async function call(service: string, method: string, request: object, as = plain
 }
 
 const secretsIn = (texts: readonly string[]): string[] =>
-  [/planted-[a-z0-9-]{0,40}/, /4c1f9e7a5b3d2f60/, new RegExp(token.split('.')[2]!)].flatMap((secret) =>
+  [/planted-[a-z0-9-]{0,40}/, /4c1f9e7a5b3d2f60/, new RegExp(jwt.split('.')[2]!)].flatMap((secret) =>
     texts.flatMap((text) => secret.exec(text)?.[0] ?? []),
   );
 
 test('the search sees what is there', () => {
   expect(secretsIn(['nothing', `x ${plain} x`])).toHaveLength(2);
-  expect(secretsIn([`Bearer ${token}`])).toHaveLength(1);
+  expect(secretsIn([`Bearer ${jwt}`])).toHaveLength(1);
 });
 
 test('nothing that a gateway answers, logs or counts holds a secret', async () => {
   const row = { metadata: { card: planted('row') } };
-  for (const as of [plain, hashedKey, token]) expect(await http('GET', '/v1/collections', { as })).toBe(200);
-  for (const as of [`${plain}x`, `${token}x`, planted('wrong'), `${token.slice(0, -5)}AAAAA`])
+  for (const as of [plain, hashedKey, jwt]) expect(await http('GET', '/v1/collections', { as })).toBe(200);
+  for (const as of [`${plain}x`, `${jwt}x`, planted('wrong'), `${jwt.slice(0, -5)}AAAAA`])
     expect([await http('GET', '/v1/collections', { as }), await call('Collections', 'List', {}, as)]).toEqual(
       [401, grpc.status.UNAUTHENTICATED],
     );
@@ -111,7 +111,7 @@ test('nothing that a gateway answers, logs or counts holds a secret', async () =
     '/openapi.json',
     '/',
   ])
-    await http('GET', path, { as: token });
+    await http('GET', path, { as: jwt });
   expect(said.length).toBeGreaterThan(20);
   expect(said.join('')).toContain('replica');
   expect(gateway.log.join('')).toMatch(/"audit":true/);

@@ -335,8 +335,8 @@ test('a tenant sees only collections with tenants, without their sizes and split
   expect(await codeOf(clientOf('reader').vectors.upsert('docs', [row('a', 1)]))).toBe('permission_denied');
 });
 
-test('a caller acts as the tenant of its key or token, and no header changes that', async () => {
-  const tokenOf = (pgquorum: unknown) =>
+test('a caller acts as the tenant of its key or JWT, and no header changes that', async () => {
+  const jwtOf = (pgquorum: unknown) =>
     new SignJWT({ pgquorum })
       .setProtectedHeader({ alg: 'HS256' })
       .setSubject('ann')
@@ -349,8 +349,8 @@ test('a caller acts as the tenant of its key or token, and no header changes tha
         ({ count: rows }) => rows,
         ({ code }: PgquorumError) => code,
       );
-  const token = await tokenOf({ capabilities: ['vectors:read'], tenant: 'acm' });
-  expect([await count(token), await count(token, 'acm'), await count(token, 'acme')]).toEqual([
+  const jwt = await jwtOf({ capabilities: ['vectors:read'], tenant: 'acm' });
+  expect([await count(jwt), await count(jwt, 'acm'), await count(jwt, 'acme')]).toEqual([
     7,
     7,
     'permission_denied',

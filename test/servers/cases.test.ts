@@ -220,7 +220,7 @@ test('doctor names each missing setting, and a standby that lacks what a peer ha
       return true;
     });
 
-    // Hides the loss from two checks, as if only the last moment had been lost. The peers forget the identity token of
+    // Hides the loss from two checks, as if only the last moment had been lost. The peers forget the identity nonce of
     // n1, and a filler message moves the end of its WAL forward.
     await replicator.kill();
     for (const peer of servers.slice(1))

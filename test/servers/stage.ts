@@ -75,7 +75,7 @@ export async function startStandby({ first, standby }: Stage): Promise<void> {
 }
 
 /**
- * Waits until the standby has all logical slots of the first node, and an identity token that was created while commits
+ * Waits until the standby has all logical slots of the first node, and an identity nonce that was created while commits
  * and the readers of failover slots waited for the standby.
  */
 export async function untilMirrored(stage: Stage): Promise<void> {
@@ -88,7 +88,7 @@ export async function untilMirrored(stage: Stage): Promise<void> {
       // An idle server would log the running transactions only every 15 seconds, and a slot advances with that record.
       await query({ url: first.superUrl }, 'select pg_log_standby_snapshot()');
       expect(await query(standby, slots)).toEqual(await query(first, slots));
-      return (await query(standby, 'select from pgquorum.token where mirrored')).length > 0;
+      return (await query(standby, 'select from pgquorum.nonce where mirrored')).length > 0;
     },
     longWait,
   );

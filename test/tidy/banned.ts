@@ -28,7 +28,7 @@ const banned: readonly Banned[] = [
     instead: 'one declaration or assignment on each line',
     where: anyScript,
     except: /^test\/tidy\//,
-    broken: inProduct('let [token, left] = [null, items];'),
+    broken: inProduct('let [nonce, left] = [null, items];'),
   },
   {
     what: 'new pg.Client and new pg.Pool',
@@ -224,7 +224,7 @@ const banned: readonly Banned[] = [
     where: product,
     // A change that an edge applies stays in its log until it is on disk. See replication/apply/lanes/early-commits.ts.
     // Decisions about transactions stay in the Raft log in the same way. Clocks and traffic are only measurements.
-    // A borrowed session writes clocks and tokens. A node keeps its earlier tokens, so a peer may lose the last one.
+    // A borrowed session writes clocks and nonces. A node keeps its earlier nonces, so a peer may lose the last one.
     except:
       /^libs\/testing\/|\/(write-progress|transaction-tables|clock-drift|samples|borrowed-session|.*\.test)\./,
     broken: inProduct(`set synchronous_commit = off`),

@@ -52,21 +52,22 @@ export interface AppParts {
   readonly supervisor?: AskSupervisor | undefined;
 }
 
-type Token<T> = InjectionToken & ((symbol & { readonly of?: T }) | (abstract new (...parts: never) => T));
+type ProviderKey<T> = InjectionToken &
+  ((symbol & { readonly of?: T }) | (abstract new (...parts: never) => T));
 
-export const settingsToken: Token<Settings> = Symbol('settings');
-export const loggerToken: Token<Logger> = Symbol('logger');
-export const supervisorToken: Token<AskSupervisor | null> = Symbol('supervisor');
+export const SETTINGS: ProviderKey<Settings> = Symbol('settings');
+export const LOGGER: ProviderKey<Logger> = Symbol('logger');
+export const SUPERVISOR: ProviderKey<AskSupervisor | null> = Symbol('supervisor');
 
-/** Declares a Nest provider. The compiler checks the parameters of the factory against the injected tokens. */
+/** Declares a Nest provider. The compiler checks the parameters of the factory against what is injected. */
 export const provide = <T, const Parts extends readonly unknown[]>(
-  token: abstract new (...parts: never) => T,
-  inject: { readonly [At in keyof Parts]: Token<Parts[At]> },
+  provided: abstract new (...parts: never) => T,
+  inject: { readonly [At in keyof Parts]: ProviderKey<Parts[At]> },
   useFactory: (...parts: Parts) => NoInfer<T>,
-): FactoryProvider => ({ provide: token, inject: [...inject], useFactory: useFactory as () => T });
+): FactoryProvider => ({ provide: provided, inject: [...inject], useFactory: useFactory as () => T });
 
 const shared = [
-  provide(ShardPlacement, [Nodes, settingsToken], (nodes, settings) => {
+  provide(ShardPlacement, [Nodes, SETTINGS], (nodes, settings) => {
     const placement = new ShardPlacement(nodes.all, settings);
     nodes.onChange(() => placement.place(nodes.all));
     return placement;
@@ -79,19 +80,19 @@ const shared = [
   ),
   provide(
     ReplicaStates,
-    [Nodes, settingsToken, loggerToken],
+    [Nodes, SETTINGS, LOGGER],
     (nodes, settings, logger) =>
       new ReplicaStates({ nodes, logger, sessionsMax: connectionShares(settings).fanOutMax }),
   ),
   provide(
     RenewedLeases,
-    [Nodes, settingsToken],
+    [Nodes, SETTINGS],
     (nodes, { cluster }) =>
       new RenewedLeases(new PostgresLeaseNetwork(cluster, () => nodes.all.map(({ address }) => address))),
   ),
   provide(
     QuorumReplicator,
-    [ReplicaRouter, RenewedLeases, loggerToken],
+    [ReplicaRouter, RenewedLeases, LOGGER],
     (router, { reader }, logger) => new QuorumReplicator({ router, fencing: new Fencing(reader), logger }),
   ),
   provide(
@@ -101,7 +102,7 @@ const shared = [
   ),
   provide(
     Coordinator,
-    [settingsToken, ReplicaRouter, QuorumReplicator, ReplicaStates, RenewedLeases, GatewayMetrics],
+    [SETTINGS, ReplicaRouter, QuorumReplicator, ReplicaStates, RenewedLeases, GatewayMetrics],
     (settings, router, replicator, states, { reader: leases }, metrics) => {
       const onEnd = (end: TransactionEnd): void => metrics.countTransaction(end);
       const replicas = postgresTransactions(router, states, transactionsAtOnce(settings));
@@ -110,15 +111,15 @@ const shared = [
       );
     },
   ),
-  provide(Relay, [Coordinator, Nodes, loggerToken], (coordinator, nodes, logger) => {
+  provide(Relay, [Coordinator, Nodes, LOGGER], (coordinator, nodes, logger) => {
     const onError = (err: unknown) => logger.error({ err }, 'a request from another gateway has failed');
     return new Relay({ coordinator, nodes, onError });
   }),
   provide(ConflictStore, [Nodes], (nodes) => new ConflictStore(nodes)),
-  provide(JobBoard, [Nodes, settingsToken], (nodes, settings) => new JobBoard(nodes, settings)),
+  provide(JobBoard, [Nodes, SETTINGS], (nodes, settings) => new JobBoard(nodes, settings)),
   provide(
     Embedders,
-    [settingsToken, GatewayMetrics],
+    [SETTINGS, GatewayMetrics],
     ({ embedders }, { registry }) => new Embedders(embedders, registry),
   ),
   provide(ReadRates, [], () => new ReadRates()),
@@ -129,9 +130,9 @@ const shared = [
 export class CoreModule {
   static with({ settings, nodes, aliases, metrics, logger, supervisor }: AppParts): DynamicModule {
     const providers = [
-      { provide: settingsToken, useValue: settings },
-      { provide: loggerToken, useValue: logger },
-      { provide: supervisorToken, useValue: supervisor ?? null },
+      { provide: SETTINGS, useValue: settings },
+      { provide: LOGGER, useValue: logger },
+      { provide: SUPERVISOR, useValue: supervisor ?? null },
       { provide: Nodes, useValue: nodes },
       { provide: Aliases, useValue: aliases },
       { provide: GatewayMetrics, useValue: metrics },

@@ -25,7 +25,7 @@ import { openCluster, type InitOptions, type OpenedCluster } from '#core/members
 import { ClusterView } from './cluster-view.ts';
 import { ReplicationMetrics } from './metrics.ts';
 import { StatusServer } from './status.server.ts';
-import { REPLICATION, type Replication } from './tokens.ts';
+import { REPLICATION, type Replication } from './replication.ts';
 import { Supervisor } from './supervisor.ts';
 import { servedOf } from './loops.ts';
 import { Embedders } from '#core/data/index.ts';

@@ -40,7 +40,7 @@ import {
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { formatTopicName, topicName } from '#core/model/names.ts';
 import type { Position } from '#core/model/changes/change.ts';
-import type { Replication } from './tokens.ts';
+import type { Replication } from './replication.ts';
 
 /**
  * Opens the WAL of `origin`. Set `feeds` if its changes are written to a Kafka topic. That needs other options, because

@@ -4,7 +4,7 @@ import type { Schedule } from '#core/platform/loops.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { drainParked, runCopier, runResyncedEdge } from '#core/replication/index.pg.ts';
 import { notePosition, openReader, readOwnTopicToEnd } from './change-log.ts';
-import type { Replication } from './tokens.ts';
+import type { Replication } from './replication.ts';
 
 type EdgeLoop = (schedule: Schedule, origin: ClusterNode, target: ClusterNode) => Promise<void>;
 

@@ -4,7 +4,7 @@ import type { Schedule } from '#core/platform/loops.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { runResyncedFeed } from '#core/replication/index.pg.ts';
 import { openFormatWriter, openTopic, openWal, openWriter } from './change-log.ts';
-import type { Replication } from './tokens.ts';
+import type { Replication } from './replication.ts';
 
 type NodeLoop = (schedule: Schedule, origin: ClusterNode) => Promise<void>;
 

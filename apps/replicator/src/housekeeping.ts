@@ -18,7 +18,7 @@ import { monotonicMs } from '#core/platform/runtime.ts';
 import { isConnectionError } from '#core/postgres/classify.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { withConnection } from '#core/postgres/connect.pg.ts';
-import type { Replication } from './tokens.ts';
+import type { Replication } from './replication.ts';
 
 const forgetEveryMs = 60_000;
 /** The time between two rounds while the cluster is idle. */

@@ -22,7 +22,7 @@ import {
   type VectorIndex,
 } from '#core/data/index.pg.ts';
 import { runIndexer } from '#core/schema/index.pg.ts';
-import type { Replication } from './tokens.ts';
+import type { Replication } from './replication.ts';
 
 const connection = { application: 'pgquorum indexes' };
 const afterFailureMs = 3_600_000;

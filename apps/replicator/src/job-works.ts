@@ -32,7 +32,7 @@ import { syncJob, syncWork, verifyJob, verifyWork } from '#core/replication/inde
 import { changeFactorJob, moveJob, rebalanceJob, takeShardsJob } from '#core/shards/index.ts';
 import { throwAwayNodes } from '#embedded/throw-away.pg.ts';
 import { deleteTopicsOf, readTopicToEnd } from './change-log.ts';
-import type { Replication } from './tokens.ts';
+import type { Replication } from './replication.ts';
 import { reembedJob } from '#core/data/index.ts';
 
 export function shardSettings({ settings, limiters, logger }: Replication): ShardJobSettings {

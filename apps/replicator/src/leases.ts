@@ -5,7 +5,7 @@ import { runWriter } from '#core/shards/index.pg.ts';
 import { ShardPlacement } from '#core/cluster/topology/index.ts';
 import type { Schedule } from '#core/platform/loops.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
-import type { Replication } from './tokens.ts';
+import type { Replication } from './replication.ts';
 import { runEmbedder } from '#core/data/index.pg.ts';
 
 export const endGoneLeases =

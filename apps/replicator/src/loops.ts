@@ -34,7 +34,7 @@ import {
   reconcileTopology,
 } from './membership.ts';
 import { applyLimits } from './throttle.ts';
-import type { Replication } from './tokens.ts';
+import type { Replication } from './replication.ts';
 import { verifyShards } from './verifying.ts';
 import { Clashes, runClashes, runResolvers } from '#core/data/index.pg.ts';
 import { runSqlWaits } from '#core/cluster/edges/sql-waits.pg.ts';

@@ -14,7 +14,7 @@ import { runJobs } from '#core/jobs/runner.pg.ts';
 import type { Schedule } from '#core/platform/loops.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { jobWorks, shardSettings } from './job-works.ts';
-import type { Replication } from './tokens.ts';
+import type { Replication } from './replication.ts';
 import { runControlMember, controlSettings } from '#core/cluster/control/index.pg.ts';
 import { runNodeReconciler } from '#core/schema/index.pg.ts';
 

@@ -11,7 +11,7 @@ import { armFaults } from '#core/platform/faults/arm.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
 import { setTimer } from '#core/platform/runtime.ts';
 import { startReplicator } from './app.module.ts';
-import { REPLICATION, type Replication } from './tokens.ts';
+import { REPLICATION, type Replication } from './replication.ts';
 
 /**
  * On shutdown, the process ends after this time, even if loops still run. The apply workers (lanes) need at most 10 s

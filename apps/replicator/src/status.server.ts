@@ -10,7 +10,7 @@ import {
 import { HealthMetrics } from '#core/health/index.ts';
 import { servedOf } from './loops.ts';
 import { witnessesOf } from '#core/cluster/topology/index.ts';
-import { REPLICATION, type Replication } from './tokens.ts';
+import { REPLICATION, type Replication } from './replication.ts';
 
 @Injectable()
 export class StatusServer implements OnApplicationBootstrap, BeforeApplicationShutdown {

@@ -5,7 +5,7 @@
  */
 import { openCluster, type OpenedCluster } from '#core/membership/index.pg.ts';
 import { isConnectionError } from '#core/postgres/classify.ts';
-import type { Replication } from './tokens.ts';
+import type { Replication } from './replication.ts';
 import { wantedLoops, keyOf, servedOf, type LoopOptions } from './loops.ts';
 import { ClusterView } from './cluster-view.ts';
 import { backoffMs } from '#core/platform/backoff.ts';

@@ -7,7 +7,7 @@ import { every, type Schedule } from '#core/platform/loops.ts';
 import type { Node } from '#core/cluster/nodes/index.pg.ts';
 import type { ClusterStatus } from '#core/health/index.pg.ts';
 import { isNodeFailure } from '#core/postgres/classify.ts';
-import type { Replication } from './tokens.ts';
+import type { Replication } from './replication.ts';
 
 export function applyLimits(r: Replication): (schedule: Schedule) => Promise<void> {
   const measure = measuring(r);

@@ -40,7 +40,7 @@ class Model:
         self._session = onnxruntime.InferenceSession(hf_hub_download(MODEL, "onnx/model.onnx"), options)
 
     def embed(self, text: str) -> NDArray[np.float32]:
-        """The mean of the vectors of all tokens, with the length 1."""
+        """The mean of the vectors of all model tokens, with the length 1."""
         ids = np.array([self._tokenizer.encode(text).ids])
         inputs = {"input_ids": ids, "attention_mask": np.ones_like(ids), "token_type_ids": np.zeros_like(ids)}
         mean = self._session.run(None, inputs)[0][0].mean(axis=0)

@@ -10,11 +10,11 @@ const operationIds = z.array(z.string());
 
 const access = z
   .object({
-    needsKey: z.boolean().describe('Whether this gateway asks for API keys or tokens.'),
+    needsKey: z.boolean().describe('Whether this gateway asks for API keys or JWTs.'),
     principal: z
       .string()
       .nullable()
-      .describe('The name of the caller in the audit log. Null if the request has no valid key or token.'),
+      .describe('The name of the caller in the audit log. Null if the request has no valid key or JWT.'),
     tenant: z.string().optional().describe('The tenant as which the caller acts.'),
     operations: operationIds.describe('The operations that the caller may call without naming a collection.'),
     collections: z.array(

@@ -76,7 +76,7 @@ export async function revokeKey(name: string, cli: Cli): Promise<void> {
   await cli.confirm(
     kept.length > 0
       ? `Callers with the key ${name} will be refused.`
-      : `${name} is the last key. Without keys and tokens, a gateway on a loopback address lets everybody on its ` +
+      : `${name} is the last key. Without keys and JWTs, a gateway on a loopback address lets everybody on its ` +
           'machine do everything, and any other gateway refuses to start.',
   );
   changeSettingsFile({ [variable]: kept.length === 0 ? undefined : kept });

@@ -16,7 +16,7 @@ export function SignIn({ wasRefused }: { readonly wasRefused: boolean }) {
   const onSubmit = (event: Event): void => {
     event.preventDefault();
     void action.run(async () => {
-      if (!(await signIn(key.trim()))) throw new Error('The gateway does not accept this key or token.');
+      if (!(await signIn(key.trim()))) throw new Error('The gateway does not accept this key or JWT.');
     });
   };
   return (
@@ -32,7 +32,7 @@ export function SignIn({ wasRefused }: { readonly wasRefused: boolean }) {
             The gateway no longer accepts your key. It was revoked, or it has expired.
           </Notice>
         )}
-        <Field label="API key or token" type="password" mono required value={key} onChange={setKey} />
+        <Field label="API key or JWT" type="password" mono required value={key} onChange={setKey} />
         <ErrorNotice error={action.error} />
         <Button type="submit" kind="primary" busy={action.isBusy}>
           Sign in

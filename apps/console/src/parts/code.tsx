@@ -28,16 +28,16 @@ export const Command = ({ text, plain }: { readonly text: string; readonly plain
   </div>
 );
 
-const token = /("(?:[^"\\]|\\.)*":?|-?\d[\d.e+-]*|true|false|null)/;
+const literalPattern = /("(?:[^"\\]|\\.)*":?|-?\d[\d.e+-]*|true|false|null)/;
 const kindOf = (text: string): string =>
   text.endsWith(':') ? 'json-key' : text.startsWith('"') ? 'json-text' : 'json-value';
-/** JSON texts that are longer than this get no colours, because each coloured token costs a DOM element. */
+/** JSON texts that are longer than this get no colours, because each coloured piece costs a DOM element. */
 const colouredMax = 20_000;
 
 /** JSON with colours, for use inside other text. */
 export function JsonText({ value, indent }: { readonly value: unknown; readonly indent?: number }) {
   const text = JSON.stringify(value, null, indent) ?? '';
-  const pieces = text.length > colouredMax ? [text] : text.split(token);
+  const pieces = text.length > colouredMax ? [text] : text.split(literalPattern);
   return (
     <code>
       {pieces.map((piece, at) => (at % 2 === 0 ? piece : <span class={kindOf(piece)}>{piece}</span>))}

@@ -28,9 +28,9 @@ export function chooseTheme(choice: ThemeChoice): void {
 systemIsDark.addEventListener('change', apply);
 apply();
 
-/** The current theme. A canvas drawing uses this to redraw when the theme changes, with colours from `tokenOf`. */
+/** The current theme. A canvas drawing uses this to redraw when the theme changes, with colours from `cssValueOf`. */
 export const useTheme = (): 'light' | 'dark' => useStore(theme);
 
-/** The current value of a CSS variable of tokens.css, such as `--accent`. */
-export const tokenOf = (name: `--${string}`): string =>
+/** The current value of a CSS variable of theme.css, such as `--accent`. */
+export const cssValueOf = (name: `--${string}`): string =>
   getComputedStyle(document.documentElement).getPropertyValue(name).trim();

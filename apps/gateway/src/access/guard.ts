@@ -1,10 +1,10 @@
 /**
  * Authenticates callers, and decides which operations they may call.
  *
- * If API keys or tokens are configured, every call except health needs one, with the capability that the declaration of
+ * If API keys or JWTs are configured, every call except health needs one, with the capability that the declaration of
  * its operation names.
  *
- * Without API keys and tokens, the gateway only binds loopback addresses, and every local caller may do everything.
+ * Without API keys and JWTs, the gateway only binds loopback addresses, and every local caller may do everything.
  * Browsers may then only call from pages of the gateway itself. Without this rule, any web page could call the gateway
  * through the user's browser.
  */
@@ -23,7 +23,7 @@ import type { Settings } from '#core/platform/config/settings.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import { isOfTenant } from '#core/collections/tenants.ts';
 import type { Identity } from './identity.ts';
-import { looksLikeToken, acceptsTokens, Tokens, type TokenSettings } from './tokens.ts';
+import { looksLikeJwt, acceptsJwts, JwtVerifier, type JwtSettings } from './jwt.ts';
 
 /** The parts of a request that identify its caller. */
 export interface Credentials {
@@ -65,18 +65,17 @@ export const isLoopbackHost = (host: string): boolean => {
   return isIP(bare) === 4 && bare.startsWith('127.');
 };
 
-export type GuardSettings = TokenSettings & Pick<Settings, 'apiKeys'>;
+export type GuardSettings = JwtSettings & Pick<Settings, 'apiKeys'>;
 
-const asksWho = (settings: GuardSettings): boolean =>
-  settings.apiKeys !== undefined || acceptsTokens(settings);
+const asksWho = (settings: GuardSettings): boolean => settings.apiKeys !== undefined || acceptsJwts(settings);
 
-/** Refuses to bind an address that other machines can reach if no API keys or tokens are configured. */
+/** Refuses to bind an address that other machines can reach if no API keys or JWTs are configured. */
 export function checkBinding(settings: GuardSettings & Pick<Settings, 'host'>): void {
   if (!asksWho(settings) && !isLoopbackHost(settings.host)) {
     throw new PgquorumError(
       'settings_invalid',
       `PGQUORUM_HOST: ${settings.host} is not a loopback address; to listen on it, set PGQUORUM_API_KEYS or ` +
-        'configure tokens',
+        'configure JWTs',
     );
   }
 }
@@ -84,13 +83,13 @@ export function checkBinding(settings: GuardSettings & Pick<Settings, 'host'>): 
 export class Guard {
   readonly #asks: boolean;
   readonly #keys: readonly ApiKey[];
-  readonly #tokens: Tokens | null;
+  readonly #jwtVerifier: JwtVerifier | null;
   readonly #options: GuardOptions;
 
   constructor(settings: GuardSettings, options: GuardOptions) {
     this.#asks = asksWho(settings);
     this.#keys = (settings.apiKeys ?? []).map(parseApiKey);
-    this.#tokens = acceptsTokens(settings) ? new Tokens(settings) : null;
+    this.#jwtVerifier = acceptsJwts(settings) ? new JwtVerifier(settings) : null;
     this.#options = options;
   }
 
@@ -119,10 +118,11 @@ export class Guard {
     if (!this.#asks) return everyone;
     const named = typeof apiKey === 'string' && apiKey !== '' ? apiKey : null;
     const given = named ?? bearerOf(authorization);
-    if (given === null) throw new PgquorumError('unauthenticated', 'the request has no API key or token');
+    if (given === null) throw new PgquorumError('unauthenticated', 'the request has no API key or JWT');
     const found = findKey(this.#keys, given);
     if (found !== undefined) return found;
-    if (this.#tokens !== null && named === null && looksLikeToken(given)) return this.#tokens.identify(given);
+    if (this.#jwtVerifier !== null && named === null && looksLikeJwt(given))
+      return this.#jwtVerifier.identify(given);
     throw new PgquorumError('unauthenticated', 'the API key is not known');
   }
 

@@ -6,14 +6,14 @@ import { JobBoard } from '#core/data/index.pg.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import { previewSchemas } from '#core/schema/index.pg.ts';
 import { attachSchemaJob, type CollectionDefaults } from '#core/schema/index.ts';
-import { settingsToken } from '../core.module.ts';
+import { SETTINGS } from '../core.module.ts';
 import type { Call } from '../serving/caller.ts';
 import { Serves } from '../serving/decorators.ts';
 
 @Controller()
 export class AttachSchemasController {
   constructor(
-    @Inject(settingsToken) private readonly settings: Settings,
+    @Inject(SETTINGS) private readonly settings: Settings,
     @Inject(JobBoard) private readonly jobs: JobBoard,
     @Inject(Nodes) private readonly nodes: Nodes,
   ) {}

@@ -15,7 +15,7 @@ import {
 } from '#core/cluster/topology/index.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import { wallClockText } from '#core/platform/runtime.ts';
-import { settingsToken } from '../core.module.ts';
+import { SETTINGS } from '../core.module.ts';
 import type { Call } from '../serving/caller.ts';
 import { Serves } from '../serving/decorators.ts';
 
@@ -23,7 +23,7 @@ import { Serves } from '../serving/decorators.ts';
 export class BackupScheduleController {
   constructor(
     @Inject(Nodes) private readonly nodes: Nodes,
-    @Inject(settingsToken) private readonly settings: Settings,
+    @Inject(SETTINGS) private readonly settings: Settings,
   ) {}
 
   @Serves(api.getBackupSchedule)

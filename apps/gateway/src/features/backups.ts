@@ -8,14 +8,14 @@ import { JobBoard } from '#core/data/index.pg.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import { pageOf } from '#core/platform/requests/list-query.ts';
 import { wallClockMs } from '#core/platform/runtime.ts';
-import { settingsToken } from '../core.module.ts';
+import { SETTINGS } from '../core.module.ts';
 import { Serves } from '../serving/decorators.ts';
 
 @Controller()
 export class BackupsController {
   constructor(
     @Inject(JobBoard) private readonly jobs: JobBoard,
-    @Inject(settingsToken) private readonly settings: Settings,
+    @Inject(SETTINGS) private readonly settings: Settings,
   ) {}
 
   @Serves(api.createBackup)

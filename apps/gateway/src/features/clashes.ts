@@ -3,7 +3,7 @@ import { Controller, Inject, Module } from '@nestjs/common';
 import { api, type Input, type Result } from '#api/catalog.ts';
 import { Nodes } from '#core/cluster/nodes/index.pg.ts';
 import { Clashes } from '#core/data/index.pg.ts';
-import { provide, settingsToken } from '../core.module.ts';
+import { provide, SETTINGS } from '../core.module.ts';
 import { Serves } from '../serving/decorators.ts';
 
 @Controller()
@@ -29,7 +29,7 @@ export class ClashesController {
 @Module({
   controllers: [ClashesController],
   providers: [
-    provide(Clashes, [Nodes, settingsToken], (nodes, { cluster }) => new Clashes(cluster, () => nodes.all)),
+    provide(Clashes, [Nodes, SETTINGS], (nodes, { cluster }) => new Clashes(cluster, () => nodes.all)),
   ],
 })
 export class ClashesModule {}

@@ -36,7 +36,7 @@ import { hasCode, isPgquorumError } from '#core/platform/errors/error.ts';
 import { checkCollectionName } from '#core/platform/requests/fields.ts';
 import { pageOf } from '#core/platform/requests/list-query.ts';
 import { deadlineIn } from '#core/postgres/deadline.ts';
-import { settingsToken } from '../core.module.ts';
+import { SETTINGS } from '../core.module.ts';
 import type { Call } from '../serving/caller.ts';
 import { Serves } from '../serving/decorators.ts';
 import { parseEmbedder, type EmbedderRequest } from '#core/collections/embedder.ts';
@@ -66,7 +66,7 @@ const isKnown = ({ rights, tenant }: Call, { name, definition }: CollectionRow):
 @Controller()
 export class CollectionsController {
   constructor(
-    @Inject(settingsToken) private readonly settings: Settings,
+    @Inject(SETTINGS) private readonly settings: Settings,
     @Inject(CollectionDirectory) private readonly directory: CollectionDirectory,
     @Inject(JobBoard) private readonly jobs: JobBoard,
     @Inject(Nodes) private readonly nodes: Nodes,

@@ -29,7 +29,7 @@ import type { JobView } from '#core/jobs/job.ts';
 import { hasCode, PgquorumError } from '#core/platform/errors/error.ts';
 import { invalid } from '#core/platform/requests/fields.ts';
 import { deadlineIn } from '#core/postgres/deadline.ts';
-import { provide, settingsToken } from '../core.module.ts';
+import { provide, SETTINGS } from '../core.module.ts';
 import { deadlineOf, type Call } from '../serving/caller.ts';
 import { Serves } from '../serving/decorators.ts';
 
@@ -175,7 +175,7 @@ const decisionCall = (
   providers: [
     provide(
       RecordTransactions,
-      [ReplicaRouter, Writer, settingsToken],
+      [ReplicaRouter, Writer, SETTINGS],
       (router, writer, { consistencyLevel: level }) => new RecordTransactions({ router, writer, level }),
     ),
     provide(ConflictRestorer, [RecordTransactions], (transactions) => new ConflictRestorer(transactions)),

@@ -21,7 +21,7 @@ import { invalid } from '#core/platform/requests/fields.ts';
 import { pageOf } from '#core/platform/requests/list-query.ts';
 import { until } from '#core/platform/loops.ts';
 import { monotonicMs } from '#core/platform/runtime.ts';
-import { provide, settingsToken } from '../core.module.ts';
+import { provide, SETTINGS } from '../core.module.ts';
 import { waitMsOf, type Call, type Caller } from '../serving/caller.ts';
 import { Serves } from '../serving/decorators.ts';
 import { endOf, OpenStreams } from '../serving/open-streams.ts';
@@ -36,7 +36,7 @@ export class ControlController implements OnModuleDestroy, OnApplicationShutdown
   readonly #waiting = new OpenStreams({ of: 'the topology', max: 2000 });
 
   constructor(
-    @Inject(settingsToken) private readonly settings: Settings,
+    @Inject(SETTINGS) private readonly settings: Settings,
     @Inject(ControlBoard) private readonly board: ControlBoard,
     @Inject(Nodes) private readonly nodes: Nodes,
     @Inject(StatusViews) private readonly status: StatusViews,

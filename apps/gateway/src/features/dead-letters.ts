@@ -6,7 +6,7 @@ import { DeadLetterReplay, DeadLetterStore } from '#core/data/index.pg.ts';
 import { defaultTimeoutMs } from '#core/data/index.ts';
 import { deadlineIn } from '#core/postgres/deadline.ts';
 import { deadLetterQuery } from '#core/replication/index.ts';
-import { loggerToken, provide } from '../core.module.ts';
+import { LOGGER, provide } from '../core.module.ts';
 import type { Call } from '../serving/caller.ts';
 import { Serves } from '../serving/decorators.ts';
 
@@ -44,7 +44,7 @@ export class DeadLettersController {
     provide(DeadLetterStore, [Nodes], (nodes) => new DeadLetterStore(nodes)),
     provide(
       DeadLetterReplay,
-      [DeadLetterStore, loggerToken],
+      [DeadLetterStore, LOGGER],
       (store, logger) => new DeadLetterReplay({ store, logger }),
     ),
   ],

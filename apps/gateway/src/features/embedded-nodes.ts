@@ -9,7 +9,7 @@ import { whyNeeded } from '#core/health/index.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import { deadlineIn } from '#core/postgres/deadline.ts';
 import type { AskSupervisor, EmbeddedNodeView } from '#embedded/channel.ts';
-import { supervisorToken } from '../core.module.ts';
+import { SUPERVISOR } from '../core.module.ts';
 import { Serves } from '../serving/decorators.ts';
 import { ControlModule } from './control.ts';
 
@@ -22,7 +22,7 @@ export class EmbeddedNodesController {
   #lastStop: Promise<unknown> = Promise.resolve();
 
   constructor(
-    @Inject(supervisorToken) private readonly supervisor: AskSupervisor | null,
+    @Inject(SUPERVISOR) private readonly supervisor: AskSupervisor | null,
     @Inject(Nodes) private readonly nodes: Nodes,
     @Inject(ControlBoard) private readonly board: ControlBoard,
     @Inject(CollectionDirectory) private readonly directory: CollectionDirectory,

@@ -16,7 +16,7 @@ import { isPgquorumError, PgquorumError } from '#core/platform/errors/error.ts';
 import { readJsonBytes, ValueBudget } from '#core/platform/event-loop/bounded-json.ts';
 import { invalid } from '#core/platform/requests/fields.ts';
 import { allows } from '../access/guard.ts';
-import { settingsToken } from '../core.module.ts';
+import { SETTINGS } from '../core.module.ts';
 import { ownAddress } from '../http/access-hooks.ts';
 import { identityOf } from '../http/call.ts';
 import { Route } from '../serving/decorators.ts';
@@ -35,7 +35,7 @@ class McpController {
   readonly #mode: Settings['mcp'];
   readonly #tools: readonly Tool[];
 
-  constructor(@Inject(settingsToken) { mcp }: Settings) {
+  constructor(@Inject(SETTINGS) { mcp }: Settings) {
     this.#mode = mcp;
     this.#tools = mcp === 'off' ? [] : makeTools();
   }

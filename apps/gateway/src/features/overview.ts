@@ -15,7 +15,7 @@ import {
 } from '#core/health/index.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import { hasCode } from '#core/platform/errors/error.ts';
-import { settingsToken } from '../core.module.ts';
+import { SETTINGS } from '../core.module.ts';
 import { Serves } from '../serving/decorators.ts';
 import { ControlModule } from './control.ts';
 import { StatusModule, StatusViews } from './status.ts';
@@ -27,7 +27,7 @@ class OverviewController {
   readonly #flows = new Flows();
 
   constructor(
-    @Inject(settingsToken) private readonly settings: Settings,
+    @Inject(SETTINGS) private readonly settings: Settings,
     @Inject(Nodes) private readonly nodes: Nodes,
     @Inject(StatusBoard) private readonly board: StatusBoard,
     @Inject(StatusViews) private readonly views: StatusViews,

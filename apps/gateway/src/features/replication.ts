@@ -29,7 +29,7 @@ import { PgquorumError } from '#core/platform/errors/error.ts';
 import { pageOf } from '#core/platform/requests/list-query.ts';
 import { deadlineIn } from '#core/postgres/deadline.ts';
 import { parseVerifyRequest, verifyArguments } from '#core/replication/index.ts';
-import { provide, settingsToken } from '../core.module.ts';
+import { provide, SETTINGS } from '../core.module.ts';
 import type { Call } from '../serving/caller.ts';
 import { Serves } from '../serving/decorators.ts';
 import { StatusViews, StatusModule } from './status.ts';
@@ -216,7 +216,7 @@ export class ReplicationController {
     Replicas,
     provide(
       ThrottleStore,
-      [Nodes, settingsToken],
+      [Nodes, SETTINGS],
       (nodes, settings) => new ThrottleStore(nodes, limitsOf(settings)),
     ),
   ],

@@ -18,7 +18,7 @@ import { pageOf } from '#core/platform/requests/list-query.ts';
 import { monotonicMs, wallClockMs } from '#core/platform/runtime.ts';
 import { deadlineIn } from '#core/postgres/deadline.ts';
 import { sessionTimeoutMs } from '#core/postgres/timeouts.ts';
-import { settingsToken } from '../core.module.ts';
+import { SETTINGS } from '../core.module.ts';
 import type { Call } from '../serving/caller.ts';
 import { Serves } from '../serving/decorators.ts';
 
@@ -31,7 +31,7 @@ const measuredWithinMs = 3000;
 @Controller()
 export class ShardsController {
   constructor(
-    @Inject(settingsToken) private readonly settings: Settings,
+    @Inject(SETTINGS) private readonly settings: Settings,
     @Inject(Nodes) private readonly nodes: Nodes,
     @Inject(ShardPlacement) private readonly placement: ShardPlacement,
     @Inject(CollectionDirectory) private readonly directory: CollectionDirectory,

@@ -15,7 +15,7 @@ import { PgquorumError } from '#core/platform/errors/error.ts';
 import { pageOf } from '#core/platform/requests/list-query.ts';
 import { deadlineIn } from '#core/postgres/deadline.ts';
 import type { AskSupervisor } from '#embedded/channel.ts';
-import { provide, settingsToken, supervisorToken } from '../core.module.ts';
+import { provide, SETTINGS, SUPERVISOR } from '../core.module.ts';
 import { GatewayMetrics } from '../metrics.ts';
 import { Route, Serves } from '../serving/decorators.ts';
 
@@ -28,7 +28,7 @@ export class StatusViews {
     @Inject(Nodes) private readonly all: Nodes,
     @Inject(ShardPlacement) private readonly placement: ShardPlacement,
     @Inject(CollectionDirectory) private readonly directory: CollectionDirectory,
-    @Inject(supervisorToken) private readonly supervisor: AskSupervisor | null,
+    @Inject(SUPERVISOR) private readonly supervisor: AskSupervisor | null,
   ) {}
 
   async nodes(): Promise<(NodeView & { primaryOf: number | null })[]> {
@@ -131,7 +131,7 @@ class StatusController {
   controllers: [StatusController],
   providers: [
     StatusViews,
-    provide(StatusBoard, [Nodes, settingsToken], (nodes, settings) => new StatusBoard(nodes, settings)),
+    provide(StatusBoard, [Nodes, SETTINGS], (nodes, settings) => new StatusBoard(nodes, settings)),
   ],
   exports: [StatusViews, StatusBoard],
 })

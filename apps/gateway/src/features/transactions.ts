@@ -21,7 +21,7 @@ import { isObject, valuesIn } from '#core/platform/requests/fields.ts';
 import { ownerOf } from '#core/platform/requests/shares.ts';
 import { denied } from '../access/guard.ts';
 import type { Identity } from '../access/identity.ts';
-import { settingsToken } from '../core.module.ts';
+import { SETTINGS } from '../core.module.ts';
 import type { Call } from '../serving/caller.ts';
 import { Serves } from '../serving/decorators.ts';
 
@@ -32,7 +32,7 @@ export class TransactionsController {
   constructor(
     @Inject(Aliases) private readonly aliases: Aliases,
     @Inject(Relay) private readonly transactions: Relay,
-    @Inject(settingsToken) private readonly settings: Settings,
+    @Inject(SETTINGS) private readonly settings: Settings,
   ) {}
 
   /** The deadline of a gRPC call limits this call, and not the transaction. */

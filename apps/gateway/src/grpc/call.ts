@@ -234,4 +234,4 @@ async function drained(call: OpenStream, signal: AbortSignal): Promise<void> {
   });
 }
 
-const expired = (): PgquorumError => new PgquorumError('unauthenticated', 'the token has expired');
+const expired = (): PgquorumError => new PgquorumError('unauthenticated', 'the JWT has expired');

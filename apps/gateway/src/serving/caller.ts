@@ -17,7 +17,7 @@ export interface Slot {
 }
 
 export interface Caller {
-  /** `key:…` for an API key, `jwt:…` for a token, or `anonymous` if none is needed. */
+  /** `key:…` for an API key, `jwt:…` for a JWT, or `anonymous` if none is needed. */
   readonly principal: string;
   /** The tenant as which the caller acts. */
   readonly tenant: string | null;

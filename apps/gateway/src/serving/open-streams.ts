@@ -81,6 +81,6 @@ export class OpenStreams {
 export function endOf({ reason }: AbortSignal): PgquorumError {
   if (reason instanceof PgquorumError) return reason;
   return reason instanceof DOMException && reason.name === 'TimeoutError'
-    ? new PgquorumError('unauthenticated', 'the token has expired')
+    ? new PgquorumError('unauthenticated', 'the JWT has expired')
     : new PgquorumError('timeout', 'the caller closed the stream');
 }

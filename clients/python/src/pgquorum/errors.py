@@ -62,8 +62,8 @@ class HostNotAllowed(PgquorumError):
 
 
 class Unauthenticated(PgquorumError):
-    """The request has no valid API key or token. Send an API key or a token as "authorization: Bearer …". An API
-    key may also be sent as "x-api-key".
+    """The request has no valid API key or JWT. Send an API key or a JWT as "authorization: Bearer …". An API key
+    may also be sent as "x-api-key".
     """
 
     code = "unauthenticated"
@@ -86,8 +86,8 @@ class RateLimited(PgquorumError):
 
 
 class IdentityUnavailable(PgquorumError):
-    """The gateway cannot read the public keys that verify tokens. Check that the address in PGQUORUM_JWT_JWKS_URL
-    is correct and that its server answers. API keys still work.
+    """The gateway cannot read the public keys that verify JWTs. Check that the address in PGQUORUM_JWT_JWKS_URL is
+    correct and that its server answers. API keys still work.
     """
 
     code = "identity_unavailable"

@@ -2631,9 +2631,9 @@ class AccessCollectionsItem(TypedDict):
 @final
 class Access(TypedDict):
     needsKey: bool
-    """Whether this gateway asks for API keys or tokens."""
+    """Whether this gateway asks for API keys or JWTs."""
     principal: str | None
-    """The name of the caller in the audit log. Null if the request has no valid key or token."""
+    """The name of the caller in the audit log. Null if the request has no valid key or JWT."""
     tenant: NotRequired[str]
     """The tenant as which the caller acts."""
     operations: Sequence[str]

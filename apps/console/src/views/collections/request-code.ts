@@ -12,7 +12,10 @@ export interface Sent {
 const inShell = (text: string): string => `'${text.replaceAll("'", `'\\''`)}'`;
 const words: Readonly<Record<string, string>> = { true: 'True', false: 'False', null: 'None' };
 const inPython = (value: unknown): string =>
-  JSON.stringify(value).replaceAll(/"(?:[^"\\]|\\.)*"|true|false|null/g, (token) => words[token] ?? token);
+  JSON.stringify(value).replaceAll(
+    /"(?:[^"\\]|\\.)*"|true|false|null/g,
+    (literal) => words[literal] ?? literal,
+  );
 
 export function requestCode({ url, collection, request, needsKey }: Sent) {
   const fields = Object.entries(request).filter(([, value]) => value !== undefined);

@@ -10,8 +10,8 @@ import { Card, classes } from '../../parts/layout.tsx';
 import { useLoad } from '../../state/load.ts';
 import { setQuery, useRoute } from '../../state/route.ts';
 import { client } from '../../state/session.ts';
-import { tokenOf, useTheme } from '../../state/theme.ts';
-import { greatest, seriesColours, seriesToken } from './figures.ts';
+import { cssValueOf, useTheme } from '../../state/theme.ts';
+import { greatest, seriesColours, seriesVariable } from './figures.ts';
 import { useSize } from './size.ts';
 
 const minutes = { '5m': 5, '15m': 15, '1h': 60, '6h': 360, '24h': 1440 };
@@ -104,7 +104,7 @@ function Chart(props: ChartProps) {
           <li key={name}>
             <span
               class={classes(place >= seriesColours && 'dashed')}
-              style={{ color: `var(${seriesToken(place)})` }}
+              style={{ color: `var(${seriesVariable(place)})` }}
             />
             {name} <strong>{text(values[step])}</strong>
           </li>
@@ -125,13 +125,13 @@ function lonePoints({ data }: UPlot, series: number): number[] {
 
 function optionsOf({ lines, text, least }: ChartProps, onPoint: (step: number | null) => void) {
   const axis: UPlot.Axis = {
-    stroke: tokenOf('--muted'),
-    font: `11px ${tokenOf('--font')}`,
+    stroke: cssValueOf('--muted'),
+    font: `11px ${cssValueOf('--font')}`,
     ticks: { show: false },
-    grid: { stroke: tokenOf('--border'), width: 1 },
+    grid: { stroke: cssValueOf('--border'), width: 1 },
   };
   const series = lines.map(({ place }): UPlot.Series => {
-    const colour = tokenOf(seriesToken(place));
+    const colour = cssValueOf(seriesVariable(place));
     return {
       stroke: colour,
       fill: lines.length <= 3 ? `${colour}14` : undefined,

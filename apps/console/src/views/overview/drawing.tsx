@@ -7,7 +7,7 @@ import { compactText, durationText, labelText, plural } from '../../parts/format
 import { Badge, Card, classes, type Tone } from '../../parts/layout.tsx';
 import { Table, type Column } from '../../parts/table.tsx';
 import { setQuery, useRoute } from '../../state/route.ts';
-import { greatest, seriesToken, sum } from './figures.ts';
+import { greatest, seriesVariable, sum } from './figures.ts';
 import { laneOf, ringNodesMax, ringOf, zonePad, type Point, type Ring, type Size } from './ring.ts';
 import { useSize } from './size.ts';
 
@@ -218,7 +218,7 @@ function NodeCard(props: { node: OverviewNode; role: string; place: number; at: 
       <title>{`${node.name} in ${node.zone}: ${role}, ${node.status}`}</title>
       <rect class="body" {...size} rx={9} />
       {isLarge && (
-        <g class="emblem" style={{ color: `var(${isAlive ? seriesToken(place) : '--tone'})` }}>
+        <g class="emblem" style={{ color: `var(${isAlive ? seriesVariable(place) : '--tone'})` }}>
           <rect x={12} y={16} width={32} height={32} rx={8} />
           <Icon x={20} y={24} size={16} />
         </g>

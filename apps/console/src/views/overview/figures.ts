@@ -14,4 +14,4 @@ export const healthTones = { healthy: 'good', degraded: 'warn', unavailable: 'ba
 export const seriesColours = 6;
 
 /** The CSS variable with the colour of the node at index `place`. The drawing and the charts both use it. */
-export const seriesToken = (place: number) => `--series-${(place % seriesColours) + 1}` as const;
+export const seriesVariable = (place: number) => `--series-${(place % seriesColours) + 1}` as const;

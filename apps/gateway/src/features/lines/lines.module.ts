@@ -1,7 +1,7 @@
 import { Module } from '@nestjs/common';
 import { CollectionDirectory, Exporter, ReplicaRouter } from '#core/data/index.pg.ts';
 import { Embedders, Writer } from '#core/data/index.ts';
-import { provide, settingsToken } from '../../core.module.ts';
+import { provide, SETTINGS } from '../../core.module.ts';
 import { GatewayMetrics } from '../../metrics.ts';
 import { ExportOperations } from './exports.ts';
 import { LinesGrpcController } from './grpc.controller.ts';
@@ -12,7 +12,7 @@ import { ImportOperations } from './imports.ts';
   providers: [
     provide(
       ImportOperations,
-      [settingsToken, CollectionDirectory, Writer, ReplicaRouter, GatewayMetrics, Embedders],
+      [SETTINGS, CollectionDirectory, Writer, ReplicaRouter, GatewayMetrics, Embedders],
       (settings, directory, writer, router, metrics, embedders) =>
         new ImportOperations({ settings, directory, writer, router, metrics, embedders }),
     ),

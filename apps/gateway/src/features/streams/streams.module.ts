@@ -8,7 +8,7 @@ import { Nodes } from '#core/cluster/nodes/index.pg.ts';
 import { Aliases, CollectionDirectory, EventStreams } from '#core/data/index.pg.ts';
 import { topicName } from '#core/model/names.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
-import { provide, settingsToken } from '../../core.module.ts';
+import { provide, SETTINGS } from '../../core.module.ts';
 import { ChangesController } from './changes.controller.ts';
 import { ChangeOperations } from './changes.ts';
 import { EventsController } from './events.controller.ts';
@@ -20,7 +20,7 @@ import { EventOperations } from './events.ts';
     provide(EventOperations, [Nodes], (nodes) => new EventOperations(new EventStreams(nodes))),
     provide(
       ChangeOperations,
-      [settingsToken, Nodes, CollectionDirectory, Aliases],
+      [SETTINGS, Nodes, CollectionDirectory, Aliases],
       (settings, nodes, directory, aliases) =>
         new ChangeOperations({ streams: openChangeStreams(settings, nodes), directory, aliases, nodes }),
     ),

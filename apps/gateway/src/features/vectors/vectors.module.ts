@@ -10,7 +10,7 @@ import {
   Searcher,
 } from '#core/data/index.pg.ts';
 import { Embedders, LevelReader, QuorumReplicator, Reader, Writer } from '#core/data/index.ts';
-import { provide, settingsToken } from '../../core.module.ts';
+import { provide, SETTINGS } from '../../core.module.ts';
 import { GatewayMetrics } from '../../metrics.ts';
 import { VectorsGrpcController } from './grpc.controller.ts';
 import { VectorsHttpController } from './http.controller.ts';
@@ -46,7 +46,7 @@ import { VectorOperations } from './vectors.ts';
     provide(
       VectorOperations,
       [
-        settingsToken,
+        SETTINGS,
         CollectionDirectory,
         Writer,
         ChangeCalls,

@@ -70,7 +70,7 @@ class Client(Groups):
     Args:
         url: The address of a gateway, or of several, the nearest first. Default: `PGQUORUM_URL`, or else
             `http://127.0.0.1:8080`.
-        api_key: A key or a token. Default: `PGQUORUM_API_KEY`.
+        api_key: A key or a JWT. Default: `PGQUORUM_API_KEY`.
         tenant: Acts as this tenant. A key that is bound to a tenant does not need it.
         deadline_ms: How long a call may take, with its retries. Default: 30 seconds more than its `timeout_ms`.
         retries: The largest number of retries. Default: 4, and for transactions as many as their time allows.

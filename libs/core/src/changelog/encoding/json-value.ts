@@ -34,7 +34,7 @@ function formJson(type: string, form: ValueForm, style: JsonStyle): string {
   return bytesJson(type, form.binary ?? Buffer.alloc(0), style);
 }
 
-/** Line breaks in embedded JSON are replaced by spaces. This is safe, because JSON allows them only between tokens. */
+/** Line breaks in embedded JSON are replaced by spaces. This is safe, because JSON allows them only as white space. */
 function textJson(type: string, text: string | Uint8Array, style: JsonStyle): string {
   const string = typeof text === 'string' ? text : Buffer.from(text).toString('utf8');
   return isJsonType(type) && style === 'plain' ? string.replaceAll(/[\r\n]+/g, ' ') : JSON.stringify(string);

@@ -71,8 +71,8 @@ const pollBackoff = { firstMs: 3, maxMs: 100, growth: 1.3 };
 /** How often a session that waits for a lease checks whether its holder is gone. */
 const judgeEveryMs = 200;
 /**
- * How long a new holder waits for all nodes to store its lease. A node checks the fencing token of a write against its
- * own copy of the leases, so a lagging node would not recognize the token of the new holder.
+ * How long a new holder waits for all nodes to store its lease. A node checks the epoch of a write against its
+ * own copy of the leases, so a lagging node would not recognize the epoch of the new holder.
  */
 const allWithinMs = 300;
 /** Round trips that are added to `allWithinMs`: the decision must reach the farthest node, which must then answer. */

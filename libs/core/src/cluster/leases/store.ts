@@ -375,7 +375,7 @@ interface Holding {
 export class WriterLease implements AsyncDisposable {
   readonly resource: string;
   readonly holder: string;
-  /** Higher than the epoch of every earlier holder. A write sends it as its fencing token. */
+  /** Higher than the epoch of every earlier holder. A write sends it in its fence. */
   readonly epoch: string;
   readonly since: string;
   readonly #lease: Lease;
@@ -398,7 +398,7 @@ export class WriterLease implements AsyncDisposable {
 
   /**
    * Whether this process believes that it holds the lease. The cluster is not asked, so the answer may be wrong. A
-   * write is safe only if it sends `epoch` as its fencing token.
+   * write is safe only if it sends `epoch` in its fence.
    */
   get isHeld(): boolean {
     return this.#holding.isHeld();

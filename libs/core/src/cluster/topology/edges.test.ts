@@ -112,7 +112,7 @@ test('a full edge becomes thin only by a decision, and stays the same edge', () 
   expect(edgeBetween(closed(both), 'n1', 'n9')).toEqual({ ...before, kind: 'thin' });
 });
 
-test('a node sends its identity tokens to its peers, and to at least two nodes', () => {
+test('a node sends its identity nonces to its peers, and to at least two nodes', () => {
   expect(guardiansOf(sharded, 'n3')).toEqual(['n1', 'n2']);
   expect(guardiansOf(nine, 'n9')).toEqual(['n1', 'n2']);
   expect(guardiansOf(topologyIn(['a', 'b']), 'n2')).toEqual(['n1']);

@@ -176,7 +176,7 @@ export function describeEdgeCommand({ kind, edges }: EdgeCommand): string {
 const guardiansMin = 2;
 
 /**
- * The nodes that store the identity tokens of the node `name`. These are its peers. If it has fewer than `guardiansMin`
+ * The nodes that store the identity nonces of the node `name`. These are its peers. If it has fewer than `guardiansMin`
  * peers, the next nodes in the order of joining are added.
  */
 export function guardiansOf(topology: NodeTopology, name: string): string[] {

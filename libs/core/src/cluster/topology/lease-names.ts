@@ -57,7 +57,7 @@ export const leaseInfo = ({ resource, holder, epoch, since, ttlMs, waiting }: Le
   waiting: waiting.map((claim) => claim.holder),
 });
 
-/** A fencing token. A write carries it to prove that its sender holds a lease. */
+/** A write carries a fence to prove that its sender holds a lease. */
 export interface Fence {
   readonly resource: string;
   readonly epoch: number;

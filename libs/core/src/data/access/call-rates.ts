@@ -1,10 +1,10 @@
 /**
- * Limits how often each caller may call. Each caller has a bucket of tokens, which fills at a fixed rate up to a
- * maximum, the burst. A call takes one token. Pure: the caller passes the time.
+ * Limits how often each caller may call. Each caller has a bucket of credits, which fills at a fixed rate up to a
+ * maximum, the burst. A call takes one credit. Pure: the caller passes the time.
  */
 
 interface Bucket {
-  tokens: number;
+  credits: number;
   atMs: number;
 }
 
@@ -27,14 +27,14 @@ export class CallRates {
     this.#burst = burst;
   }
 
-  /** Returns 0 if the caller may go on, else the time in ms until it may. A refused call takes no token. */
+  /** Returns 0 if the caller may go on, else the time in ms until it may. A refused call takes no credit. */
   take(caller: string, nowMs: number): number {
-    const { tokens, atMs } = this.#buckets.get(caller) ?? { tokens: this.#burst, atMs: nowMs };
-    const filled = Math.min(this.#burst, tokens + Math.max(0, nowMs - atMs) * this.#perMs);
+    const { credits, atMs } = this.#buckets.get(caller) ?? { credits: this.#burst, atMs: nowMs };
+    const filled = Math.min(this.#burst, credits + Math.max(0, nowMs - atMs) * this.#perMs);
     const mayCall = filled >= 1 - tolerance;
     const left = mayCall ? filled - 1 : filled;
     this.#buckets.delete(caller);
-    this.#buckets.set(caller, { tokens: left, atMs: nowMs });
+    this.#buckets.set(caller, { credits: left, atMs: nowMs });
     if (this.#buckets.size > callersMax) this.#buckets.delete(this.#buckets.keys().next().value!);
     return mayCall ? 0 : Math.ceil((1 - filled) / this.#perMs);
   }

@@ -13,7 +13,7 @@ import { timeoutSignal, wallClockMs } from '../../platform/runtime.ts';
 export type Failure = 'busy' | 'down' | 'refused' | 'broken' | 'misfit';
 
 export type CallOutcome =
-  | { readonly kind: 'ok'; readonly vectors: readonly Float32Array[]; readonly tokens: number }
+  | { readonly kind: 'ok'; readonly vectors: readonly Float32Array[]; readonly modelTokens: number }
   | { readonly kind: Failure; readonly why: string; readonly retryAfterMs?: number };
 
 const callWithinMs = 120_000;
@@ -76,7 +76,7 @@ function vectorsOf(text: string, count: number): CallOutcome {
       kind: 'broken',
       why: 'answers with a vector that has only zeros, or values that are no numbers',
     };
-  return { kind: 'ok', vectors, tokens: answer?.usage?.total_tokens ?? 0 };
+  return { kind: 'ok', vectors, modelTokens: answer?.usage?.total_tokens ?? 0 };
 }
 
 /** Some servers send numbers although they were asked for base64. */

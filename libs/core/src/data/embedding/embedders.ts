@@ -99,9 +99,9 @@ function countersOf(registry: Registry): (endpoint: string) => OnCall {
     labelNames: ['endpoint'],
     registers,
   });
-  const tokens = new Counter({
-    name: 'pgquorum_embedder_tokens_total',
-    help: 'The tokens of these texts, if the endpoint reports them.',
+  const modelTokens = new Counter({
+    name: 'pgquorum_embedder_model_tokens_total',
+    help: 'The model tokens of these texts, if the endpoint reports them.',
     labelNames: ['endpoint'],
     registers,
   });
@@ -109,6 +109,6 @@ function countersOf(registry: Registry): (endpoint: string) => OnCall {
     calls.observe({ endpoint, outcome: outcome.kind }, tookMs / 1000);
     if (outcome.kind !== 'ok') return;
     texts.inc({ endpoint }, count);
-    tokens.inc({ endpoint }, Math.max(0, outcome.tokens));
+    modelTokens.inc({ endpoint }, Math.max(0, outcome.modelTokens));
   };
 }

@@ -39,7 +39,7 @@ interface Waiting extends CallOptions {
   onFinished?: () => void;
 }
 
-/** OpenAI accepts 300,000 tokens in a call, and some writing systems need a token for each character. */
+/** OpenAI accepts 300,000 model tokens in a call, and some writing systems need one for each character. */
 const callCharactersMax = 200_000;
 const pauses = { firstMs: 200, maxMs: 2000 };
 const retryAfterMsMax = 60_000;

@@ -1,16 +1,16 @@
 /**
  * Checks regularly that the database of a node is the one that its peers remember. Each round asks the node and all
  * peers that can be reached, and judges the answers (identity.ts). If it is the same database, the round marks the node
- * as confirmed until its server restarts, and sends a new token to the peers. A token is a random value that the node
+ * as confirmed until its server restarts, and sends a new nonce to the peers. A nonce is a random value that the node
  * stores too, so a restored database lacks the latest one. If it is not the same database, the node takes a new node
  * number (renumber.pg.ts). In a large cluster, a confirmed node asks only its guardians, the few nodes that get its
- * tokens (cluster/topology/edges.ts). A node that is prepared for pg_upgrade stays unconfirmed until it is opened again
+ * nonces (cluster/topology/edges.ts). A node that is prepared for pg_upgrade stays unconfirmed until it is opened again
  * (upgraded.pg.ts).
  *
- * If a peer is distant and the rounds have found nothing new, cheaper short rounds follow. They send the token along
- * with the status probe that the process makes anyway. A peer stores the token only if its answer in a whole round
+ * If a peer is distant and the rounds have found nothing new, cheaper short rounds follow. They send the nonce along
+ * with the status probe that the process makes anyway. A peer stores the nonce only if its answer in a whole round
  * would be unchanged. Otherwise a whole round follows at once. While nobody writes to the node, each short round goes
- * to half of the peers: without new writes an older token is as good as a new one, and one peer with a recent token is
+ * to half of the peers: without new writes an older nonce is as good as a new one, and one peer with a recent nonce is
  * enough to show that the node is alive.
  */
 import { createHash } from 'node:crypto';
@@ -46,7 +46,7 @@ import { cannotWrite, readUnwritable, unwritableSql } from '../../postgres/unwri
 export interface IdentityOptions {
   readonly node: ClusterNode;
   readonly peers: readonly ClusterNode[];
-  /** Another database that sent a token under this node's name within this time counts as still running. */
+  /** Another database that sent a nonce under this node's name within this time counts as still running. */
   readonly aliveMs: number;
   readonly logger: Logger;
   /**
@@ -81,7 +81,7 @@ interface OwnFacts extends PeerIdentity {
 
 interface PeerFacts extends PeerIdentity {
   readonly remembered_number: number | null;
-  readonly token: string;
+  readonly nonce: string;
   readonly lsn: string;
   readonly ago_ms: number;
   readonly read_lsn: string | null;
@@ -104,8 +104,8 @@ interface StablePeer {
   readonly name: string;
   /** The hash of the peer's last answer (`fingerprintSql`). */
   readonly fingerprint: string;
-  token: string;
-  /** The write counter (pgquorum.dot) of the node when `token` was created. Null if unknown. */
+  nonce: string;
+  /** The write counter (pgquorum.dot) of the node when `nonce` was created. Null if unknown. */
   dot: string | null;
 }
 
@@ -160,13 +160,13 @@ const ownSql = `select n.name, n.number, n.spare, n.zone, n.former, ${indexSql},
       else 'closing' end as preparation
   from pgquorum.node n, pgquorum.unconfirmed_us u, pgquorum.unconfirmed_lsn l`;
 
-/** SQL: a hash of all that a peer answers, except for the token and the positions. */
+/** SQL: a hash of all that a peer answers, except for the nonce and the positions. */
 const fingerprintSql = `to_hex(hashtextextended(concat_ws(' ', n.name, n.number, n.spare, n.zone,
   pg_postmaster_start_time(),
   array(select (m.number, m.name, m.spare, m.retired, m.change) from pgquorum.member m order by m.number)), 0))`;
 
 /** Reads what a peer knows about the node with this name, number and spare number, and the identity of the peer. */
-const memorySql = `select n.name, n.number, n.spare, n.zone, r.number as remembered_number, r.token::text, r.lsn::text,
+const memorySql = `select n.name, n.number, n.spare, n.zone, r.number as remembered_number, r.nonce::text, r.lsn::text,
     (extract(epoch from clock_timestamp() - r.at) * 1000)::float8 as ago_ms,
     (select max(${reachedSql('p')})::text from pgquorum.progress p
       where p.origin = $2 and p.log in ('wal', 'kafka')) as read_lsn,
@@ -179,29 +179,29 @@ const memorySql = `select n.name, n.number, n.spare, n.zone, r.number as remembe
   from pgquorum.node n left join pgquorum.remembered r on r.name = $1`;
 
 /**
- * SQL: stores a token of the node on a peer. A statement that has timed out may still arrive late, and its token must
- * not replace a newer one. A token with a smaller LSN is older, because the WAL of a node never goes back while the
+ * SQL: stores a nonce of the node on a peer. A statement that has timed out may still arrive late, and its nonce must
+ * not replace a newer one. A nonce with a smaller LSN is older, because the WAL of a node never goes back while the
  * node keeps its number.
  */
-export const rememberSql = `insert into pgquorum.remembered as r (name, number, token, lsn)
+export const rememberSql = `insert into pgquorum.remembered as r (name, number, nonce, lsn)
     select $1, $2::smallint, $3::uuid, $4::bigint
     where not exists (select from pgquorum.member m where m.number = $2::smallint and m.retired)
       and ${unwritableSql} is distinct from 'commits_hang'
-  on conflict (name) do update set number = excluded.number, token = excluded.token, lsn = excluded.lsn,
+  on conflict (name) do update set number = excluded.number, nonce = excluded.nonce, lsn = excluded.lsn,
   at = clock_timestamp()
     where r.number <> excluded.number or r.lsn <= excluded.lsn`;
 
 /**
- * SQL: replaces the token in a short round. $5 is the result of `checkOf` for the token that the peer must have and the
+ * SQL: replaces the nonce in a short round. $5 is the result of `checkOf` for the nonce that the peer must have and the
  * fingerprint of its last answer.
  */
-const renewSql = `update pgquorum.remembered r set token = $3::uuid, lsn = $4::bigint, at = clock_timestamp()
-  from pgquorum.node n where substr(sha256(uuid_send(r.token) || convert_to(${fingerprintSql}, 'UTF8')), 1, 8) = $5
+const renewSql = `update pgquorum.remembered r set nonce = $3::uuid, lsn = $4::bigint, at = clock_timestamp()
+  from pgquorum.node n where substr(sha256(uuid_send(r.nonce) || convert_to(${fingerprintSql}, 'UTF8')), 1, 8) = $5
     and ${unwritableSql} is distinct from 'commits_hang'`;
 
 const bytesOf = (uuid: string): Buffer => Buffer.from(uuid.replaceAll('-', ''), 'hex');
-const checkOf = ({ token, fingerprint }: StablePeer): Buffer =>
-  createHash('sha256').update(bytesOf(token)).update(fingerprint).digest().subarray(0, 8);
+const checkOf = ({ nonce, fingerprint }: StablePeer): Buffer =>
+  createHash('sha256').update(bytesOf(nonce)).update(fingerprint).digest().subarray(0, 8);
 const textOf = (own: OwnFacts): string => JSON.stringify({ ...own, since: null });
 
 /**
@@ -238,13 +238,13 @@ class IdentityWatch {
   /** The peers that answered last time and have not been lost since. */
   readonly #reached = new Map<string, pg.Client>();
   #topology = noTopology;
-  /** The other nodes that get the tokens. */
+  /** The other nodes that get the nonces. */
   #guardians: readonly ClusterNode[] = [];
   #problem: string | null = null;
   #isDoubted = false;
   #forgotMs = -Infinity;
-  /** The last token that was sent. Null unless all guardians have it. */
-  #token: string | null = null;
+  /** The last nonce that was sent. Null unless all guardians have it. */
+  #nonce: string | null = null;
   #stable: Stable | null = null;
   #calm = { rounds: 0, needed: calmRounds.first };
 
@@ -273,7 +273,7 @@ class IdentityWatch {
     await this.#learnGuardians(client, own.index);
     const asksAll = !own.confirmed || own.former !== null || this.#isDoubted;
     const known = await this.#ask(own, asksAll ? peers : this.#guardians);
-    const isCalm = this.#guardians.every(({ name }) => known.get(name)?.token === this.#token);
+    const isCalm = this.#guardians.every(({ name }) => known.get(name)?.nonce === this.#nonce);
     const calm = isCalm ? this.#calm.rounds + 1 : 0;
     this.#calm.rounds = 0;
     await this.#adopt([...known.values()].filter(({ number }) => !own.known.includes(number)));
@@ -343,14 +343,14 @@ class IdentityWatch {
   async #noteIfStable(own: OwnFacts, known: ReadonlyMap<string, PeerFacts>): Promise<void> {
     const peers = this.#guardians;
     const { statusOf } = this.#options;
-    const isDue = this.#calm.rounds >= this.#calm.needed && this.#token !== null;
+    const isDue = this.#calm.rounds >= this.#calm.needed && this.#nonce !== null;
     if (!isDue || !own.confirmed || !own.noted || this.#isOutdated(own)) return;
     if ([...known.values()].some(({ number }) => !own.known.includes(number))) return;
     if (!peers.some(({ name }) => statusOf?.(name)?.isIdle)) return;
     const stable = [...known].map(([name, { fingerprint }]) => ({
       name,
       fingerprint,
-      token: this.#token!,
+      nonce: this.#nonce!,
       dot: null,
     }));
     this.#stable = { own: textOf(own), peers: stable, rounds: 0 };
@@ -358,27 +358,27 @@ class IdentityWatch {
     await this.#peers.close();
   }
 
-  /** Sends a new token along with the status probes (a short round). Returns false if a whole round is needed. */
+  /** Sends a new nonce along with the status probes (a short round). Returns false if a whole round is needed. */
   async #shortRound(client: pg.Client, own: OwnFacts): Promise<boolean> {
     const stable = this.#stable;
     if (stable === null) return false;
     this.#stable = null;
     this.#calm = { rounds: 0, needed: calmRounds.again };
     if (stable.own !== textOf(own)) return false;
-    const { token, lsn, dot } = await this.#drawToken(client);
+    const { nonce, lsn, dot } = await this.#drawNonce(client);
     const takeTurns = stable.peers.length > 1 && this.#schedule.everyMs <= this.#options.aliveMs / 3;
     const turn = stable.rounds++ % 2;
     const due = stable.peers.filter((peer, at) => !takeTurns || at % 2 === turn || peer.dot !== dot);
     const renewing = due.map(async (peer) => {
-      const values = [bytesOf(token), lsn, checkOf(peer)];
-      Object.assign(peer, { token, dot });
+      const values = [bytesOf(nonce), lsn, checkOf(peer)];
+      Object.assign(peer, { nonce, dot });
       return this.#options
         .statusOf?.(peer.name)
         ?.probeWith({ name: 'renew', text: renewSql, values })
         .catch(() => false); // a whole round follows, and handles the error
     });
     if (!(await Promise.all(renewing)).every(Boolean)) return false;
-    await this.#forgetBefore(client, stable.peers.find((peer) => !due.includes(peer))?.token ?? token);
+    await this.#forgetBefore(client, stable.peers.find((peer) => !due.includes(peer))?.nonce ?? nonce);
     this.#stable = stable;
     return true;
   }
@@ -424,7 +424,7 @@ class IdentityWatch {
       );
     } else if (this.#problem !== null) await client.query('update pgquorum.node set identity_problem = null');
     this.#problem = null;
-    await this.#sendToken(client, own);
+    await this.#sendNonce(client, own);
     this.#schedule.healthy?.();
     if (!own.confirmed || !own.noted) await noteOwn(client);
     if (this.#isOutdated(own)) this.#options.onRenumbered();
@@ -454,7 +454,7 @@ class IdentityWatch {
       finishRenumbering(patient, signal, () => this.#adoptFromPeers(signal)),
     );
     this.#options.logger.warn({ number: own.number, former: own.former }, 'the node has a new number');
-    await this.#sendToken(client, own);
+    await this.#sendNonce(client, own);
     this.#options.onRenumbered();
   }
 
@@ -498,24 +498,24 @@ class IdentityWatch {
     });
   }
 
-  /** Creates a token and stores it on the node before it is sent: the node must have every token that a peer has. */
-  async #drawToken(client: pg.Client): Promise<{ token: string; lsn: string; dot: string }> {
-    this.#token = null;
-    const token = randomId();
+  /** Creates a nonce and stores it on the node before it is sent: the node must have every nonce that a peer has. */
+  async #drawNonce(client: pg.Client): Promise<{ nonce: string; lsn: string; dot: string }> {
+    this.#nonce = null;
+    const nonce = randomId();
     const { rows } = await client.query<{ lsn: string; dot: string }>({
-      name: 'sendToken',
-      // Use the WAL insert position: it is the end of a WAL record, and becomes durable together with the token. The
+      name: 'sendNonce',
+      // Use the WAL insert position: it is the end of a WAL record, and becomes durable together with the nonce. The
       // flush position may be in the middle of a record, and a crash would lose that record.
-      text: `with sent as (insert into pgquorum.token (token, mirrored) values ($1, ${mirroredSql}))
+      text: `with sent as (insert into pgquorum.nonce (nonce, mirrored) values ($1, ${mirroredSql}))
         select (pg_current_wal_insert_lsn() - '0/0'::pg_lsn)::bigint::text as lsn, d.last_value as dot
         from pgquorum.dot d`,
-      values: [token],
+      values: [nonce],
     });
-    return { token, ...rows[0]! };
+    return { nonce, ...rows[0]! };
   }
 
-  async #sendToken(client: pg.Client, own: PeerIdentity): Promise<void> {
-    const { token, lsn } = await this.#drawToken(client);
+  async #sendNonce(client: pg.Client, own: PeerIdentity): Promise<void> {
+    const { nonce, lsn } = await this.#drawNonce(client);
     let sent = 0;
     for (const [name, peer] of this.#reached) {
       if (!this.#guardians.some((guardian) => guardian.name === name)) continue;
@@ -523,32 +523,32 @@ class IdentityWatch {
         const remembered = await peer.query({
           name: 'remember',
           text: rememberSql,
-          values: [own.name, own.number, token, lsn],
+          values: [own.name, own.number, nonce, lsn],
         });
         sent += remembered.rowCount ?? 0;
       } catch (cause) {
-        // A peer that cannot write, such as a standby, gets a token later. The other peers must still get this token.
+        // A peer that cannot write, such as a standby, gets a nonce later. The other peers must still get this nonce.
         // Close the session to the peer, because the session may stay read-only.
         if (!isOutOfService(cause)) throw cause;
         await this.#drop(name);
       }
     }
     if (sent < this.#guardians.length) return;
-    this.#token = token;
-    await this.#forgetBefore(client, token);
+    this.#nonce = nonce;
+    await this.#forgetBefore(client, nonce);
   }
 
   /**
-   * Deletes old tokens. Call this only when all peers have `token` or a newer one: a peer that cannot be reached may
-   * remember any old token. The tokens of the last minute stay, because another replicator may be about to send one.
+   * Deletes old nonces. Call this only when all peers have `nonce` or a newer one: a peer that cannot be reached may
+   * remember any old nonce. The nonces of the last minute stay, because another replicator may be about to send one.
    */
-  async #forgetBefore(client: pg.Client, token: string): Promise<void> {
+  async #forgetBefore(client: pg.Client, nonce: string): Promise<void> {
     if (monotonicMs() - this.#forgotMs > forgetEveryMs) {
       this.#forgotMs = monotonicMs();
       await client.query(
-        `delete from pgquorum.token t using pgquorum.token last where last.token = $1
+        `delete from pgquorum.nonce t using pgquorum.nonce last where last.nonce = $1
           and t.at < last.at - interval '1 minute'`,
-        [token],
+        [nonce],
       );
     }
   }
@@ -609,7 +609,7 @@ class IdentityWatch {
 
   async close(): Promise<void> {
     const own = this.#own;
-    this.#stable = this.#token = null;
+    this.#stable = this.#nonce = null;
     this.#own = null;
     this.#lost = new AbortController();
     if (own !== null) await closeClient(own);
@@ -624,7 +624,7 @@ const memoryOf = (peer: string, facts: PeerFacts, guardians: readonly ClusterNod
   remembered:
     facts.remembered_number === null
       ? null
-      : { number: facts.remembered_number, token: facts.token, lsn: BigInt(facts.lsn), agoMs: facts.ago_ms },
+      : { number: facts.remembered_number, nonce: facts.nonce, lsn: BigInt(facts.lsn), agoMs: facts.ago_ms },
   readLsn: facts.read_lsn === null ? null : BigInt(facts.read_lsn),
   retired: facts.retired,
 });
@@ -634,14 +634,14 @@ async function localOf(
   own: OwnFacts,
   memories: readonly Memory[],
 ): Promise<LocalIdentity> {
-  const asked = memories.flatMap(({ remembered }) => remembered?.token ?? []);
-  const { rows } = await client.query<{ tokens: string[]; kept_for_ms: number | null }>({
-    name: 'tokens',
-    text: `select coalesce(array_agg(t.token::text) filter (where t.token = any($1::uuid[])), '{}') as tokens,
-       (extract(epoch from clock_timestamp() - min(t.at)) * 1000)::float8 as kept_for_ms from pgquorum.token t`,
+  const asked = memories.flatMap(({ remembered }) => remembered?.nonce ?? []);
+  const { rows } = await client.query<{ nonces: string[]; kept_for_ms: number | null }>({
+    name: 'nonces',
+    text: `select coalesce(array_agg(t.nonce::text) filter (where t.nonce = any($1::uuid[])), '{}') as nonces,
+       (extract(epoch from clock_timestamp() - min(t.at)) * 1000)::float8 as kept_for_ms from pgquorum.nonce t`,
     values: [asked],
   });
-  const { tokens, kept_for_ms: keptForMs } = rows[0]!;
+  const { nonces, kept_for_ms: keptForMs } = rows[0]!;
   return {
     number: own.number,
     confirmed: own.confirmed,
@@ -650,7 +650,7 @@ async function localOf(
     // since it was prepared.
     timelineNow: own.preparation === 'upgraded' ? own.timeline : own.timeline_now,
     sinceLsn: BigInt(own.since),
-    tokens: new Set(tokens),
+    nonces: new Set(nonces),
     keptForMs,
   };
 }

@@ -7,7 +7,7 @@ const local = (other: Partial<LocalIdentity> = {}): LocalIdentity => ({
   timeline: '00000001',
   timelineNow: '00000001',
   sinceLsn: 1000n,
-  tokens: new Set(['t1', 't2']),
+  nonces: new Set(['t1', 't2']),
   keptForMs: 120_000,
   ...other,
 });
@@ -19,20 +19,20 @@ const memory = (other: Partial<Memory> = {}): Memory => ({
   isGuardian: true,
   ...other,
 });
-const sent = (token: string, agoMs: number, lsn = 900n, number = 1) => ({ number, token, lsn, agoMs });
+const sent = (nonce: string, agoMs: number, lsn = 900n, number = 1) => ({ number, nonce, lsn, agoMs });
 const kindOf = (of: LocalIdentity, memories: readonly Memory[]): string =>
   judge(of, memories, { guardians: 2, aliveMs: 5000 }).kind;
 
 describe('a database that was started', () => {
-  test('is the same when it has every remembered token and all of the WAL that was read', () => {
+  test('is the same when it has every remembered nonce and all of the WAL that was read', () => {
     expect(kindOf(local(), [memory(), memory({ peer: 'n3', remembered: null, readLsn: null })])).toBe('same');
   });
 
-  test('was restored when it lacks a token that any of the others remembers', () => {
+  test('was restored when it lacks a nonce that any of the others remembers', () => {
     expect(kindOf(local(), [memory(), memory({ remembered: sent('t9', 60_000) })])).toBe('changed');
   });
 
-  test('is the same when who remembers a token that it has forgotten has gone back', () => {
+  test('is the same when who remembers a nonce that it has forgotten has gone back', () => {
     expect(kindOf(local(), [memory({ remembered: sent('t0', 200_000) }), memory()])).toBe('same');
     expect(kindOf(local({ confirmed: true }), [memory({ remembered: sent('t0', 200_000) }), memory()])).toBe(
       'same',
@@ -58,7 +58,7 @@ describe('a database that was started', () => {
     expect(kindOf(local(), [memory({ retired: true })])).toBe('changed');
   });
 
-  test('is confirmed only by a node that gets its tokens and has one, or by all that get them', () => {
+  test('is confirmed only by a node that gets its nonces and has one, or by all that get them', () => {
     expect(kindOf(local(), [memory({ isGuardian: false })])).toBe('unknown');
     expect(kindOf(local(), [memory({ remembered: null })])).toBe('unknown');
     const stale = memory({ remembered: sent('deleted', 90_000), readLsn: null });
@@ -84,7 +84,7 @@ describe('a database that is confirmed', () => {
     expect(kindOf(local({ confirmed: true }), [memory({ readLsn: 5000n })])).toBe('same');
   });
 
-  test('notices a clone that has sent tokens since, whether it is alive or gone', () => {
+  test('notices a clone that has sent nonces since, whether it is alive or gone', () => {
     expect(kindOf(local({ confirmed: true }), [memory({ remembered: sent('t9', 100) })])).toBe('other-alive');
     expect(kindOf(local({ confirmed: true }), [memory({ remembered: sent('t9', 60_000) })])).toBe('changed');
   });

@@ -8,14 +8,14 @@
  * has asked the peers that can be reached.
  *
  * Signs of another history:
- * - a peer remembers a token that the database lacks (a token is a random value that the node stores, and then sends to
+ * - a peer remembers a nonce that the database lacks (a nonce is a random value that the node stores, and then sends to
  *   its peers);
  * - peers have read more of its WAL than it has recovered, or than there was at the first unconfirmed write;
  * - the timeline has changed;
  * - a peer knows its number as retired.
  *
- * The check cannot notice a loss that no answering peer knows of. So tokens are sent often, to the guardians of the
- * node (cluster/topology/edges.ts), and a guardian that has a token must answer. After a start, all nodes are asked.
+ * The check cannot notice a loss that no answering peer knows of. So nonces are sent often, to the guardians of the
+ * node (cluster/topology/edges.ts), and a guardian that has a nonce must answer. After a start, all nodes are asked.
  */
 
 export interface LocalIdentity {
@@ -29,10 +29,10 @@ export interface LocalIdentity {
    * the first unconfirmed write. For a confirmed node: where the WAL ends now.
    */
   readonly sinceLsn: bigint;
-  /** The tokens that peers remember and that the database has too. */
-  readonly tokens: ReadonlySet<string>;
+  /** The nonces that peers remember and that the database has too. */
+  readonly nonces: ReadonlySet<string>;
   /**
-   * The age of the oldest token that the database still has; null if it has none. It deletes old tokens after all peers
+   * The age of the oldest nonce that the database still has; null if it has none. It deletes old nonces after all peers
    * have received newer ones.
    */
   readonly keptForMs: number | null;
@@ -41,10 +41,10 @@ export interface LocalIdentity {
 /** What a peer remembers of the node. */
 export interface Memory {
   readonly peer: string;
-  /** Null if the peer has never received a token. */
+  /** Null if the peer has never received a nonce. */
   readonly remembered: {
     readonly number: number;
-    readonly token: string;
+    readonly nonce: string;
     readonly lsn: bigint;
     readonly agoMs: number;
   } | null;
@@ -52,7 +52,7 @@ export interface Memory {
   readonly readLsn: bigint | null;
   readonly retired: boolean;
   /**
-   * Whether the peer currently gets the node's tokens. The token of any other peer may be older than a backup, and
+   * Whether the peer currently gets the node's nonces. The nonce of any other peer may be older than a backup, and
    * would then not reveal a restore.
    */
   readonly isGuardian: boolean;
@@ -60,7 +60,7 @@ export interface Memory {
 
 export type Verdict =
   | { readonly kind: 'same' }
-  /** The check cannot decide, because no guardian (a peer that gets the node's tokens) with a token answers. */
+  /** The check cannot decide, because no guardian (a peer that gets the node's nonces) with a nonce answers. */
   | { readonly kind: 'unknown' }
   /** Another database has recently reported to the peers that it is this node. */
   | { readonly kind: 'other-alive'; readonly reason: string }
@@ -74,7 +74,7 @@ export function judge(
 ): Verdict {
   const alive = memories.some(
     ({ remembered }) =>
-      remembered !== null && !local.tokens.has(remembered.token) && remembered.agoMs < options.aliveMs,
+      remembered !== null && !local.nonces.has(remembered.nonce) && remembered.agoMs < options.aliveMs,
   );
   // Do not name the peers in the reason. They change from check to check, and each new reason is stored and logged.
   if (alive)
@@ -86,12 +86,12 @@ export function judge(
     const reason = lacking(local, memory);
     if (reason !== null) return { kind: 'changed', reason };
   }
-  // An unconfirmed database needs one guardian whose token it still has. A token that it has deleted proves nothing: a
+  // An unconfirmed database needs one guardian whose nonce it still has. A nonce that it has deleted proves nothing: a
   // node may have kept it from an earlier time as a guardian. It is also enough if all guardians answer: none of them
-  // has a newer token, so no newer token was ever sent to them.
+  // has a newer nonce, so no newer nonce was ever sent to them.
   const guardians = memories.filter(({ isGuardian }) => isGuardian);
   const canTell = guardians.some(
-    ({ remembered }) => local.confirmed || (remembered !== null && local.tokens.has(remembered.token)),
+    ({ remembered }) => local.confirmed || (remembered !== null && local.nonces.has(remembered.nonce)),
   );
   if (!canTell && guardians.length < options.guardians) return { kind: 'unknown' };
   return !local.confirmed && local.timeline !== local.timelineNow
@@ -108,18 +108,18 @@ export function judge(
 function lacking(local: LocalIdentity, { peer, remembered, readLsn, retired }: Memory): string | null {
   if (retired)
     return `on ${peer}, its number ${local.number} belongs to the earlier history of another database`;
-  // Ignore a token that the peer remembers under another number. It belongs to a history which this database has
+  // Ignore a nonce that the peer remembers under another number. It belongs to a history which this database has
   // already left.
   const known = remembered?.number === local.number ? remembered : null;
-  // The database deletes a token only after all peers have a newer one. If a peer still remembers a deleted token, the
+  // The database deletes a nonce only after all peers have a newer one. If a peer still remembers a deleted nonce, the
   // peer itself was restored.
   const isForgotten =
     known !== null &&
     local.keptForMs !== null &&
     known.agoMs > local.keptForMs &&
     known.lsn <= local.sinceLsn;
-  if (known !== null && !local.tokens.has(known.token) && !isForgotten)
-    return `${peer} remembers a token that this database does not have: the database was restored or cloned`;
+  if (known !== null && !local.nonces.has(known.nonce) && !isForgotten)
+    return `${peer} remembers a nonce that this database does not have: the database was restored or cloned`;
   if (local.confirmed) return null;
   const read = [known?.lsn ?? null, readLsn].filter((lsn) => lsn !== null);
   return read.some((lsn) => lsn > local.sinceLsn)

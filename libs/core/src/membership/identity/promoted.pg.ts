@@ -22,7 +22,7 @@ import { hasReachedSql, reachedSql } from '../../replication/apply/reached.ts';
 
 /**
  * SQL: whether commits and the readers of failover slots wait for the server's only standby. The result is stored in
- * pgquorum.token.mirrored. Before Postgres 17, synchronized_standby_slots does not exist.
+ * pgquorum.nonce.mirrored. Before Postgres 17, synchronized_standby_slots does not exist.
  */
 export const mirroredSql = `current_setting('synchronous_standby_names') <> ''
   and coalesce(current_setting('synchronized_standby_slots', true), '') <> ''
@@ -37,7 +37,7 @@ export interface Promoted {
 }
 
 const ownSql = `select
-    coalesce((select t.mirrored from pgquorum.token t order by t.at desc limit 1), false) as mirrored,
+    coalesce((select t.mirrored from pgquorum.nonce t order by t.at desc limit 1), false) as mirrored,
     coalesce(u.last_value in (0, (extract(epoch from n.started) * 1000000)::bigint, pgquorum.server_start_us())
       and n.started is not null, false) as "wasConfirmed"
   from pgquorum.node n, pgquorum.unconfirmed_us u`;

@@ -187,7 +187,7 @@ export function makeGrant(capabilities: readonly string[], collections: readonly
 
 /**
  * Parses the claim of a JWT that says what its bearer may do. It is a text of grants, a list of such texts, or
- * `{"capabilities": [...], "collections": [...], "tenant": "..."}`. A token without the claim gives no rights. Throws a
+ * `{"capabilities": [...], "collections": [...], "tenant": "..."}`. A JWT without the claim gives no rights. Throws a
  * GrantMistake if the claim cannot be parsed.
  */
 export function rightsOfClaim(claim: unknown): Rights {

@@ -1,9 +1,9 @@
 /**
- * Limits how fast each edge (the replication from one node to another) may read. Each edge has its own token bucket,
+ * Limits how fast each edge (the replication from one node to another) may read. Each edge has its own bucket,
  * and shares another one with all edges into the same node. Pure: the caller passes in the clock.
  */
 import type { Limits } from './limits.ts';
-import { TokenBucket } from './token-bucket.ts';
+import { ByteBucket } from './byte-bucket.ts';
 
 /** A reader of a change log uses a limiter to stay below the bandwidth limit. */
 export interface Limiter {
@@ -22,13 +22,13 @@ export interface Limiter {
 const askMs = 250;
 
 export class EdgeLimiter implements Limiter {
-  readonly #buckets: readonly TokenBucket[];
+  readonly #buckets: readonly ByteBucket[];
   readonly #clock: () => number;
   #spent = 0;
   #heldMs = 0;
   #heldUntilMs = 0;
 
-  constructor(buckets: readonly TokenBucket[], clock: () => number) {
+  constructor(buckets: readonly ByteBucket[], clock: () => number) {
     this.#buckets = buckets;
     this.#clock = clock;
   }
@@ -74,8 +74,8 @@ export interface NamedLimiter {
 export class Limiters {
   readonly #clock: () => number;
   #limits: Limits;
-  readonly #edges = new Map<string, NamedLimiter & { readonly own: TokenBucket }>();
-  readonly #targets = new Map<number, TokenBucket>();
+  readonly #edges = new Map<string, NamedLimiter & { readonly own: ByteBucket }>();
+  readonly #targets = new Map<number, ByteBucket>();
 
   constructor(limits: Limits, clock: () => number) {
     this.#limits = limits;
@@ -94,7 +94,7 @@ export class Limiters {
     const key = `${origin} ${target}`;
     const found = this.#edges.get(key);
     if (found !== undefined) return found.limiter;
-    const own = new TokenBucket(this.#limits.bytesPerSecond, this.#clock());
+    const own = new ByteBucket(this.#limits.bytesPerSecond, this.#clock());
     const limiter = new EdgeLimiter([own, this.#totalOf(target)], this.#clock);
     this.#edges.set(key, { origin, target, limiter, own });
     return limiter;
@@ -106,9 +106,9 @@ export class Limiters {
     for (const total of this.#targets.values()) total.limit(limits.totalBytesPerSecond, this.#clock());
   }
 
-  #totalOf(target: number): TokenBucket {
+  #totalOf(target: number): ByteBucket {
     const found =
-      this.#targets.get(target) ?? new TokenBucket(this.#limits.totalBytesPerSecond, this.#clock());
+      this.#targets.get(target) ?? new ByteBucket(this.#limits.totalBytesPerSecond, this.#clock());
     this.#targets.set(target, found);
     return found;
   }

@@ -77,7 +77,7 @@ const rare = entries('heartbeatIntervalMs', 'snapshotThreshold', 'resumeAfterMs'
 const parts: Readonly<Record<string, object>> = {
   Replication: replicationSettings,
   Backups: backupSettings,
-  'Keys, tokens and TLS': accessSettings,
+  'Keys, JWTs and TLS': accessSettings,
   'Limits of a gateway': limitSettings,
   'Access to Kafka': kafkaSecuritySettings,
 };

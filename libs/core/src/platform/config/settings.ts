@@ -118,42 +118,42 @@ export const accessSettings = {
     }),
     undefined,
     'Comma-separated list of API keys. Write each key in plain text or as `name=sha256:<digest>[:<grants>]` ' +
-      '(docs/operating/security.md). If set, every call except health checks needs a key or a token.',
+      '(docs/operating/security.md). If set, every call except health checks needs a key or a JWT.',
     { secret: true },
   ),
   jwtSecret: setting(
     'PGQUORUM_JWT_SECRET',
     z.string().min(secretCharactersMin),
     undefined,
-    'Secret of at least 32 characters that verifies tokens signed with HS256. If set, the gateway accepts ' +
-      'tokens as well as API keys.',
+    'Secret of at least 32 characters that verifies JWTs signed with HS256. If set, the gateway accepts ' +
+      'JWTs as well as API keys.',
     { secret: true },
   ),
   jwtPublicKeyFile: setting(
     'PGQUORUM_JWT_PUBLIC_KEY_FILE',
     text(),
     undefined,
-    'PEM file with the public key that verifies tokens: an RSA key for RS256, a P-256 key for ES256. Needs ' +
+    'PEM file with the public key that verifies JWTs: an RSA key for RS256, a P-256 key for ES256. Needs ' +
       'PGQUORUM_JWT_AUDIENCE.',
   ),
   jwtJwksUrl: setting(
     'PGQUORUM_JWT_JWKS_URL',
     keySetUrl,
     undefined,
-    'Address from which the gateway reads the public keys (JWKS) that verify tokens signed with RS256 or ES256. ' +
+    'Address from which the gateway reads the public keys (JWKS) that verify JWTs signed with RS256 or ES256. ' +
       'Needs PGQUORUM_JWT_AUDIENCE.',
   ),
   jwtIssuer: setting(
     'PGQUORUM_JWT_ISSUER',
     text(),
     undefined,
-    'Required value of the claim `iss` of a token. If unset, any value is accepted.',
+    'Required value of the claim `iss` of a JWT. If unset, any value is accepted.',
   ),
   jwtAudience: setting(
     'PGQUORUM_JWT_AUDIENCE',
     text(),
     undefined,
-    'Value that the claim `aud` of a token must equal or contain. If unset, any value is accepted.',
+    'Value that the claim `aud` of a JWT must equal or contain. If unset, any value is accepted.',
   ),
   jwtClaim: setting(
     'PGQUORUM_JWT_CLAIM',
@@ -165,7 +165,7 @@ export const accessSettings = {
     'PGQUORUM_JWT_TENANT_CLAIM',
     text(),
     undefined,
-    'Claim that binds the caller to a tenant, such as `org_id`. If set, tokens without it are refused ' +
+    'Claim that binds the caller to a tenant, such as `org_id`. If set, JWTs without it are refused ' +
       '(docs/guides/tenants.md).',
   ),
   tlsCertFile: setting(
@@ -186,7 +186,7 @@ export const accessSettings = {
     text(),
     undefined,
     'PEM file with the authorities that sign client certificates. If set, every call except health checks needs ' +
-      'such a certificate, as well as a key or token.',
+      'such a certificate, as well as a key or JWT.',
   ),
 } as const;
 
@@ -546,7 +546,7 @@ export const settingsTable = {
     'PGQUORUM_HOST',
     text(),
     '127.0.0.1',
-    'Address on which to listen. Any address except loopback needs PGQUORUM_API_KEYS or tokens (PGQUORUM_JWT_…).',
+    'Address on which to listen. Any address except loopback needs PGQUORUM_API_KEYS or JWTs (PGQUORUM_JWT_…).',
   ),
   zone: setting(
     'PGQUORUM_ZONE',

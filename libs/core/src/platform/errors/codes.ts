@@ -91,8 +91,8 @@ export const errorCodes = {
     401,
     'UNAUTHENTICATED',
     false,
-    'The request has no valid API key or token',
-    'Send an API key or a token as "authorization: Bearer …". An API key may also be sent as "x-api-key".',
+    'The request has no valid API key or JWT',
+    'Send an API key or a JWT as "authorization: Bearer …". An API key may also be sent as "x-api-key".',
   ),
   permission_denied: entry(
     403,
@@ -113,7 +113,7 @@ export const errorCodes = {
     503,
     'UNAVAILABLE',
     true,
-    'The gateway cannot read the public keys that verify tokens',
+    'The gateway cannot read the public keys that verify JWTs',
     'Check that the address in PGQUORUM_JWT_JWKS_URL is correct and that its server answers. API keys still work.',
   ),
   // collections

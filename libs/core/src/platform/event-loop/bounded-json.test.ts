@@ -16,7 +16,7 @@ const space = ' '.repeat(70_000);
 const long = `"${'é\\"['.repeat(15_000)}"`;
 
 test('a text that is parsed in pieces has the same value, or the same refusal, as a whole one', async () => {
-  const tokens = fc
+  const lexemes = fc
     .json({ maxDepth: 4, stringUnit: fc.constantFrom('a', 'b') })
     .map((text) => text.match(/[[\]{},:]|[^[\]{},:]+/g)!);
   const inserted = fc.constantFrom(
@@ -37,7 +37,7 @@ test('a text that is parsed in pieces has the same value, or the same refusal, a
   const replaced = fc.constantFrom(long, '"__proto__"', '"embedding"', '1e400', '[1,2]', '');
   const edits = (what: fc.Arbitrary<string>) => fc.array(fc.tuple(fc.nat(), what), { maxLength: 3 });
   await fc.assert(
-    fc.asyncProperty(tokens, edits(inserted), edits(replaced), async (given, inserts, replaces) => {
+    fc.asyncProperty(lexemes, edits(inserted), edits(replaced), async (given, inserts, replaces) => {
       const parts = [...given];
       for (const [at, part] of replaces)
         if (/\w/.test(parts[at % parts.length]!)) parts[at % parts.length] = part;

@@ -4,7 +4,7 @@
  * taken. A caller gets the last free place only if it holds no place yet. So it takes many callers to use up a limit,
  * and a caller without a place is served as long as a place is free. Pure.
  *
- * A tenant is one caller, however many API keys and tokens it has. An API key that names the tenant in each request
+ * A tenant is one caller, however many API keys and JWTs it has. An API key that names the tenant in each request
  * could invent any number of tenants. So all tenants of one API key together are limited too, to a larger share.
  */
 

@@ -1,4 +1,4 @@
-/** The shared dependencies of all loops, and the token under which they are injected. */
+/** The shared dependencies of all loops, and the symbol under which they are injected. */
 import type { ControlMember, WantedSource } from '#core/cluster/control/index.pg.ts';
 import type { Limiters } from '#core/platform/bandwidth/limiter.ts';
 import type { NodeAddress, Settings } from '#core/platform/config/settings.ts';

@@ -1,10 +1,10 @@
 import { expect, test } from '@jest/globals';
 import fc from 'fast-check';
 import { EdgeLimiter, Limiters } from './limiter.ts';
-import { TokenBucket } from './token-bucket.ts';
+import { ByteBucket } from './byte-bucket.ts';
 
 /** Reads messages as fast as the bucket allows. Returns the bytes that were read, and the time that this took. */
-function read(bucket: TokenBucket, messages: readonly number[]): { bytes: number; ms: number } {
+function read(bucket: ByteBucket, messages: readonly number[]): { bytes: number; ms: number } {
   let now = 0;
   let bytes = 0;
   for (const message of messages) {
@@ -21,7 +21,7 @@ test('over time no more than the rate is read, and no less by whoever wants more
       fc.integer({ min: 1024, max: 100_000_000 }),
       fc.array(fc.integer({ min: 1, max: 5_000_000 }), { minLength: 20, maxLength: 200 }),
       (rate, messages) => {
-        const { bytes, ms } = read(new TokenBucket(rate, 0), messages);
+        const { bytes, ms } = read(new ByteBucket(rate, 0), messages);
         expect(ms).toBeCloseTo((bytes / rate) * 1000, 3);
       },
     ),
@@ -29,7 +29,7 @@ test('over time no more than the rate is read, and no less by whoever wants more
 });
 
 test('quiet time is made up for by no more than a burst', () => {
-  const bucket = new TokenBucket(1000, 0);
+  const bucket = new ByteBucket(1000, 0);
   bucket.spend(250, 1_000_000);
   expect(bucket.waitMs(1_000_000)).toBe(0);
   bucket.spend(1, 1_000_000);
@@ -37,7 +37,7 @@ test('quiet time is made up for by no more than a burst', () => {
 });
 
 test('a limit that is changed holds for what is owed, and none lets go at once', () => {
-  const bucket = new TokenBucket(1000, 0);
+  const bucket = new ByteBucket(1000, 0);
   bucket.spend(10_000, 0);
   expect(bucket.waitMs(0)).toBe(10_000);
   bucket.limit(10_000, 0);

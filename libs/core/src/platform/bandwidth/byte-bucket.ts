@@ -1,5 +1,5 @@
 /**
- * A token bucket that limits bytes per second. A caller may always spend all its bytes at once, even more than the
+ * A bucket that limits bytes per second. A caller may always spend all its bytes at once, even more than the
  * bucket contains. The next caller then waits until the debt is paid back. So messages of any size can pass, and in the
  * long run no more than the rate plus one burst is used. Pure: the caller passes in the time.
  */
@@ -7,7 +7,7 @@
 /** The largest burst after a pause: the bytes that the rate allows in this time. */
 const burstMs = 250;
 
-export class TokenBucket {
+export class ByteBucket {
   #perMs: number | null;
   /** The bytes in the bucket. Negative if more was spent than was available. */
   #level = 0;

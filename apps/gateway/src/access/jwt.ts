@@ -1,5 +1,5 @@
 /**
- * Verifies tokens (JWT). The key for a token depends on the settings and on the algorithm that the token names: HS256
+ * Verifies JWTs. The key for a JWT depends on the settings and on the algorithm that the JWT names: HS256
  * only uses the secret, RS256 and ES256 only use public keys. So a public key is never used as a secret. All other
  * algorithms are refused, especially "none".
  */
@@ -20,7 +20,7 @@ import type { Settings } from '#core/platform/config/settings.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import type { Identity } from './identity.ts';
 
-export type TokenSettings = Pick<
+export type JwtSettings = Pick<
   Settings,
   | 'jwtSecret'
   | 'jwtPublicKeyFile'
@@ -35,40 +35,40 @@ const clockToleranceS = 30;
 const subjectCharactersMax = 200;
 /**
  * The shortest time between two fetches of the key set (JWKS). The set is cached for ten minutes, but is fetched
- * earlier if a token names an unknown key.
+ * earlier if a JWT names an unknown key.
  */
 const keySetCooldownMs = 30_000;
 const keySetTimeoutMs = 5_000;
 const keySetAgeMaxMs = 600_000;
 
-type FindKey = (header: JWTHeaderParameters, token: FlattenedJWSInput) => Promise<KeyObject | CryptoKey>;
+type FindKey = (header: JWTHeaderParameters, jwt: FlattenedJWSInput) => Promise<KeyObject | CryptoKey>;
 
-export const acceptsTokens = ({ jwtSecret, jwtPublicKeyFile, jwtJwksUrl }: TokenSettings): boolean =>
+export const acceptsJwts = ({ jwtSecret, jwtPublicKeyFile, jwtJwksUrl }: JwtSettings): boolean =>
   jwtSecret !== undefined || jwtPublicKeyFile !== undefined || jwtJwksUrl !== undefined;
 
-/** Whether the text has the form of a token. */
-export const looksLikeToken = (text: string): boolean => /^[\w-]+\.[\w-]+\.[\w-]*$/.test(text);
+/** Whether the text has the form of a JWT. */
+export const looksLikeJwt = (text: string): boolean => /^[\w-]+\.[\w-]+\.[\w-]*$/.test(text);
 
-export class Tokens {
-  readonly #settings: TokenSettings;
+export class JwtVerifier {
+  readonly #settings: JwtSettings;
   readonly #keys: ReadonlyMap<string, FindKey>;
 
   /** Throws `settings_invalid`. */
-  constructor(settings: TokenSettings) {
+  constructor(settings: JwtSettings) {
     this.#settings = settings;
     this.#keys = findersOf(settings);
   }
 
   /** Throws `unauthenticated` or `identity_unavailable`. */
-  async identify(token: string): Promise<Identity> {
+  async identify(jwt: string): Promise<Identity> {
     const { jwtClaim, jwtTenantClaim } = this.#settings;
-    const payload = await this.#verify(token);
+    const payload = await this.#verify(jwt);
     const { sub, exp } = payload;
     if (sub === undefined || sub === '' || sub.length > subjectCharactersMax)
-      throw refused(`the claim sub of the token must have 1 to ${subjectCharactersMax} characters`);
+      throw refused(`the claim sub of the JWT must have 1 to ${subjectCharactersMax} characters`);
     const granted = readClaim(payload, jwtClaim, rightsOfClaim);
     const bind = (tenant: unknown): Rights => {
-      // The tenant claim is required. Otherwise a token that lacks it by mistake would get the rows of all tenants.
+      // The tenant claim is required. Otherwise a JWT that lacks it by mistake would get the rows of all tenants.
       if (tenant === undefined) throw new GrantMistake('is missing');
       return granted.boundTo(Number.isSafeInteger(tenant) ? String(tenant) : tenant);
     };
@@ -79,13 +79,13 @@ export class Tokens {
     };
   }
 
-  async #verify(token: string): Promise<JWTPayload> {
+  async #verify(jwt: string): Promise<JWTPayload> {
     const { jwtIssuer: issuer, jwtAudience: audience } = this.#settings;
     try {
-      const { alg = 'none' } = decodeProtectedHeader(token);
+      const { alg = 'none' } = decodeProtectedHeader(jwt);
       const find = this.#keys.get(alg);
-      if (find === undefined) throw refused('the gateway does not accept tokens with this algorithm');
-      const { payload } = await jwtVerify(token, find, {
+      if (find === undefined) throw refused('the gateway does not accept JWTs with this algorithm');
+      const { payload } = await jwtVerify(jwt, find, {
         algorithms: [alg],
         clockTolerance: clockToleranceS,
         requiredClaims: ['exp', 'sub'],
@@ -104,12 +104,12 @@ function readClaim(payload: JWTPayload, name: string, read: (claim: unknown) => 
   try {
     return read(payload[name]);
   } catch (cause) {
-    if (cause instanceof GrantMistake) throw refused(`the claim ${name} of the token: ${cause.message}`);
+    if (cause instanceof GrantMistake) throw refused(`the claim ${name} of the JWT: ${cause.message}`);
     throw cause;
   }
 }
 
-function findersOf({ jwtSecret, jwtPublicKeyFile, jwtJwksUrl, jwtAudience }: TokenSettings) {
+function findersOf({ jwtSecret, jwtPublicKeyFile, jwtJwksUrl, jwtAudience }: JwtSettings) {
   const finders = new Map<string, FindKey>();
   if (jwtSecret !== undefined) {
     const key = createSecretKey(jwtSecret, 'utf8');
@@ -118,7 +118,7 @@ function findersOf({ jwtSecret, jwtPublicKeyFile, jwtJwksUrl, jwtAudience }: Tok
   if (jwtPublicKeyFile === undefined && jwtJwksUrl === undefined) return finders;
   if (jwtAudience === undefined)
     throw invalid(
-      'PGQUORUM_JWT_AUDIENCE: is required; without it, the gateway would accept tokens that were issued for other ' +
+      'PGQUORUM_JWT_AUDIENCE: is required; without it, the gateway would accept JWTs that were issued for other ' +
         'services',
     );
   if (jwtPublicKeyFile !== undefined && jwtJwksUrl !== undefined)
@@ -156,9 +156,9 @@ function remoteKeys(url: string): FindKey {
     cooldownDuration: keySetCooldownMs,
     cacheMaxAge: keySetAgeMaxMs,
   });
-  return async (header, token) => {
+  return async (header, jwt) => {
     try {
-      return await find(header, token);
+      return await find(header, jwt);
     } catch (cause) {
       if (
         cause instanceof errors.JWKSNoMatchingKey ||
@@ -177,10 +177,10 @@ const invalid = (detail: string): PgquorumError => new PgquorumError('settings_i
 const refused = (detail: string, cause?: unknown): PgquorumError =>
   new PgquorumError('unauthenticated', detail, { cause });
 
-/** Says why a token was refused. The text never contains the token itself. */
+/** Says why a JWT was refused. The text never contains the JWT itself. */
 function reasonOf(cause: unknown): string {
-  if (cause instanceof errors.JWTExpired) return 'the token has expired';
+  if (cause instanceof errors.JWTExpired) return 'the JWT has expired';
   if (cause instanceof errors.JWTClaimValidationFailed)
-    return `the claim ${cause.claim} of the token ${cause.reason === 'missing' ? 'is missing' : 'has a wrong value'}`;
-  return 'the token cannot be verified';
+    return `the claim ${cause.claim} of the JWT ${cause.reason === 'missing' ? 'is missing' : 'has a wrong value'}`;
+  return 'the JWT cannot be verified';
 }

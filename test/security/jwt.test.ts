@@ -1,4 +1,4 @@
-/** Which tokens are accepted, and what their owners may do, over both HTTP and gRPC. */
+/** Which JWTs are accepted, and what their owners may do, over both HTTP and gRPC. */
 import { generateKeyPairSync, type KeyObject } from 'node:crypto';
 import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { createServer, type Server } from 'node:http';
@@ -20,9 +20,9 @@ const hs256 = new TextEncoder().encode(secret);
 const rsa = generateKeyPairSync('rsa', { modulusLength: 2048 });
 const ec = generateKeyPairSync('ec', { namedCurve: 'P-256' });
 const nextEc = generateKeyPairSync('ec', { namedCurve: 'P-256' });
-const folder = mkdtempSync(join(tmpdir(), 'pgquorum-tokens-'));
+const folder = mkdtempSync(join(tmpdir(), 'pgquorum-jwt-'));
 
-interface Token {
+interface JwtParts {
   readonly alg?: string;
   readonly key?: Uint8Array | KeyObject;
   readonly kid?: string;
@@ -37,8 +37,8 @@ const good = (): Record<string, unknown> => ({
   pgquorum: 'vectors:read@docs',
 });
 
-/** Creates a token. Claims that are undefined are left out. */
-const token = ({ alg = 'HS256', key = hs256, kid, claims = {} }: Token = {}): Promise<string> =>
+/** Creates a JWT. Claims that are undefined are left out. */
+const jwt = ({ alg = 'HS256', key = hs256, kid, claims = {} }: JwtParts = {}): Promise<string> =>
   new SignJWT({ ...good(), ...claims })
     .setProtectedHeader({ alg, ...(kid === undefined ? {} : { kid }) })
     .sign(key);
@@ -64,29 +64,29 @@ afterAll(() => rmSync(folder, { recursive: true }));
 describe('a secret', () => {
   const guard = guardOf({ PGQUORUM_JWT_SECRET: secret, PGQUORUM_API_KEYS: 'the-key' });
 
-  test('takes tokens that were signed with it, beside keys', async () => {
-    expect(await identify(guard, await token())).toBe('jwt:alice');
+  test('takes JWTs that were signed with it, beside keys', async () => {
+    expect(await identify(guard, await jwt())).toBe('jwt:alice');
     expect(await identify(guard, 'the-key')).toMatch(/^key:/);
   });
 
-  const wrong: [what: string, token: () => Promise<string> | string, detail: RegExp][] = [
-    ['of another secret', () => token({ key: new TextEncoder().encode(`${secret}!`) }), /cannot be verified/],
-    ['that has expired', () => token({ claims: { exp: nowS() - 31 } }), /has expired/],
-    ['that is not valid yet', () => token({ claims: { nbf: nowS() + 60 } }), /claim nbf/],
-    ['that never ends', () => token({ claims: { exp: undefined } }), /claim exp .*missing/],
-    ['of nobody', () => token({ claims: { sub: undefined } }), /claim sub .*missing/],
-    ['of somebody without a name', () => token({ claims: { sub: '' } }), /claim sub/],
-    ['of another algorithm', () => token({ alg: 'HS512', key: new Uint8Array(64) }), /algorithm/],
-    ['with a public key', () => token({ alg: 'RS256', key: rsa.privateKey }), /algorithm/],
+  const wrong: [what: string, jwt: () => Promise<string> | string, detail: RegExp][] = [
+    ['of another secret', () => jwt({ key: new TextEncoder().encode(`${secret}!`) }), /cannot be verified/],
+    ['that has expired', () => jwt({ claims: { exp: nowS() - 31 } }), /has expired/],
+    ['that is not valid yet', () => jwt({ claims: { nbf: nowS() + 60 } }), /claim nbf/],
+    ['that never ends', () => jwt({ claims: { exp: undefined } }), /claim exp .*missing/],
+    ['of nobody', () => jwt({ claims: { sub: undefined } }), /claim sub .*missing/],
+    ['of somebody without a name', () => jwt({ claims: { sub: '' } }), /claim sub/],
+    ['of another algorithm', () => jwt({ alg: 'HS512', key: new Uint8Array(64) }), /algorithm/],
+    ['with a public key', () => jwt({ alg: 'RS256', key: rsa.privateKey }), /algorithm/],
     ['that nobody signed', () => new UnsecuredJWT(good()).encode(), /algorithm/],
     [
       'with a claim that can not be read',
-      () => token({ claims: { pgquorum: 'vectors:reed' } }),
+      () => jwt({ claims: { pgquorum: 'vectors:reed' } }),
       /claim pgquorum/,
     ],
     ['that is none', () => 'a.b.c', /cannot be verified/],
   ];
-  test.each(wrong)('refuses a token %s', async (_what, make, detail) => {
+  test.each(wrong)('refuses a JWT %s', async (_what, make, detail) => {
     const given = await make();
     const answer = await identify(guard, given);
     expect(answer).toMatch(/^unauthenticated: /);
@@ -94,20 +94,20 @@ describe('a secret', () => {
     expect(answer).not.toContain(given);
   });
 
-  test('refuses a token whose claims were changed', async () => {
-    const [head, , signature] = (await token()).split('.');
+  test('refuses a JWT whose claims were changed', async () => {
+    const [head, , signature] = (await jwt()).split('.');
     const claims = Buffer.from(JSON.stringify({ ...good(), pgquorum: '*' })).toString('base64url');
     expect(await identify(guard, `${head}.${claims}.${signature}`)).toMatch(/^unauthenticated/);
   });
 
-  test('takes tokens of its issuer and audience only, where they are said', async () => {
+  test('takes JWTs of its issuer and audience only, where they are said', async () => {
     const strict = guardOf({
       PGQUORUM_JWT_SECRET: secret,
       PGQUORUM_JWT_ISSUER: 'https://issuer.example',
       PGQUORUM_JWT_AUDIENCE: 'pgquorum',
     });
     const of = (claims: Record<string, unknown>) =>
-      token({ claims: { iss: 'https://issuer.example', ...claims } });
+      jwt({ claims: { iss: 'https://issuer.example', ...claims } });
     expect(await identify(strict, await of({}))).toBe('jwt:alice');
     expect(await identify(strict, await of({ aud: ['other', 'pgquorum'] }))).toBe('jwt:alice');
     expect(await identify(strict, await of({ iss: 'https://other.example' }))).toMatch(/claim iss/);
@@ -116,15 +116,15 @@ describe('a secret', () => {
     expect(await identify(strict, await of({ aud: undefined }))).toMatch(/claim aud/);
   });
 
-  test('binds each token to the tenant in the claim that the settings name', async () => {
+  test('binds each JWT to the tenant in the claim that the settings name', async () => {
     const binding = guardOf({ PGQUORUM_JWT_SECRET: secret, PGQUORUM_JWT_TENANT_CLAIM: 'org_id' });
     for (const org_id of ['acme', 42]) {
-      const authorization = `Bearer ${await token({ claims: { org_id } })}`;
+      const authorization = `Bearer ${await jwt({ claims: { org_id } })}`;
       const { rights } = await binding.identify({ authorization, apiKey: undefined, tenant: undefined });
       expect([rights.tenant, rights.has('vectors:read', 'docs')]).toEqual([String(org_id), true]);
     }
     for (const claims of [{}, { org_id: null }, { org_id: '' }, { org_id: 'a', pgquorum: '*;tenant=b' }])
-      expect(await identify(binding, await token({ claims }))).toMatch(/^unauthenticated: the claim org_id/);
+      expect(await identify(binding, await jwt({ claims }))).toMatch(/^unauthenticated: the claim org_id/);
   });
 
   test('is asked for health as well, where nobody needs any', async () => {
@@ -133,7 +133,7 @@ describe('a secret', () => {
       (await guard.identifyHttp(headers, ready)).principal;
     expect(await principal({})).toBe('anonymous');
     expect(await principal({ authorization: 'Bearer wrong' })).toBe('anonymous');
-    expect(await principal({ authorization: `Bearer ${await token()}` })).toBe('jwt:alice');
+    expect(await principal({ authorization: `Bearer ${await jwt()}` })).toBe('jwt:alice');
     const { rights } = await guard.identifyHttp({}, ready);
     expect(rights.has('topology:read')).toBe(false);
   });
@@ -150,15 +150,15 @@ describe('a file with a public key', () => {
   test.each([
     ['RS256', rsa, ec],
     ['ES256', ec, rsa],
-  ])('takes tokens of %s, and of nothing else', async (alg, pair, other) => {
+  ])('takes JWTs of %s, and of nothing else', async (alg, pair, other) => {
     const file = pemFile(`${alg}.pem`, pair.publicKey);
     const guard = guardOf({ PGQUORUM_JWT_PUBLIC_KEY_FILE: file, PGQUORUM_JWT_AUDIENCE: 'pgquorum' });
-    expect(await identify(guard, await token({ alg, key: pair.privateKey }))).toBe('jwt:alice');
+    expect(await identify(guard, await jwt({ alg, key: pair.privateKey }))).toBe('jwt:alice');
     const otherAlg = alg === 'RS256' ? 'ES256' : 'RS256';
-    expect(await identify(guard, await token({ alg: otherAlg, key: other.privateKey }))).toMatch(/algorithm/);
+    expect(await identify(guard, await jwt({ alg: otherAlg, key: other.privateKey }))).toMatch(/algorithm/);
     // An attacker signs with the public key as the secret, because everyone knows it.
     const pem = new TextEncoder().encode(pair.publicKey.export({ type: 'spki', format: 'pem' }) as string);
-    expect(await identify(guard, await token({ key: pem }))).toMatch(/^unauthenticated.*algorithm/);
+    expect(await identify(guard, await jwt({ key: pem }))).toMatch(/^unauthenticated.*algorithm/);
   });
 
   test('that is none, or too weak a one, is a mistake of the settings', () => {
@@ -194,12 +194,12 @@ describe('a key set', () => {
   const guardAt = (url: string): Guard =>
     guardOf({ PGQUORUM_JWT_JWKS_URL: url, PGQUORUM_JWT_AUDIENCE: 'pgquorum' });
 
-  test('is fetched once, and takes tokens of its keys', async () => {
+  test('is fetched once, and takes JWTs of its keys', async () => {
     for (let turn = 0; turn < 3; turn++) {
-      expect(await identify(guard, await token({ alg: 'RS256', key: rsa.privateKey, kid: 'r' }))).toBe(
+      expect(await identify(guard, await jwt({ alg: 'RS256', key: rsa.privateKey, kid: 'r' }))).toBe(
         'jwt:alice',
       );
-      expect(await identify(guard, await token({ alg: 'ES256', key: ec.privateKey, kid: 'e' }))).toBe(
+      expect(await identify(guard, await jwt({ alg: 'ES256', key: ec.privateKey, kid: 'e' }))).toBe(
         'jwt:alice',
       );
     }
@@ -209,18 +209,18 @@ describe('a key set', () => {
   test('refuses keys that it does not have, without asking anew for each', async () => {
     keys = [...keys, ['n', nextEc.publicKey]];
     for (let turn = 0; turn < 3; turn++)
-      expect(await identify(guard, await token({ alg: 'ES256', key: nextEc.privateKey, kid: 'n' }))).toMatch(
+      expect(await identify(guard, await jwt({ alg: 'ES256', key: nextEc.privateKey, kid: 'n' }))).toMatch(
         /^unauthenticated/,
       );
     expect(asked).toBe(1);
-    expect(await identify(guard, await token({ kid: 'r' }))).toMatch(/^unauthenticated.*algorithm/);
+    expect(await identify(guard, await jwt({ kid: 'r' }))).toMatch(/^unauthenticated.*algorithm/);
   });
 
-  test('that can not be had refuses tokens for now, and no keys', async () => {
+  test('that can not be had refuses JWTs for now, and no keys', async () => {
     const none = createServer((_request, response) => void response.writeHead(500).end('secret page'));
     await new Promise<void>((resolve) => none.listen(0, '127.0.0.1', resolve));
     const cut = guardAt(`http://127.0.0.1:${(none.address() as AddressInfo).port}/keys`);
-    const given = await token({ alg: 'RS256', key: rsa.privateKey, kid: 'r' });
+    const given = await jwt({ alg: 'RS256', key: rsa.privateKey, kid: 'r' });
     expect(await identify(cut, given)).toMatch(/^identity_unavailable: (?!.*secret page)/);
     none.close();
     expect(await identify(cut, given)).toMatch(/^identity_unavailable: /);
@@ -232,7 +232,7 @@ describe('a gateway with a secret', () => {
   beforeAll(async () => {
     gateway = await freshGateway({
       count: 1,
-      // With tokens configured, the gateway may listen on all addresses.
+      // With JWTs configured, the gateway may listen on all addresses.
       env: {
         PGQUORUM_JWT_SECRET: secret,
         PGQUORUM_HOST: '0.0.0.0',
@@ -243,7 +243,7 @@ describe('a gateway with a secret', () => {
   afterAll(async () => gateway[Symbol.asyncDispose]());
 
   const bearing = (may: unknown, exp = nowS() + 60) =>
-    token({ claims: { 'https://x.example/may': may, exp, pgquorum: '*' } });
+    jwt({ claims: { 'https://x.example/may': may, exp, pgquorum: '*' } });
   const get = async (path: string, bearer: string) => {
     const answer = await gateway.send('GET', path, { headers: { authorization: `Bearer ${bearer}` } });
     return (answer.body as { code?: string }).code ?? answer.status;
@@ -261,11 +261,11 @@ describe('a gateway with a secret', () => {
     expect(await get('/v1/cluster/nodes', admin)).toBe('permission_denied');
     const none = await bearing(undefined);
     expect(await get('/v1/collections/docs', none)).toBe('permission_denied');
-    expect(await get('/v1/collections/docs', 'no.such.token')).toBe('unauthenticated');
+    expect(await get('/v1/collections/docs', 'no.such.JWT')).toBe('unauthenticated');
     for (const [bearer, code] of [
       [admin, null],
       [none, 7],
-      ['no.such.token', 16],
+      ['no.such.JWT', 16],
     ] as const) {
       using client = new GrpcClient(gateway.gateway.grpcPort, bearer);
       const called = client.call('Collections', 'Get', { name: 'docs' }).then(
@@ -277,8 +277,8 @@ describe('a gateway with a secret', () => {
     expect(gateway.log.join('')).not.toContain(admin.split('.')[2]);
   });
 
-  test('ends a stream when the token of its caller does', async () => {
-    // The token has already expired. It is still accepted for the rest of the 30 seconds of tolerance.
+  test('ends a stream when the JWT of its caller does', async () => {
+    // The JWT has already expired. It is still accepted for the rest of the 30 seconds of tolerance.
     const bearer = await bearing(['cluster:read', 'topology:read'], nowS() - 28);
     const response = await fetch(`http://127.0.0.1:${gateway.gateway.httpPort}/v1/events`, {
       headers: { authorization: `Bearer ${bearer}` },
